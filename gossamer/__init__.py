@@ -283,41 +283,7 @@ if TYPE_CHECKING:
         TransactionOpen,
         TypeClash,
     )
-    from mesh.adapters.archive.drivers import register_archive
-    from mesh.adapters.archive.errors import RowRefused
-    from mesh.adapters.archive.events import ArchiveRowsLost
-    from mesh.adapters.archive.history import ArchiveList
-    from mesh.adapters.archive.interface import Archive, ArchiveQuery, ArchiveRow
-    from mesh.adapters.archive.memory import MemoryArchive
-    from mesh.adapters.base.errors import AdapterError, InvalidUrl, MissingExtra
-    from mesh.adapters.base.events import AdapterDown, AdapterUp
-    from mesh.adapters.base.url import Url
-    from mesh.adapters.bridges.broker import Broker, Record
-    from mesh.adapters.bridges.ends import register_broker
-    from mesh.adapters.bridges.errors import RecordsRefused, RouteStopped
-    from mesh.adapters.bridges.events import (
-        RouteEnded,
-        RouteLost,
-        RouteNotDurable,
-        RouteRejected,
-        RouteResumed,
-        RouteWaiting,
-    )
-    from mesh.adapters.bridges.flow import RouteCounts
-    from mesh.adapters.bridges.memory import MemoryBroker
-    from mesh.adapters.bridges.route import Route
-    from mesh.adapters.registries.memory import MemoryRegistry
-    from mesh.adapters.registries.registry import Registry, RegistryEntry, register_registry
     from mesh.agent_types import Agent
-    from mesh.agents.call import Call
-    from mesh.agents.caller import Answers
-    from mesh.agents.conversation import Conversation
-    from mesh.agents.errors import NoProvider, NotPrivate, ProvidersBusy, QuotaExceeded, UnexpectedResult
-    from mesh.agents.events import QuotaOverdrawn, QuotaReclaimed, QuotaRevoked
-    from mesh.agents.pools import Pool
-    from mesh.agents.quota import Quota
-    from mesh.agents.records import AgentRecord, Capability
-    from mesh.agents.values.registration import register_type
     from mesh.audit.events import AuditLogAltered
     from mesh.base.archive_config import ArchiveConfig
     from mesh.base.audit_config import AuditConfig
@@ -364,6 +330,9 @@ if TYPE_CHECKING:
         WritesUndone,
     )
     from mesh.base.state_config import StateConfig
+    from mesh.base.urls.errors import AdapterError, InvalidUrl, MissingExtra
+    from mesh.base.urls.url import Url
+    from mesh.base.values.registration import register_type
     from mesh.blocking_types import BlockingClient, BlockingNode
     from mesh.client import Client
     from mesh.consensus.base.errors import (
@@ -383,23 +352,37 @@ if TYPE_CHECKING:
     from mesh.consensus.recipes.lease import Lease, LostEvent
     from mesh.consensus.recipes.lock import Holder, Lock
     from mesh.consensus.recipes.watch import KeyChange, KeyWatch
+    from mesh.control.client.errors import MeshUnreachable
     from mesh.core.config import NodeConfig
     from mesh.core.membership import Member
     from mesh.core.node import CoreNode
-    from mesh.gateway.backends.base import Backend, NoEndpoint, NotAMessage, NotSupported, Reply, Turn
-    from mesh.gateway.backends.local import LocalBackend
-    from mesh.gateway.backends.on_mesh import MeshBackend
-    from mesh.gateway.backends.remote import Remote
-    from mesh.keepers.blobs import BlobRef, Blobs
-    from mesh.keepers.errors import (
-        BlobDamaged,
-        BlobNotDeleted,
-        BlobsFull,
-        KeepersUnreachable,
-        RecordFenced,
-        UnknownBlob,
-        UnknownRecord,
+    from mesh.integrations.archive.drivers import register_archive
+    from mesh.integrations.archive.errors import RowRefused
+    from mesh.integrations.archive.events import ArchiveRowsLost
+    from mesh.integrations.archive.history import ArchiveList
+    from mesh.integrations.archive.interface import Archive, ArchiveQuery, ArchiveRow
+    from mesh.integrations.archive.memory import MemoryArchive
+    from mesh.integrations.brokers.broker import Broker, Record
+    from mesh.integrations.brokers.ends import register_broker
+    from mesh.integrations.brokers.errors import RecordsRefused, RouteStopped
+    from mesh.integrations.brokers.events import (
+        RouteEnded,
+        RouteLost,
+        RouteNotDurable,
+        RouteRejected,
+        RouteResumed,
+        RouteWaiting,
     )
+    from mesh.integrations.brokers.flow import RouteCounts
+    from mesh.integrations.brokers.memory import MemoryBroker
+    from mesh.integrations.brokers.route import Route
+    from mesh.integrations.connections.events import AdapterDown, AdapterUp
+    from mesh.integrations.gateway.backends.base import Backend, NoEndpoint, NotAMessage, NotSupported, Reply, Turn
+    from mesh.integrations.gateway.backends.local import LocalBackend
+    from mesh.integrations.gateway.backends.on_mesh import MeshBackend
+    from mesh.integrations.gateway.backends.remote import Remote
+    from mesh.integrations.registries.memory import MemoryRegistry
+    from mesh.integrations.registries.registry import Registry, RegistryEntry, register_registry
     from mesh.messaging.calls.hooks import CallInfo
     from mesh.messaging.config import MessagingConfig
     from mesh.messaging.content.metadata import Context as MessageContext
@@ -452,17 +435,40 @@ if TYPE_CHECKING:
     from mesh.protocol.stack import StackConfig
     from mesh.protocol.suspicion import SuspicionConfig
     from mesh.protocol.swim import SwimConfig
-    from mesh.records.errors import NoQuorum
-    from mesh.records.events import MajorityOverridden, TaskDuplicated, TasksEvicted
-    from mesh.remote.errors import MeshUnreachable
     from mesh.state.replica.rejected_writes import LostWrite
     from mesh.state.replica.watch import Watch
     from mesh.state.space import Space, Transaction
     from mesh.state.store import Scan, Store
-    from mesh.tasks.child_records import ChildTask
-    from mesh.tasks.context import TaskContext
-    from mesh.tasks.entries import Asked
-    from mesh.tasks.errors import (
+    from mesh.storage.blobs.blobs import BlobRef, Blobs
+    from mesh.storage.errors import (
+        BlobDamaged,
+        BlobNotDeleted,
+        BlobsFull,
+        KeepersUnreachable,
+        RecordFenced,
+        UnknownBlob,
+        UnknownRecord,
+    )
+    from mesh.storage.records.errors import NoQuorum
+    from mesh.storage.records.events import MajorityOverridden, TaskDuplicated, TasksEvicted
+    from mesh.transport.base import Announcement, Discovery, Env, Hint
+    from mesh.transport.config import DialerConfig
+    from mesh.transport.errors import Misuse
+    from mesh.transport.identity import NodeId, Origin
+    from mesh.transport.lanes import LanesConfig
+    from mesh.trust.principal import Principal
+    from mesh.work.agents.call import Call
+    from mesh.work.agents.caller import Answers
+    from mesh.work.agents.conversation import Conversation
+    from mesh.work.agents.errors import NoProvider, NotPrivate, ProvidersBusy, QuotaExceeded, UnexpectedResult
+    from mesh.work.agents.pools import Pool
+    from mesh.work.agents.records import AgentRecord, Capability
+    from mesh.work.quotas.events import QuotaOverdrawn, QuotaReclaimed, QuotaRevoked
+    from mesh.work.quotas.quota import Quota
+    from mesh.work.tasks.child_records import ChildTask
+    from mesh.work.tasks.context import TaskContext
+    from mesh.work.tasks.entries import Asked
+    from mesh.work.tasks.errors import (
         AlreadyAnswered,
         Fatal,
         KeyTaken,
@@ -480,38 +486,32 @@ if TYPE_CHECKING:
         UnfitValue,
         UnknownTask,
     )
-    from mesh.tasks.handle import TaskHandle
-    from mesh.tasks.listing import TaskList, TaskSummary
-    from mesh.tasks.status import Attempt, TaskEvent
-    from mesh.tasks.status import Status as TaskStatus
-    from mesh.tasks.step_options import StepOptions
-    from mesh.tasks.timeline import TimelineEntry
-    from mesh.transport.base import Announcement, Discovery, Env, Hint
-    from mesh.transport.config import DialerConfig
-    from mesh.transport.errors import Misuse
-    from mesh.transport.identity import NodeId, Origin
-    from mesh.transport.lanes import LanesConfig
-    from mesh.trust.principal import Principal
+    from mesh.work.tasks.handle import TaskHandle
+    from mesh.work.tasks.listing import TaskList, TaskSummary
+    from mesh.work.tasks.status import Attempt, TaskEvent
+    from mesh.work.tasks.status import Status as TaskStatus
+    from mesh.work.tasks.step_options import StepOptions
+    from mesh.work.tasks.timeline import TimelineEntry
 
     __version__: str
 else:
     # A name is imported on first use, because every run of pytest imports this module where gossamer is installed.
     # Names that are not listed here come from ``mesh``.
     _HOMES = {
-        "Answers": "mesh.agents.caller.Answers",
+        "Answers": "mesh.work.agents.caller.Answers",
         "AntiEntropyConfig": "mesh.protocol.antientropy.AntiEntropyConfig",
-        "Asked": "mesh.tasks.entries.Asked",
-        "Attempt": "mesh.tasks.status.Attempt",
-        "Backend": "mesh.gateway.backends.base.Backend",
-        "BlobRef": "mesh.keepers.blobs.BlobRef",
-        "Blobs": "mesh.keepers.blobs.Blobs",
+        "Asked": "mesh.work.tasks.entries.Asked",
+        "Attempt": "mesh.work.tasks.status.Attempt",
+        "Backend": "mesh.integrations.gateway.backends.base.Backend",
+        "BlobRef": "mesh.storage.blobs.blobs.BlobRef",
+        "Blobs": "mesh.storage.blobs.blobs.Blobs",
         "BlockingNode": "mesh.blocking_types.BlockingNode",
         "Bounded": "crdt.Bounded",
-        "Capability": "mesh.agents.records.Capability",
-        "ChildTask": "mesh.tasks.child_records.ChildTask",
+        "Capability": "mesh.work.agents.records.Capability",
+        "ChildTask": "mesh.work.tasks.child_records.ChildTask",
         "BlockingClient": "mesh.blocking_types.BlockingClient",
         "Client": "mesh.client.Client",
-        "MeshUnreachable": "mesh.remote.errors.MeshUnreachable",
+        "MeshUnreachable": "mesh.control.client.errors.MeshUnreachable",
         "Compacted": "mesh.consensus.base.errors.Compacted",
         "ConsensusFull": "mesh.consensus.base.errors.ConsensusFull",
         "ConsensusRefused": "mesh.consensus.base.errors.ConsensusRefused",
@@ -546,80 +546,80 @@ else:
         "Group": "mesh.messaging.topics.group.Group",
         "HyParViewConfig": "mesh.protocol.hyparview.HyParViewConfig",
         "List": "crdt.List",
-        "LocalBackend": "mesh.gateway.backends.local.LocalBackend",
+        "LocalBackend": "mesh.integrations.gateway.backends.local.LocalBackend",
         "LostWrite": "mesh.state.replica.rejected_writes.LostWrite",
         "Map": "crdt.Map",
-        "MeshBackend": "mesh.gateway.backends.on_mesh.MeshBackend",
+        "MeshBackend": "mesh.integrations.gateway.backends.on_mesh.MeshBackend",
         "MessageContext": "mesh.messaging.content.metadata.Context",
         "Multi": "crdt.Multi",
         "Namespace": "mesh.namespace.Namespace",
-        "NoEndpoint": "mesh.gateway.backends.base.NoEndpoint",
-        "NotAMessage": "mesh.gateway.backends.base.NotAMessage",
-        "NotSupported": "mesh.gateway.backends.base.NotSupported",
+        "NoEndpoint": "mesh.integrations.gateway.backends.base.NoEndpoint",
+        "NotAMessage": "mesh.integrations.gateway.backends.base.NotAMessage",
+        "NotSupported": "mesh.integrations.gateway.backends.base.NotSupported",
         "Origin": "mesh.transport.identity.Origin",
         "PartitionConfig": "mesh.protocol.partition.PartitionConfig",
         "PlumtreeConfig": "mesh.protocol.plumtree.PlumtreeConfig",
-        "Pool": "mesh.agents.pools.Pool",
+        "Pool": "mesh.work.agents.pools.Pool",
         "ProberConfig": "mesh.protocol.prober.ProberConfig",
-        "Quota": "mesh.agents.quota.Quota",
+        "Quota": "mesh.work.quotas.quota.Quota",
         "Register": "crdt.Register",
-        "Remote": "mesh.gateway.backends.remote.Remote",
-        "Reply": "mesh.gateway.backends.base.Reply",
+        "Remote": "mesh.integrations.gateway.backends.remote.Remote",
+        "Reply": "mesh.integrations.gateway.backends.base.Reply",
         "Scan": "mesh.state.store.Scan",
         "Set": "crdt.Set",
-        "StepOptions": "mesh.tasks.step_options.StepOptions",
+        "StepOptions": "mesh.work.tasks.step_options.StepOptions",
         "SuspicionConfig": "mesh.protocol.suspicion.SuspicionConfig",
         "SwimConfig": "mesh.protocol.swim.SwimConfig",
-        "TaskList": "mesh.tasks.listing.TaskList",
-        "TaskStatus": "mesh.tasks.status.Status",
+        "TaskList": "mesh.work.tasks.listing.TaskList",
+        "TaskStatus": "mesh.work.tasks.status.Status",
         "Text": "crdt.Text",
-        "TimelineEntry": "mesh.tasks.timeline.TimelineEntry",
+        "TimelineEntry": "mesh.work.tasks.timeline.TimelineEntry",
         "Traced": "mesh.messaging.content.trace.Arrived",
         "Transaction": "mesh.state.space.Transaction",
-        "Turn": "mesh.gateway.backends.base.Turn",
+        "Turn": "mesh.integrations.gateway.backends.base.Turn",
         "Watch": "mesh.state.replica.watch.Watch",
-        "Broker": "mesh.adapters.bridges.broker.Broker",
-        "Record": "mesh.adapters.bridges.broker.Record",
-        "RecordsRefused": "mesh.adapters.bridges.errors.RecordsRefused",
-        "MemoryBroker": "mesh.adapters.bridges.memory.MemoryBroker",
-        "Route": "mesh.adapters.bridges.route.Route",
-        "RouteCounts": "mesh.adapters.bridges.flow.RouteCounts",
-        "RouteStopped": "mesh.adapters.bridges.errors.RouteStopped",
-        "register_broker": "mesh.adapters.bridges.ends.register_broker",
-        "RouteEnded": "mesh.adapters.bridges.events.RouteEnded",
-        "RouteLost": "mesh.adapters.bridges.events.RouteLost",
-        "RouteNotDurable": "mesh.adapters.bridges.events.RouteNotDurable",
-        "RouteRejected": "mesh.adapters.bridges.events.RouteRejected",
-        "RouteResumed": "mesh.adapters.bridges.events.RouteResumed",
-        "RouteWaiting": "mesh.adapters.bridges.events.RouteWaiting",
-        "AdapterDown": "mesh.adapters.base.events.AdapterDown",
-        "AdapterUp": "mesh.adapters.base.events.AdapterUp",
-        "AdapterError": "mesh.adapters.base.errors.AdapterError",
-        "InvalidUrl": "mesh.adapters.base.errors.InvalidUrl",
-        "MissingExtra": "mesh.adapters.base.errors.MissingExtra",
-        "Url": "mesh.adapters.base.url.Url",
-        "Registry": "mesh.adapters.registries.registry.Registry",
-        "RegistryEntry": "mesh.adapters.registries.registry.RegistryEntry",
-        "register_registry": "mesh.adapters.registries.registry.register_registry",
-        "Archive": "mesh.adapters.archive.interface.Archive",
-        "ArchiveQuery": "mesh.adapters.archive.interface.ArchiveQuery",
-        "ArchiveRow": "mesh.adapters.archive.interface.ArchiveRow",
-        "RowRefused": "mesh.adapters.archive.errors.RowRefused",
-        "ArchiveList": "mesh.adapters.archive.history.ArchiveList",
-        "ArchiveRowsLost": "mesh.adapters.archive.events.ArchiveRowsLost",
-        "MemoryArchive": "mesh.adapters.archive.memory.MemoryArchive",
-        "register_archive": "mesh.adapters.archive.drivers.register_archive",
+        "Broker": "mesh.integrations.brokers.broker.Broker",
+        "Record": "mesh.integrations.brokers.broker.Record",
+        "RecordsRefused": "mesh.integrations.brokers.errors.RecordsRefused",
+        "MemoryBroker": "mesh.integrations.brokers.memory.MemoryBroker",
+        "Route": "mesh.integrations.brokers.route.Route",
+        "RouteCounts": "mesh.integrations.brokers.flow.RouteCounts",
+        "RouteStopped": "mesh.integrations.brokers.errors.RouteStopped",
+        "register_broker": "mesh.integrations.brokers.ends.register_broker",
+        "RouteEnded": "mesh.integrations.brokers.events.RouteEnded",
+        "RouteLost": "mesh.integrations.brokers.events.RouteLost",
+        "RouteNotDurable": "mesh.integrations.brokers.events.RouteNotDurable",
+        "RouteRejected": "mesh.integrations.brokers.events.RouteRejected",
+        "RouteResumed": "mesh.integrations.brokers.events.RouteResumed",
+        "RouteWaiting": "mesh.integrations.brokers.events.RouteWaiting",
+        "AdapterDown": "mesh.integrations.connections.events.AdapterDown",
+        "AdapterUp": "mesh.integrations.connections.events.AdapterUp",
+        "AdapterError": "mesh.base.urls.errors.AdapterError",
+        "InvalidUrl": "mesh.base.urls.errors.InvalidUrl",
+        "MissingExtra": "mesh.base.urls.errors.MissingExtra",
+        "Url": "mesh.base.urls.url.Url",
+        "Registry": "mesh.integrations.registries.registry.Registry",
+        "RegistryEntry": "mesh.integrations.registries.registry.RegistryEntry",
+        "register_registry": "mesh.integrations.registries.registry.register_registry",
+        "Archive": "mesh.integrations.archive.interface.Archive",
+        "ArchiveQuery": "mesh.integrations.archive.interface.ArchiveQuery",
+        "ArchiveRow": "mesh.integrations.archive.interface.ArchiveRow",
+        "RowRefused": "mesh.integrations.archive.errors.RowRefused",
+        "ArchiveList": "mesh.integrations.archive.history.ArchiveList",
+        "ArchiveRowsLost": "mesh.integrations.archive.events.ArchiveRowsLost",
+        "MemoryArchive": "mesh.integrations.archive.memory.MemoryArchive",
+        "register_archive": "mesh.integrations.archive.drivers.register_archive",
         "ArchiveConfig": "mesh.base.archive_config.ArchiveConfig",
-        "NotPrivate": "mesh.agents.errors.NotPrivate",
+        "NotPrivate": "mesh.work.agents.errors.NotPrivate",
         "Principal": "mesh.trust.principal.Principal",
         "RightDenied": "mesh.protocol.facts.RightDenied",
         "AuditLogAltered": "mesh.audit.events.AuditLogAltered",
         "AuditConfig": "mesh.base.audit_config.AuditConfig",
-        "MemoryRegistry": "mesh.adapters.registries.memory.MemoryRegistry",
+        "MemoryRegistry": "mesh.integrations.registries.memory.MemoryRegistry",
         "Discovery": "mesh.transport.base.Discovery",
         "Hint": "mesh.transport.base.Hint",
         "Announcement": "mesh.transport.base.Announcement",
-        "register_type": "mesh.agents.values.registration.register_type",
+        "register_type": "mesh.base.values.registration.register_type",
     }
     _NAMES = globals().pop("__all__")  # ``import *`` asks ``__getattr__``, which adds the old names of events
 

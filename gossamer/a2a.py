@@ -5,15 +5,15 @@ outside of the mesh. To offer such an agent to all members, use ``Node.import_a2
 """
 
 try:
-    from mesh.gateway.a2a.backend import A2ABackend
-    from mesh.gateway.a2a.executor import A2AExecutorAgent
-    from mesh.gateway.a2a.gateway import A2AGateway
-    from mesh.gateway.http.admission import Limits
-    from mesh.gateway.http.callers import Caller, Callers, Tokens
-    from mesh.gateway.http.endpoint import Endpoint
-    from mesh.gateway.http.oidc import Oidc
-    from mesh.gateway.http.outbound import NotAllowed, Outbound
-    from mesh.gateway.http.tls import Certificates, Tls
+    from mesh.base.http.admission import Limits
+    from mesh.base.http.callers import Caller, Callers, Tokens
+    from mesh.base.http.tls import Certificates, Tls
+    from mesh.integrations.a2a.backend import A2ABackend
+    from mesh.integrations.a2a.executor import A2AExecutorAgent
+    from mesh.integrations.a2a.gateway import A2AGateway
+    from mesh.integrations.gateway.http.endpoint import Endpoint
+    from mesh.integrations.gateway.http.oidc import Oidc
+    from mesh.integrations.gateway.http.outbound import NotAllowed, Outbound
 except ModuleNotFoundError as missing:
     missing.add_note("gossamer.a2a needs an extra: pip install 'gossamer[a2a]'")
     raise

@@ -5,13 +5,13 @@ members, use ``Node.import_mcp``.
 """
 
 try:
-    from mesh.gateway.http.admission import Limits
-    from mesh.gateway.http.callers import Caller, Callers, Tokens
-    from mesh.gateway.http.endpoint import Endpoint
-    from mesh.gateway.http.oidc import Oidc
-    from mesh.gateway.http.outbound import NotAllowed, Outbound
-    from mesh.gateway.http.tls import Certificates, Tls
-    from mesh.gateway.mcp.server import MCPGateway
+    from mesh.base.http.admission import Limits
+    from mesh.base.http.callers import Caller, Callers, Tokens
+    from mesh.base.http.tls import Certificates, Tls
+    from mesh.integrations.gateway.http.endpoint import Endpoint
+    from mesh.integrations.gateway.http.oidc import Oidc
+    from mesh.integrations.gateway.http.outbound import NotAllowed, Outbound
+    from mesh.integrations.mcp.server import MCPGateway
 except ModuleNotFoundError as missing:
     missing.add_note("gossamer.mcp needs an extra: pip install 'gossamer[mcp]'")
     raise

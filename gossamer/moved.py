@@ -1,7 +1,7 @@
 """Old names of modules, methods and settings since 0.1. They still work, with a ``DeprecationWarning``.
 
-Modules: ``sim.nemesis`` is ``sim.chaos.nemesis``. The finder is asked only for modules that no other one knows. For the
-rest there are ``Renamed`` and ``with_old_settings``. ``docs/renamed.md`` lists the names.
+Modules are listed in ``old_paths``: ``sim.nemesis`` is ``sim.chaos.nemesis``. The finder is asked only for modules that
+no other one knows. For the rest there are ``Renamed`` and ``with_old_settings``. ``docs/renamed.md`` lists the names.
 """
 
 from __future__ import annotations
@@ -10,114 +10,72 @@ import inspect
 import sys
 import warnings
 from collections.abc import Callable, Sequence
+from functools import partial
 from importlib import import_module
 from importlib.machinery import ModuleSpec
+from importlib.util import find_spec, spec_from_file_location
 from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, TypeVar
+
+from gossamer.old_paths import OLD_PATHS
 
 if TYPE_CHECKING:
     from importlib.abc import Loader
 else:
     Loader = object  # on Python 3.11 ``importlib.abc`` loads twenty modules, for each command
 
-PACKAGES = ("crdt", "sim", "mesh.gateway", "mesh.messaging", "mesh.state")  # whose modules moved into folders
-RENAMED = {  # modules that also have another name now, by package
-    "crdt": {
-        "cells": "types.set_elements", "rows": "types.counter_rows", "sets": "types.add_wins_set",
-        "plain": "engine.json_values", "strict": "types.remove_wins_set",
-    },
-    "mesh.cli": {"news": "event_lines", "stage": "demo_nodes"},
-    "mesh.keepers": {"following": "watches", "lazy": "shards", "archive": "shard"},
-    "mesh.messaging": {
-        "called": "content.received", "cause": "content.trace", "context": "content.metadata",
-        "direct": "calls.requests", "faults": "content.failures", "feed": "calls.stream_sender",
-        "letter": "durable.message", "mortal": "routing.expiry", "offer": "calls.upload", "once": "calls.idempotency",
-        "reach": "routing.link_on_demand", "returned": "content.answer_type", "stream": "calls.stream_reader",
-    },
-    "mesh.protocol": {"tellers": "frame_sources"},
-    "mesh.state": {
-        "aside": "base.early_frames", "batch": "disk.other_records", "compaction": "replica.folding",
-        "evidence": "replica.fork_proof", "lost": "replica.rejected_writes", "room": "base.services",
-        "sealer": "replica.signer", "storage": "disk.memory", "transfers": "intake.snapshot_transfers",
-    },
-    "sim": {
-        "course": "running", "patience": "loop.step_timeout", "points": "chaos.crash_points",
-        "suite": "loop.signatures",
-        "wording": "tools.message_text",
-    },
-    "transport": {
-        "admission": "mesh_keys", "audit": "repeated_refusals", "door": "connection_limits", "rounds": "dial_attempts",
-        "schedule": "reconnect",
-    },
-}  # fmt: skip
-RENAMED["transport.discovery"] = {
-    "multicast": "multicast_sockets", "scout": "lan_multicast", "scoutcore": "lan_multicast_core",
-}  # fmt: skip
-RENAMED |= {f"mesh.{package}": RENAMED[package] for package in ("transport", "transport.discovery")}
-MOVED = {  # modules that are in another package now
-    f"mesh.agents.tasks.{name}": f"mesh.{'agents' if name == 'cron' else 'tasks'}.{name}"
-    for name in ("context", "cron", "errors", "handle", "listing", "status")
-}
-MOVED |= {
-    f"mesh.{name}": f"mesh.{folder}.{name}"
-    for folder, names in {
-        "base": "callbacks dispatch errors messages own_loop reader wire",
-        "core": "blocking config delivery diagnosis handles listening membership messenger runtime serving timers",
-    }.items()
-    for name in names.split()
-}
-MOVED |= {
-    f"mesh.cli.{old}": f"mesh.control.{new}"
-    for old, new in {
-        "answers": "node_requests", "control": "connection", "data_directories": "data_directories",
-        "desk": "node_requests", "errors": "errors", "places": "data_directories", "requests": "requests",
-        "server": "server", "version": "version",
-    }.items()
-}  # fmt: skip
-MOVED |= {
-    "mesh.cli.task_answers": "mesh.tasks.control",
-    "mesh.external_agents": "mesh.node",
-    "mesh.hosting": "mesh.node",
-    "mesh.state.config": "mesh.base.state_config",
-    "sim.checkers.convergence": "sim.convergence",
-    "sim.checkers.verdict": "sim.base.verdict",
-}
+TRANSPORT = Path(__file__).parents[1] / "transport" / "__init__.py"
 INSIDE = frozenset({"gossamer", "mesh", "crdt", "sim", "dataclasses"})  # where no program is warned
 
 
-class _Old(Loader):
-    def __init__(self, new: str) -> None:
+def present_path(module: str) -> str:
+    """Where a module of an earlier release is now. Any other name is returned as it is."""
+    prefix = module
+    while prefix and prefix not in OLD_PATHS:
+        prefix = prefix.rpartition(".")[0]
+    return OLD_PATHS[prefix] + module.removeprefix(prefix) if prefix else module
+
+
+class _Alias(Loader):
+    """Loads an old path as the very module of the new one, so that both have the same classes."""
+
+    def __init__(self, new: str, *, warns: bool) -> None:
         self._new = new
+        self._warns = warns
 
     def create_module(self, spec: ModuleSpec) -> None:
         return None
 
     def exec_module(self, module: ModuleType) -> None:
-        warnings.warn(f"{module.__name__} is now {self._new}", DeprecationWarning, stacklevel=2)
-        sys.modules[module.__name__] = import_module(self._new)
+        new = import_module(self._new)
+        if hasattr(module, "__path__"):
+            # A package keeps its empty path. With that of the new package, Python would load each module again.
+            vars(module).update(__getattr__=partial(getattr, new), __all__=new.__all__)
+            return
+        if self._warns:
+            warnings.warn(f"{module.__name__} is now {self._new}", DeprecationWarning, stacklevel=2)
+        sys.modules[module.__name__] = new
 
 
-class _Moved:
+class _Finder:
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        if fullname in MOVED:
-            return ModuleSpec(fullname, _Old(MOVED[fullname]))
-        if any(each.startswith(f"{fullname}.") for each in MOVED):
-            return ModuleSpec(fullname, None, is_package=True)
-        package, _, name = fullname.rpartition(".")
-        new = RENAMED.get(package, {}).get(name)
-        if new is not None:
-            return ModuleSpec(fullname, _Old(f"{package}.{new}"))
-        if package in PACKAGES:
-            for folder in path or ():
-                for home in Path(folder).glob(f"*/{name}.py"):
-                    return ModuleSpec(fullname, _Old(f"{package}.{home.parent.name}.{name}"))
-        return None
+        if fullname == "mesh.transport":  # a source tree without the symbolic link
+            return spec_from_file_location(fullname, TRANSPORT)
+        # Our ``transport`` is a second name that stays. Unlike a program's package of that name, it has no path.
+        is_transport = fullname.startswith("transport.") and not path
+        new = present_path(f"mesh.{fullname}" if is_transport else fullname)
+        if new == fullname or (found := find_spec(new)) is None:
+            return None
+        loader = _Alias(new, warns=new != f"mesh.{fullname}")
+        return ModuleSpec(
+            fullname, loader, origin=found.origin, is_package=found.submodule_search_locations is not None
+        )
 
 
-sys.meta_path.append(_Moved())
+sys.meta_path.append(_Finder())
 
 T = TypeVar("T")
 

@@ -52,14 +52,14 @@ __all__ = [
 ]
 
 if TYPE_CHECKING:
-    import mesh.agents.errors
-    import mesh.agents.events
     import mesh.base.errors
-    import mesh.keepers.errors
     import mesh.protocol.facts
-    import mesh.records.errors
-    import mesh.records.events
-    import mesh.tasks.errors
+    import mesh.storage.errors
+    import mesh.storage.records.errors
+    import mesh.storage.records.events
+    import mesh.work.agents.errors
+    import mesh.work.quotas.events
+    import mesh.work.tasks.errors
     from crdt.core.errors import (
         BoundExceeded,
         ChangeTooLarge,
@@ -70,17 +70,11 @@ if TYPE_CHECKING:
         TypeClash,
     )
     from mesh.agent_types import Agent
-    from mesh.agents.call import Call
-    from mesh.agents.conversation import Conversation
-    from mesh.agents.errors import *  # noqa: F403
-    from mesh.agents.events import *  # noqa: F403
-    from mesh.agents.records import AgentRecord
     from mesh.base import errors as errors
     from mesh.base.errors import *  # noqa: F403
     from mesh.base.state_config import StateConfig
     from mesh.core.config import NodeConfig
     from mesh.core.membership import Member
-    from mesh.keepers.errors import *  # noqa: F403
     from mesh.messaging.calls.hooks import CallInfo
     from mesh.messaging.config import MessagingConfig
     from mesh.messaging.content.metadata import Trace
@@ -92,34 +86,40 @@ if TYPE_CHECKING:
     from mesh.protocol.facts import *  # noqa: F403
     from mesh.protocol.reasons import DropReason
     from mesh.protocol.stack import StackConfig
-    from mesh.records.errors import *  # noqa: F403
-    from mesh.records.events import *  # noqa: F403
     from mesh.state.space import Space
     from mesh.state.store import Store
-    from mesh.tasks.context import TaskContext
-    from mesh.tasks.errors import *  # noqa: F403
-    from mesh.tasks.handle import TaskHandle
-    from mesh.tasks.listing import TaskSummary
-    from mesh.tasks.status import TaskEvent
+    from mesh.storage.errors import *  # noqa: F403
+    from mesh.storage.records.errors import *  # noqa: F403
+    from mesh.storage.records.events import *  # noqa: F403
     from mesh.transport.config import DialerConfig
     from mesh.transport.errors import Misuse
     from mesh.transport.identity import NodeId
     from mesh.transport.lanes import LanesConfig
+    from mesh.work.agents.call import Call
+    from mesh.work.agents.conversation import Conversation
+    from mesh.work.agents.errors import *  # noqa: F403
+    from mesh.work.agents.records import AgentRecord
+    from mesh.work.quotas.events import *  # noqa: F403
+    from mesh.work.tasks.context import TaskContext
+    from mesh.work.tasks.errors import *  # noqa: F403
+    from mesh.work.tasks.handle import TaskHandle
+    from mesh.work.tasks.listing import TaskSummary
+    from mesh.work.tasks.status import TaskEvent
 
     __all__ += mesh.base.errors.__all__
-    __all__ += mesh.agents.errors.__all__
-    __all__ += mesh.agents.events.__all__
-    __all__ += mesh.records.events.__all__
-    __all__ += mesh.tasks.errors.__all__
-    __all__ += mesh.keepers.errors.__all__
-    __all__ += mesh.records.errors.__all__
+    __all__ += mesh.work.agents.errors.__all__
+    __all__ += mesh.work.quotas.events.__all__
+    __all__ += mesh.storage.records.events.__all__
+    __all__ += mesh.work.tasks.errors.__all__
+    __all__ += mesh.storage.errors.__all__
+    __all__ += mesh.storage.records.errors.__all__
     __all__ += mesh.protocol.facts.__all__
 else:
     _HOMES = {
-        "Agent": "mesh.agents.agent",
-        "AgentRecord": "mesh.agents.records",
-        "Call": "mesh.agents.call",
-        "Conversation": "mesh.agents.conversation",
+        "Agent": "mesh.work.agents.agent",
+        "AgentRecord": "mesh.work.agents.records",
+        "Call": "mesh.work.agents.call",
+        "Conversation": "mesh.work.agents.conversation",
         "CallInfo": "mesh.messaging.calls.hooks",
         "DeadLetter": "mesh.messaging.durable.message",
         "DialerConfig": "mesh.transport.config",
@@ -140,17 +140,17 @@ else:
         "StateConfig": "mesh.base.state_config",
         "Store": "mesh.state.store",
         "Subscription": "mesh.messaging.topics.subscription",
-        "TaskContext": "mesh.tasks.context",
-        "TaskEvent": "mesh.tasks.status",
-        "TaskHandle": "mesh.tasks.handle",
-        "TaskSummary": "mesh.tasks.listing",
+        "TaskContext": "mesh.work.tasks.context",
+        "TaskEvent": "mesh.work.tasks.status",
+        "TaskHandle": "mesh.work.tasks.handle",
+        "TaskSummary": "mesh.work.tasks.listing",
         "TopicMessage": "mesh.messaging.topics.subscription",
         "Trace": "mesh.messaging.content.metadata",
     }
     _HOMES |= {name: "crdt.core.errors" for name in __all__ if name not in _HOMES}
     _MODULES = (  # all that their ``__all__`` names
-        "mesh.base.errors", "mesh.protocol.facts", "mesh.agents.errors", "mesh.tasks.errors", "mesh.keepers.errors",
-        "mesh.records.errors", "mesh.agents.events", "mesh.records.events",
+        "mesh.base.errors", "mesh.protocol.facts", "mesh.work.agents.errors", "mesh.work.tasks.errors",
+        "mesh.storage.errors", "mesh.storage.records.errors", "mesh.work.quotas.events", "mesh.storage.records.events",
     )  # fmt: skip
     del __all__  # ``import *`` asks ``__getattr__`` for it, and gets all that type checkers see
 

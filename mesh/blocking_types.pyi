@@ -25,13 +25,13 @@ from crdt.types.register import Register
 from crdt.types.text import Text
 from datetime import datetime
 from datetime import timedelta
-from mesh.adapters.archive.history import ArchiveList
-from mesh.adapters.bridges.broker import Broker
-from mesh.adapters.bridges.flow import RouteCounts
+from mesh.integrations.archive.history import ArchiveList
+from mesh.integrations.brokers.broker import Broker
+from mesh.integrations.brokers.flow import RouteCounts
 from mesh.agent_types import Agent
-from mesh.agents.conversation import Conversation
-from mesh.agents.pools import Pool
-from mesh.agents.records import AgentRecord
+from mesh.work.agents.conversation import Conversation
+from mesh.work.agents.pools import Pool
+from mesh.work.agents.records import AgentRecord
 from mesh.consensus.group.status import Voter
 from mesh.consensus.group.status import VoterGroup
 from mesh.consensus.recipes.keys import KeyEntry
@@ -43,11 +43,11 @@ from mesh.core.membership import Member
 from mesh.core.messenger import Answer
 from mesh.core.messenger import MessageHandlerT
 from mesh.core.messenger import RequestHandlerT
-from mesh.gateway.backends.base import Backend
-from mesh.gateway.backends.base import Message
-from mesh.gateway.backends.base import Reply
-from mesh.keepers.blobs import BlobRef
-from mesh.keepers.blobs import Data
+from mesh.integrations.gateway.backends.base import Backend
+from mesh.integrations.gateway.backends.base import Message
+from mesh.integrations.gateway.backends.base import Reply
+from mesh.storage.blobs.blobs import BlobRef
+from mesh.storage.blobs.blobs import Data
 from mesh.messaging.calls.hooks import Hook
 from mesh.messaging.content.part import Part
 from mesh.messaging.content.trace import Cause
@@ -61,20 +61,20 @@ from mesh.node import Node
 from mesh.protocol.facts import Fact
 from mesh.state.members.quorum import Level
 from mesh.state.replica.rejected_writes import LostWrite
-from mesh.tasks.context import P
-from mesh.tasks.context import T as T__
-from mesh.tasks.entries import Priority
-from mesh.tasks.handle import Result
-from mesh.tasks.handle import T as T_
-from mesh.tasks.head import State
-from mesh.tasks.listing import TaskList
-from mesh.tasks.status import Status
-from mesh.tasks.status import TaskEvent
-from mesh.tasks.step_options import P as P_
-from mesh.tasks.step_options import T as T___
+from mesh.work.tasks.context import P
+from mesh.work.tasks.context import T as T__
+from mesh.work.tasks.entries import Priority
+from mesh.work.tasks.handle import Result
+from mesh.work.tasks.handle import T as T_
+from mesh.work.tasks.head import State
+from mesh.work.tasks.listing import TaskList
+from mesh.work.tasks.status import Status
+from mesh.work.tasks.status import TaskEvent
+from mesh.work.tasks.step_options import P as P_
+from mesh.work.tasks.step_options import T as T___
 from mesh.transport.identity import NodeId
 from mesh.trust.principal import Principal
-from mesh.work import T
+from mesh.shared_methods import T
 from os import PathLike
 from pathlib import Path
 from ssl import SSLContext

@@ -16,26 +16,26 @@ from typing import TYPE_CHECKING, Self, cast
 from mesh.base.durations import positive_seconds
 from mesh.base.errors import Closed
 from mesh.base.secret_file import given_secret
+from mesh.control.client import local_node
+from mesh.control.client.background import Background
+from mesh.control.client.blobs import RemoteBlobs
+from mesh.control.client.calls import RemoteAgents
+from mesh.control.client.connection import Connection
+from mesh.control.client.failover import TIMEOUT_S, Locate, Memory, locate_by_address
+from mesh.control.client.tasks import RemoteTasks
 from mesh.core.blocking import Blocking
 from mesh.core.membership import Member
-from mesh.remote import local_node
-from mesh.remote.background import Background
-from mesh.remote.blobs import RemoteBlobs
-from mesh.remote.calls import RemoteAgents
-from mesh.remote.connection import Connection
-from mesh.remote.failover import TIMEOUT_S, Locate, Memory, locate_by_address
-from mesh.remote.tasks import RemoteTasks
+from mesh.shared_methods import Work
 from mesh.transport.base import Env
 from mesh.transport.identity import ED25519
 from mesh.transport.system import host_name
 from mesh.trust.invite import Invite
-from mesh.work import Work
 
 if TYPE_CHECKING:
-    from mesh.adapters.registries.registry import Registry
     from mesh.blocking_types import BlockingClient
     from mesh.consensus.recipes.service import Service
-    from mesh.keepers.blobs import Blobs
+    from mesh.integrations.registries.registry import Registry
+    from mesh.storage.blobs.blobs import Blobs
 
 
 class Client(Work):
@@ -176,7 +176,7 @@ class Client(Work):
 
     def _service(self) -> Service:
         if (connection := self._connection()).consensus is None:
-            from mesh.remote.consensus import service_of
+            from mesh.control.client.consensus import service_of
 
             connection.consensus = service_of(connection, self._name)
         return connection.consensus

@@ -6,21 +6,21 @@ from collections.abc import Awaitable
 from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
-from mesh.agents.errors import NotPrivate
-from mesh.agents.extension import AgentsExtension
-from mesh.agents.pools import Pool, pools
-from mesh.agents.quota import Quota
-from mesh.agents.quota_service import QuotaExtension
-from mesh.agents.records import AgentRecord, check_word
 from mesh.base.durations import to_seconds
 from mesh.core.node import CoreNode
-from mesh.keepers.extension import KeepersExtension
 from mesh.messaging.topics.subscription import Subscription
 from mesh.state.space import Space
+from mesh.storage.blobs.extension import KeepersExtension
 from mesh.trust.policy import USE_QUOTAS, Need
+from mesh.work.agents.errors import NotPrivate
+from mesh.work.agents.extension import AgentsExtension
+from mesh.work.agents.pools import Pool, pools
+from mesh.work.agents.records import AgentRecord, check_word
+from mesh.work.quotas.extension import QuotaExtension
+from mesh.work.quotas.quota import Quota
 
 if TYPE_CHECKING:
-    from mesh.keepers.blobs import Blobs
+    from mesh.storage.blobs.blobs import Blobs
 
 
 class Namespace:
@@ -73,7 +73,7 @@ class Namespace:
     @property
     def blobs(self) -> Blobs:
         """Like ``Node.blobs``. A private namespace has blobs of its own; any other shares those of the mesh."""
-        from mesh.keepers.blobs import for_namespace
+        from mesh.storage.blobs.blobs import for_namespace
 
         return for_namespace(KeepersExtension.of(self._node).within(self.name).shards.blobs, self.name)
 

@@ -17,11 +17,6 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast, overload
 
 from crdt import Map
 from gossamer.moved import warn_renamed
-from mesh.adapters.archive.extension import ArchiveExtension
-from mesh.adapters.base.extension import AdaptersExtension
-from mesh.adapters.bridges.extension import BridgesExtension
-from mesh.agents.extension import CALL_S, AgentsExtension
-from mesh.agents.quota_service import QuotaExtension
 from mesh.audit.extension import AuditExtension
 from mesh.base.durations import to_seconds
 from mesh.consensus.extension import ConsensusExtension
@@ -29,37 +24,42 @@ from mesh.control.extension import ClientsExtension
 from mesh.core.config import NodeConfig
 from mesh.core.holders_extension import HoldersExtension
 from mesh.core.node import DEFAULT_MESH, CoreNode
-from mesh.gateway.extension import GatewayExtension
-from mesh.keepers.extension import KeepersExtension
-from mesh.metrics.extension import MetricsExtension
-from mesh.private.extension import PrivacyExtension
-from mesh.records.extension import RecordsExtension
-from mesh.tasks.extension import TasksExtension
-from mesh.tracing.extension import TracingExtension
+from mesh.integrations.archive.extension import ArchiveExtension
+from mesh.integrations.brokers.extension import BridgesExtension
+from mesh.integrations.connections.extension import AdaptersExtension
+from mesh.integrations.gateway.extension import GatewayExtension
+from mesh.observe.metrics.extension import MetricsExtension
+from mesh.observe.tracing.extension import TracingExtension
+from mesh.observe.web.extension import WebExtension
+from mesh.shared_methods import Work
+from mesh.storage.blobs.extension import KeepersExtension
+from mesh.storage.records.extension import RecordsExtension
 from mesh.transport.address import read_advertised, read_join
 from mesh.transport.base import Discovery, Env
-from mesh.web.extension import WebExtension
-from mesh.work import Work
+from mesh.work.agents.extension import CALL_S, AgentsExtension
+from mesh.work.private.extension import PrivacyExtension
+from mesh.work.quotas.extension import QuotaExtension
+from mesh.work.tasks.extension import TasksExtension
 
 if TYPE_CHECKING:
     from pathlib import Path
     from ssl import SSLContext
 
-    from mesh.adapters.archive.history import ArchiveList
-    from mesh.adapters.archive.interface import Archive
-    from mesh.adapters.bridges.broker import Broker
-    from mesh.adapters.bridges.route import Route
-    from mesh.adapters.registries.registry import Registry
     from mesh.agent_types import Agent
-    from mesh.agents.agent import Agent as AnyAgent
     from mesh.blocking_types import BlockingNode
     from mesh.consensus.group.voters import Voters
     from mesh.consensus.recipes.service import Service
-    from mesh.gateway.backends.base import Backend
-    from mesh.gateway.backends.remote import Remote
-    from mesh.keepers.blobs import Blobs
+    from mesh.integrations.archive.history import ArchiveList
+    from mesh.integrations.archive.interface import Archive
+    from mesh.integrations.brokers.broker import Broker
+    from mesh.integrations.brokers.route import Route
+    from mesh.integrations.gateway.backends.base import Backend
+    from mesh.integrations.gateway.backends.remote import Remote
+    from mesh.integrations.registries.registry import Registry
     from mesh.namespace import Namespace
-    from mesh.tasks.engine import Engine
+    from mesh.storage.blobs.blobs import Blobs
+    from mesh.work.agents.agent import Agent as AnyAgent
+    from mesh.work.tasks.engine import Engine
 
 A = TypeVar("A", bound="AnyAgent")
 
@@ -160,8 +160,8 @@ class Node(CoreNode, Work):
         ArchiveExtension.of(self).configure(archive, data=self._data, mirror=mirror, calls=archive_calls)
         self._advertised = read_advertised(advertise or ())
         if registries:
-            from mesh.adapters.registries.extension import RegistriesExtension
-            from mesh.adapters.registries.source import Source
+            from mesh.integrations.registries.extension import RegistriesExtension
+            from mesh.integrations.registries.source import Source
 
             RegistriesExtension.of(self).sources, self._joins = Source.all_of(registries), True
         if consensus is not None:

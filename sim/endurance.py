@@ -21,7 +21,7 @@ from sim.world import World
 
 if TYPE_CHECKING:
     from mesh import Agent, TaskContext, TaskHandle
-    from mesh.agents.task_function import TaskFunction
+    from mesh.work.agents.task_function import TaskFunction
 
 T = TypeVar("T")
 Fault: TypeAlias = Literal["kill", "cut", "freeze"]
@@ -133,7 +133,7 @@ class _Observer:
     def watching(self, agent: Agent, made: TaskFunction) -> Iterator[None]:
         """In this block the nodes of ``agent`` run the function through this observer."""
         from mesh import TaskContext
-        from mesh.agents import threads
+        from mesh.core import function_threads as threads
 
         def call_plain(**named: Any) -> Any:
             self._reach("at its start")
@@ -160,7 +160,7 @@ class _Observer:
         self.on_point(len(self.points) - 1)
 
     def _wrap(self, context: TaskContext, owner: tuple[int, str]) -> None:
-        from mesh.tasks.attempt import STEP
+        from mesh.work.tasks.attempt import STEP
 
         called, replayed = self.called.setdefault(owner, set()), self.replayed.setdefault(owner, [])
 
@@ -233,7 +233,7 @@ class _Trial:
     def run(self, fault: Fault | None = None, point: int = -1) -> _Outcome:
         """One run, in which the owner has ``fault`` at the point of that number."""
         from mesh import MeshError
-        from mesh.tasks.errors import UnfitValue
+        from mesh.work.tasks.errors import UnfitValue
 
         victim: list[SimNode] = []
         reached = asyncio.Event()

@@ -6,9 +6,9 @@ from __future__ import annotations
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Protocol
 
-from mesh.agents.extension import AgentsExtension
-from mesh.keepers.extension import KeepersExtension
-from mesh.records.extension import RecordsExtension
+from mesh.storage.blobs.extension import KeepersExtension
+from mesh.storage.records.extension import RecordsExtension
+from mesh.work.agents.extension import AgentsExtension
 
 if TYPE_CHECKING:
     from mesh.base.dispatch import Handled
@@ -160,7 +160,7 @@ def added(node: Any) -> list[Any]:
 
 # Kept records
 def records(node: Any) -> Any:
-    """The kept records of a node: ``mesh.keepers.base.Records``."""
+    """The kept records of a node: ``mesh.storage.blobs.base.Records``."""
     return KeepersExtension.of(node).shards.records
 
 
@@ -192,7 +192,7 @@ def announce(node: Any, status: str) -> None:
 
 
 def keeping(node: Any) -> Any:
-    """The shards of a node: ``mesh.keepers.shards.Shards``."""
+    """The shards of a node: ``mesh.storage.blobs.shards.Shards``."""
     return KeepersExtension.of(node).shards
 
 

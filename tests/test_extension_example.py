@@ -15,7 +15,7 @@ from click.testing import CliRunner
 
 from gossamer import Agent, Closed, Node
 from gossamer.sim import World
-from mesh.cli import message_commands
+from mesh.cli.commands import messages as message_commands
 from mesh.control.connection import Client
 from mesh.control.server import ControlServer
 from mesh.core.extension import Extension
@@ -87,7 +87,7 @@ def test_an_extension_that_fails_or_hangs_in_a_stop_holds_up_no_other(phase: str
 
 async def test_its_command_reaches_it_and_its_metric_is_shown(greeting_node, tmp_path: Path) -> None:
     cli = dict(vars(message_commands))
-    exec(BLOCKS["mesh/cli/message_commands.py"], cli)
+    exec(BLOCKS["mesh/cli/commands/messages.py"], cli)
 
     def status() -> dict:
         with Client(tmp_path) as client:

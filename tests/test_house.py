@@ -35,29 +35,31 @@ CORES = (
     "transport/config.py", "transport/spool.py",
     "mesh/core/config.py", "mesh/base/state_config.py", "mesh/messaging/config.py", "mesh/messaging/topics/pattern.py",
     "mesh/messaging/topics/window.py", "mesh/base/errors.py", "mesh/base/messages.py",
-    "mesh/base/dispatch.py", "mesh/base/node_names.py", "mesh/base/wire.py",
+    "mesh/base/stored_names.py", "mesh/base/dispatch.py", "mesh/base/node_names.py", "mesh/base/wire.py",
     "mesh/state/holders/placement.py", "mesh/state/holders/audience.py", "mesh/messaging/topics/runs.py",
     "mesh/protocol/*", "mesh/consensus/raft/*", "mesh/consensus/base/backend.py", "mesh/consensus/base/errors.py",
-    "mesh/records/errors.py", "mesh/keepers/errors.py",
+    "mesh/storage/records/errors.py", "mesh/storage/errors.py",
     *(f"mesh/consensus/group/{each}.py" for each in ("machine", "wire", "sessions")),
     *(f"mesh/consensus/embedded/{each}.py" for each in ("wire", "history", "store", "machine")),
-    *(f"mesh/web/{each}.py" for each in ("topology", "excerpts", "json_values")),
+    *(f"mesh/observe/web/{each}.py" for each in ("topology", "excerpts", "json_values")),
     "mesh/messaging/calls/idempotency.py", "mesh/messaging/content/metadata.py",
-    *(f"mesh/tasks/{each}.py" for each in ("entries", "status", "decisions", "replay", "queue", "wire", "errors")),
-    "mesh/tasks/failures.py", "mesh/tasks/pace.py", "mesh/tasks/timeline.py", "mesh/tasks/child_records.py",
-    "mesh/tasks/head.py",
-    *(f"mesh/adapters/archive/{each}.py" for each in ("errors", "interface", "items", "columns", "sql")),
-    "mesh/adapters/base/errors.py", "mesh/base/archive_config.py", "mesh/base/audit_config.py",
+    *(f"mesh/work/tasks/{each}.py" for each in ("entries", "status", "decisions", "replay", "queue", "wire", "errors")),
+    "mesh/work/tasks/failures.py",
+    "mesh/work/tasks/pace.py", "mesh/work/tasks/timeline.py", "mesh/work/tasks/child_records.py",
+    "mesh/work/tasks/head.py",
+    *(f"mesh/integrations/archive/{each}.py" for each in ("errors", "interface", "items", "columns", "sql")),
+    "mesh/base/urls/errors.py", "mesh/base/archive_config.py", "mesh/base/audit_config.py",
     *(f"mesh/audit/{each}.py" for each in ("chain", "witness", "flood")),
     "mesh/trust/principal.py", "mesh/trust/statements.py",
-    "mesh/agents/cron.py", "mesh/tracing/tree.py", "mesh/records/log.py", "mesh/records/wire.py",
-    *(f"mesh/keepers/{each}.py" for each in ("base", "wire", "log", "chunks")),
+    "mesh/work/agents/cron.py",
+    "mesh/observe/tracing/tree.py", "mesh/storage/records/log.py", "mesh/storage/records/wire.py",
+    *(f"mesh/storage/blobs/{each}.py" for each in ("base", "wire", "log", "chunks")),
     "mesh/state/base/records.py", "mesh/state/base/early_frames.py", "mesh/state/disk/pieces.py",
     *(f"mesh/state/replica/{each}.py" for each in ("state", "actions", "log", "fork_proof", "snapshot", "replay")),
     *(f"mesh/state/replica/{each}.py" for each in ("forks", "backup", "own_log", "retirement", "rejected_writes")),
     *(f"mesh/state/replica/{each}.py" for each in ("base", "folding", "bridge", "spooled_logs")),
     *(f"mesh/state/replica/{each}.py" for each in ("new_document", "joining", "rebuilding", "divergence")),
-    "mesh/core/diagnosis.py", "mesh/cli/values.py", "mesh/base/escaping.py", "mesh/base/error_texts.py",
+    "mesh/core/diagnosis.py", "mesh/cli/output/values.py", "mesh/base/escaping.py", "mesh/base/error_texts.py",
 )  # fmt: skip
 
 # Named by a core only as a type of what it is given; a draw from the global generator is caught as a call.
@@ -67,23 +69,24 @@ CORE_NEVER = frozenset(
 
 # The world beside ``Env``: clocks, randomness, threads. Only its two implementations hold the door.
 DOORS = (
-    "mesh/cli/guard.py", "mesh/cli/held_command.py",  # they supervise real processes, and never run in a world
+    "mesh/cli/process/guard.py",
+    "mesh/cli/process/held_command.py",  # they supervise real processes, and never run in a world
     "transport/system/__init__.py", "transport/threads.py", "transport/host_names.py", "sim/*",
-    "transport/switch_interval.py", "mesh/agents/threads.py",
+    "transport/switch_interval.py", "mesh/core/function_threads.py",
     "mesh/core/reserved_loop.py",  # for threads of the program, which the simulator does not have
-    "mesh/client.py", "mesh/remote/background.py",  # the same
-    "mesh/cli/stopping.py",  # the time between two signals, also while the loop is blocked
-    "mesh/cli/logs.py", "mesh/cli/json_logs.py",  # which thread of the program prints, or has crashed
-    "mesh/cli/output_thread.py",  # how long a real reader is waited for
-    "mesh/cli/times.py",  # what `--since 1d` means now
-    "mesh/gateway/http/tls.py",  # whether a certificate has expired
-    "mesh/gateway/http/token_file.py",  # how long ago a real file has changed
-    "mesh/gateway/http/provider_keys.py",  # how old the keys of a real provider are
-    "mesh/gateway/http/refusal_log.py",  # the rate of a real server's log
-    "mesh/gateway/mcp/transports.py",  # a thread reads the error output of a real process
-    "mesh/tracing/pipeline.py",  # threads send the last spans to a real collector
-    "mesh/adapters/base/worker.py",  # a thread for the client library of a real server
-    "mesh/tasks/values.py", "mesh/tasks/failures.py",  # import the class UUID, and generate none
+    "mesh/client.py", "mesh/control/client/background.py",  # the same
+    "mesh/cli/process/stopping.py",  # the time between two signals, also while the loop is blocked
+    "mesh/cli/output/logs.py", "mesh/cli/output/json_logs.py",  # which thread of the program prints, or has crashed
+    "mesh/cli/output/thread.py",  # how long a real reader is waited for
+    "mesh/cli/input/times.py",  # what `--since 1d` means now
+    "mesh/base/http/tls.py",  # whether a certificate has expired
+    "mesh/base/http/token_file.py",  # how long ago a real file has changed
+    "mesh/integrations/gateway/http/provider_keys.py",  # how old the keys of a real provider are
+    "mesh/base/http/refusal_log.py",  # the rate of a real server's log
+    "mesh/integrations/mcp/transports.py",  # a thread reads the error output of a real process
+    "mesh/observe/tracing/pipeline.py",  # threads send the last spans to a real collector
+    "mesh/integrations/connections/worker.py",  # a thread for the client library of a real server
+    "mesh/work/tasks/values.py", "mesh/work/tasks/failures.py",  # import the class UUID, and generate none
 )  # fmt: skip
 WORLD_MODULES = frozenset({"time", "uuid", "secrets", "threading", "concurrent", "multiprocessing"})
 WORLD_CALLS = ("os.urandom", "os.getrandom", "datetime.now", "datetime.utcnow", "date.today", "asyncio.to_thread")
@@ -286,9 +289,22 @@ def folder_imports() -> dict[str, dict[str, str]]:
     return found
 
 
-def test_no_two_folders_import_each_other_in_a_circle() -> None:
+def part_imports() -> dict[str, dict[str, str]]:
+    """The same for the folders directly under ``mesh/``, each with all that is below it."""
+    found: dict[str, dict[str, str]] = {}
+    for folder, imported in folder_imports().items():
+        here = "/".join(Path(folder).parts[:2])
+        for other, place in imported.items():
+            there = "/".join(Path(other).parts[:2])
+            if here != there and here.startswith("mesh/") and there.startswith("mesh/"):
+                found.setdefault(here, {}).setdefault(there, place)
+    return found
+
+
+@pytest.mark.parametrize("graph", [folder_imports, part_imports])
+def test_no_two_folders_import_each_other_in_a_circle(graph) -> None:
     """A folder and its parent are two folders. Type annotations count too: a reader follows them."""
-    direct = folder_imports()
+    direct = graph()
     reached = {folder: set(direct[folder]) for folder in direct}
     for middle in reached:
         for folder in reached:
@@ -342,16 +358,18 @@ def test_every_package_says_what_it_is_for() -> None:
 
 
 PLAIN_ENGLISH = (
-    "mesh/adapters/*",
-    "mesh/web/*",
+    "mesh/integrations/*",
+    "mesh/observe/web/*",
     "mesh/audit/*",
-    "mesh/remote/*",
-    "mesh/agents/*",
+    "mesh/work/agents/*",
     "mesh/cli/*",
     "mesh/control/*",
-    "mesh/gateway/*",
-    "mesh/keepers/*",
-    "mesh/tracing/*",
+    "mesh/work/quotas/*",
+    "mesh/base/http/*",
+    "mesh/base/urls/*",
+    "mesh/base/values/*",
+    "mesh/storage/blobs/*",
+    "mesh/observe/tracing/*",
     "mesh/consensus/raft/*",
 )  # add a folder once it passes
 UNUSUAL_WORDS = {  # and what to write instead

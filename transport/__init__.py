@@ -5,12 +5,11 @@
 ``dialer`` keeps one link to each peer. The modules are the public names: import from them, so that a command that needs
 one does not load all.
 
-It is imported as ``mesh.transport``, a link to this folder, since a program may have a ``transport.py`` of its own.
-Programs written for 0.1 can go on to import ``transport``: it gives the same modules.
+It is imported as ``mesh.transport``, since a program may have a ``transport.py`` of its own. A checkout has a link
+there, and the wheel has the modules. Programs for 0.1 can still import ``transport``: it gives the same modules.
 """
 
 import importlib
-import sys
 
 import gossamer.moved  # noqa: F401
 
@@ -18,6 +17,6 @@ __all__ = ["base", "codec", "dialer", "errors", "frame", "handshake", "identity"
            "mesh_keys", "opening"]  # fmt: skip
 
 if __name__ == "transport":
+    __path__ = []  # Python then finds no module here, and ``gossamer.moved`` gives it those of ``mesh.transport``
     for _name in __all__:
-        sys.modules[f"transport.{_name}"] = importlib.import_module(f"mesh.transport.{_name}")
-    sys.modules["transport"] = importlib.import_module("mesh.transport")
+        importlib.import_module(f"transport.{_name}")

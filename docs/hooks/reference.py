@@ -22,8 +22,8 @@ from mkdocs.structure.files import File, Files
 
 import gossamer
 from gossamer.sim import World
-from mesh.gateway.http.open_requests import OpenRequests
-from mesh.metrics.exposition import PREFIX
+from mesh.integrations.gateway.http.open_requests import OpenRequests
+from mesh.observe.metrics.exposition import PREFIX
 
 MODULES = ("gossamer", "gossamer.sim", "gossamer.crdt", "gossamer.a2a", "gossamer.mcp")
 PACKAGES = ("crdt", "mesh", "sim", "transport")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import click
 
 from gossamer.bench.__main__ import BENCHES, run
-from mesh.cli.group import Command
+from mesh.cli.input.group import Command
 
 
 @click.command("bench", cls=Command)

@@ -18,7 +18,7 @@ UNWRITABLE = frozenset((errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errn
 
 def run(arguments: list[str] | None = None) -> int:
     """Run one command and return its exit code: 0 success, 1 failure, 2 wrong usage, 3 no node, 130 interrupted."""
-    from mesh.cli.output import complain
+    from mesh.cli.output.printer import complain
 
     stdout = sys.stdout
     try:
@@ -28,7 +28,7 @@ def run(arguments: list[str] | None = None) -> int:
     except KeyboardInterrupt:
         return INTERRUPTED  # commands that normally end by Ctrl-C (up, watch) catch it and return 0
     except (BrokenPipeError, SystemExit) as ended:
-        from mesh.cli.logs import json_streams
+        from mesh.cli.output.logs import json_streams
 
         if isinstance(ended, SystemExit) and sys.stdout in (stdout, *(json_streams() or ())):
             raise
@@ -46,9 +46,9 @@ def run(arguments: list[str] | None = None) -> int:
 def _run(arguments: list[str] | None) -> int:
     import click
 
-    from mesh.cli.commands import gossamer
-    from mesh.cli.output import complain
-    from mesh.cli.values import ValueUnreadable
+    from mesh.cli.commands.root import gossamer
+    from mesh.cli.output.printer import complain
+    from mesh.cli.output.values import ValueUnreadable
     from mesh.control.errors import ControlError
 
     try:

@@ -9,10 +9,10 @@ from contextlib import aclosing
 from pathlib import Path
 from typing import Any
 
+from mesh.base.version import own_version
 from mesh.control import data_directories
 from mesh.control.connection import ANSWER_BYTES_MAX, LENGTH, REQUEST_BYTES_MAX, pack, result, unknown_to_node, unpack
 from mesh.control.errors import ConnectionLost, NoNode, Unanswered, UnknownRequest
-from mesh.control.version import own_version
 
 
 class AsyncClient:

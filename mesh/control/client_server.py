@@ -8,11 +8,11 @@ from typing import Any
 
 import msgspec
 
+from mesh.base.error_values import EXPECTED, to_value
 from mesh.base.errors import Busy, Closed
 from mesh.base.loggers import escaping_logger
 from mesh.control import requests
 from mesh.control.authorization import authorized
-from mesh.control.error_values import EXPECTED, to_value
 from mesh.control.session import QUEUED_BYTES_MAX, Channel, Kind, Lost, Session
 from mesh.core.control_request import ControlRequest, ControlStream, ControlUpload, NotSo
 from mesh.core.extension import Context, Extension

@@ -27,9 +27,9 @@ from typing import TYPE_CHECKING, Any
 
 import msgpack
 
+from mesh.base.version import own_version
 from mesh.control import data_directories
 from mesh.control.errors import ConnectionLost, ControlError, NoNode, Refused, Unanswered, UnknownRequest
-from mesh.control.version import own_version
 
 if TYPE_CHECKING:
     from typing import Self

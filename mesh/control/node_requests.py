@@ -10,11 +10,11 @@ from typing import Annotated, Any
 
 from msgspec import Meta
 
-from mesh.adapters.base.extension import AdaptersExtension
 from mesh.core.control_request import ControlRequest, Name, NotSo, member
 from mesh.core.diagnosis import Finding, diagnose
 from mesh.core.extension import Extension
 from mesh.core.node import CoreNode
+from mesh.integrations.connections.extension import AdaptersExtension
 from mesh.protocol.facts import ClockAhead, Fact, PeerMisbehaved, PeerRefused
 from mesh.transport.identity import NodeId
 

@@ -15,9 +15,9 @@ from typing import Any
 
 import msgpack
 
+from mesh.base.error_values import from_value
 from mesh.base.errors import ValueRefused
 from mesh.control.connection import unpack
-from mesh.control.error_values import from_value
 from mesh.control.errors import Unanswered
 from mesh.transport.base import Lane, Link
 

@@ -153,7 +153,7 @@ class Context:
     ``remembers``: it has such addresses on its disk.
     """
 
-    namespace: str | None = None  # the private one that it serves: see ``mesh/private/context.py``
+    namespace: str | None = None  # the private one that it serves: see ``mesh/work/private/context.py``
 
     def __init__(
         self, node: CoreNode, runtime: Runtime, config: NodeConfig, exits: AsyncExitStack, *,

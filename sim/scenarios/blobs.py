@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any, Literal
 
 from mesh import KeepersUnreachable, MeshError, NodeConfig, StateConfig, UnknownBlob
-from mesh.keepers.chunks import CHUNK_BYTES
+from mesh.storage.blobs.chunks import CHUNK_BYTES
 from sim.base.verdict import Violated
 from sim.node import SimNode
 from sim.scenario import scenario

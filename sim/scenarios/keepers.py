@@ -7,8 +7,8 @@ from collections import defaultdict
 from typing import Any
 
 from mesh import MeshError, RecordFenced
-from mesh.keepers.base import COPIES, Epoch, Record, Records
-from mesh.keepers.extension import KeepersExtension
+from mesh.storage.blobs.base import COPIES, Epoch, Record, Records
+from mesh.storage.blobs.extension import KeepersExtension
 from sim.base.verdict import Violated
 from sim.node import SimNode
 from sim.scenario import scenario

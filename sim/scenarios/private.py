@@ -8,8 +8,8 @@ from contextlib import suppress
 from typing import Any
 
 from mesh import Agent, MeshError, Node, TaskContext
-from mesh.metrics.control import AgentMetrics
-from mesh.tracing.control import ListTraces
+from mesh.observe.metrics.control import AgentMetrics
+from mesh.observe.tracing.control import ListTraces
 from mesh.trust.statements import Access, Grant, Privacy, Statement, Withdrawal
 from sim.base.faults import Fault
 from sim.base.verdict import Violated

@@ -13,7 +13,7 @@ from statistics import median_low
 from typing import Any, NamedTuple
 
 from mesh import Agent, MeshError, Node, TaskContext
-from mesh.agents.extension import AgentsExtension
+from mesh.work.agents.extension import AgentsExtension
 from sim.base.verdict import Violated
 from sim.checkers.overlay import connected
 from sim.node import SimNode

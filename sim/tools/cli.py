@@ -20,8 +20,8 @@ from typing import Any
 
 import click
 
-from mesh.cli.options import PathName
-from mesh.cli.output import say
+from mesh.cli.input.options import PathName
+from mesh.cli.output.printer import say
 from sim.base.errors import SimError
 from sim.base.plan import BadReplay, Plan, load
 from sim.base.trace import json_of

@@ -6,7 +6,7 @@ import sys
 from typing import Any
 
 from mesh.base.escaping import escape_lines
-from mesh.cli.output import say
+from mesh.cli.output.printer import say
 
 
 class Bar:

@@ -17,13 +17,14 @@ import pytest
 import gossamer
 from gossamer import Agent, Call, Client, Conversation, MeshUnreachable, Node, NodeId, TaskContext
 from gossamer.sim import World
-from mesh.control import client_server, error_values
+from mesh.base import error_values
+from mesh.control import client_server
+from mesh.control.client.failover import Failover, Memory, locate_by_address
 from mesh.control.extension import ClientsExtension
-from mesh.records.records import Records
-from mesh.records.wire import Place
-from mesh.remote.failover import Failover, Memory, locate_by_address
-from mesh.tasks import client_requests
+from mesh.storage.records.records import Records
+from mesh.storage.records.wire import Place
 from mesh.transport.system import SystemEnv
+from mesh.work.tasks import client_requests
 from tests import inside
 from tests.mesh.cli.conftest import nodes  # noqa: F401
 from tests.mesh.cli.nodes import Nodes, read_until, until

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from mesh import Agent, Node
-from mesh.agents.quota import Quota
 from mesh.core.search import DISCOVERY_S, JOIN_S
+from mesh.work.quotas.quota import Quota
 from sim import World
 from sim.node import SimNode
 from sim.world import DATA

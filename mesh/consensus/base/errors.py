@@ -19,7 +19,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
 from mesh.base.errors import MeshError
-from mesh.records.errors import NoQuorum
+from mesh.storage.records.errors import NoQuorum
 from mesh.transport.identity import NodeId
 
 __all__ = [

@@ -6,8 +6,8 @@ import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-from mesh.adapters.base.errors import AdapterError
-from mesh.adapters.base.url import Url
+from mesh.base.urls.errors import AdapterError
+from mesh.base.urls.url import Url
 from mesh.consensus.base.errors import ConsensusRefused
 
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from mesh.adapters.base.errors import InvalidUrl
-from mesh.adapters.base.url import Url
+from mesh.base.urls.errors import InvalidUrl
+from mesh.base.urls.url import Url
 from mesh.transport.address import join_address
 
 FORM = "etcd://[USER@]HOST[:PORT],…[/PREFIX][?OPTION=FILE&…]"

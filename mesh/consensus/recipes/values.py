@@ -6,10 +6,10 @@ from typing import Any
 
 import msgspec
 
-from mesh.agents.values.converter import converter_of
-from mesh.agents.values.fields import fields_of
-from mesh.agents.values.plain import SCALARS, plain
 from mesh.base.errors import ValueRefused
+from mesh.base.values.converter import converter_of
+from mesh.base.values.fields import fields_of
+from mesh.base.values.plain import SCALARS, plain
 from mesh.consensus.base.backend import refused
 
 NAME_BYTES_MAX = 256

@@ -29,8 +29,8 @@ from gossamer import (
     TaskContext,
     register_archive,
 )
-from mesh.cli.history_command import history as history_command
-from mesh.cli.values import plain
+from mesh.cli.commands.history import history as history_command
+from mesh.cli.output.values import plain
 from sim import SimNode, World
 from sim.scenarios.split import everybody_sees_everybody
 from tests.mesh.adapters.archives import TEXTS, VALUE, define
@@ -108,7 +108,7 @@ def test_any_node_finds_a_task_at_once_and_after_the_mesh_has_forgotten_it(world
 
 
 def test_events_are_those_of_the_task_also_of_a_long_one(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.adapters.archive.collector.JOURNAL_BYTES_MAX", 4000)
+    monkeypatch.setattr("mesh.integrations.archive.collector.JOURNAL_BYTES_MAX", 4000)
     [node] = start(world, 1, keep=60)
     whole, cut = finish(world, node, [{"count": 12}, {"count": 12, "size": 1000}], "steps")
 
@@ -164,7 +164,7 @@ async def _call(function: Any, *arguments: Any) -> Any:
 def test_a_member_that_does_not_answer_is_named_and_pages_lose_nothing(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("mesh.adapters.archive.history.PAGE", 4)
+    monkeypatch.setattr("mesh.integrations.archive.history.PAGE", 4)
     nodes = start(world, 5)
     all = finish(world, nodes[0], range(15))
     nodes[4].pause()
@@ -296,8 +296,8 @@ def test_a_call_that_timed_out_is_archived_with_the_cause(world: World) -> None:
 
 
 def test_a_burst_of_large_calls_is_written_early(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.adapters.archive.collector.BATCH_BYTES", 1000)
-    monkeypatch.setattr("mesh.adapters.archive.collector.WAITING_BYTES_MAX", 8000)
+    monkeypatch.setattr("mesh.integrations.archive.collector.BATCH_BYTES", 1000)
+    monkeypatch.setattr("mesh.integrations.archive.collector.WAITING_BYTES_MAX", 8000)
     [node] = start(world, 1, archive_calls="bodies")
     for _ in range(5):
         world.run_in(node, node.node.call("double", "x" * 1000))

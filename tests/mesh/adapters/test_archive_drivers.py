@@ -18,9 +18,9 @@ import pytest
 from msgspec.structs import replace
 
 from gossamer import AdapterError, Archive, ArchiveQuery, ArchiveRow, InvalidUrl, MemoryArchive, Node, RowRefused, Url
-from mesh.adapters.archive.drivers import DRIVERS
-from mesh.adapters.archive.interface import KINDS, TIME_MS_MAX, HasClock
-from mesh.adapters.archive.reader import read_archive
+from mesh.integrations.archive.drivers import DRIVERS
+from mesh.integrations.archive.interface import KINDS, TIME_MS_MAX, HasClock
+from mesh.integrations.archive.reader import read_archive
 from tests.mesh.adapters.archives import DATABASES, PASSWORD, TEXTS, VALUE, database
 
 _numbers = count()

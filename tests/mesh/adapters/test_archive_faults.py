@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 
 from gossamer import Client, UnknownTask
-from mesh.cli.values import plain
+from mesh.cli.output.values import plain
 from tests.lan.lan import NEVER_S
 from tests.mesh.adapters.archives import PASSWORD, SERVERS, TEXTS, VALUE, database
 from tests.mesh.cli.nodes import Nodes, until

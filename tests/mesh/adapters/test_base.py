@@ -16,9 +16,9 @@ import pytest
 
 from gossamer import AdapterDown, AdapterError, AdapterUp, Closed, InvalidUrl, MissingExtra, Url
 from gossamer.sim import World
-from mesh.adapters.base.drivers import Drivers
-from mesh.adapters.base.supervisor import CLOSE_S, OPEN_S, PAUSE_MAX_S, PAUSE_MIN_S, Supervisor
-from mesh.adapters.base.url import without_passwords
+from mesh.base.urls.url import without_passwords
+from mesh.integrations.connections.drivers import Drivers
+from mesh.integrations.connections.supervisor import CLOSE_S, OPEN_S, PAUSE_MAX_S, PAUSE_MIN_S, Supervisor
 
 
 @pytest.mark.parametrize(
@@ -96,7 +96,7 @@ with gossamer.Node(listen="127.0.0.1:0", discovery=False):
     imported, running = (line.split() for line in done.stdout.splitlines())
     libraries = {"aio_pika", "asyncpg", "confluent_kafka", "dns", "kazoo", "pymongo", "redis"}
     assert not [each for each in imported if "adapters" in each]
-    assert not [each for each in running if each in libraries or each.startswith("mesh.adapters.registries")]
+    assert not [each for each in running if each in libraries or each.startswith("mesh.integrations.registries")]
 
 
 class Server:

@@ -171,7 +171,7 @@ async def test_the_command_runs_beside_a_node_until_a_signal(server: Redis, clie
     ("place", "words"), [("?stream=jobs", "no stream"), ("/99?stream=a", "lower number"), ("?channel=a.*", "pattern")]
 )
 async def test_a_wrong_place_names_its_remedy(server: Redis, client: Any, place: str, words: str) -> None:
-    from mesh.adapters.bridges.redis import create
+    from mesh.integrations.brokers.redis import create
 
     client.rpush("jobs", "a")
     with pytest.raises(AdapterError, match=words):
@@ -219,7 +219,7 @@ async def test_a_dead_letter_that_nobody_receives_stays_or_is_counted(server: Re
 
 
 async def test_a_full_server_has_its_own_remedy(server: Redis, client: Any) -> None:
-    from mesh.adapters.bridges.redis import create
+    from mesh.integrations.brokers.redis import create
 
     client.config_set("maxmemory", 1)
     try:

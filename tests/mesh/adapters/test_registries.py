@@ -17,11 +17,11 @@ from gossamer import (
     register_registry,
 )
 from gossamer.sim import World
-from mesh.adapters.registries.extension import WITHDRAW_S
-from mesh.adapters.registries.registry import TTL_S, from_json, to_json
-from mesh.cli.crew import listen_options
-from mesh.cli.crew_settings import NodeSettings
+from mesh.cli.process.crew import listen_options
+from mesh.cli.process.crew_settings import NodeSettings
 from mesh.control.node_requests import diagnosis
+from mesh.integrations.registries.extension import WITHDRAW_S
+from mesh.integrations.registries.registry import TTL_S, from_json, to_json
 from mesh.transport.address import read_advertised, read_join
 from sim.scenarios.split import everybody_sees_everybody
 

@@ -9,8 +9,8 @@ import pytest
 
 from gossamer import Agent, MemoryBroker, RouteStopped
 from gossamer.sim import World
-from mesh.adapters.bridges.bodies import ANYTHING, CONTENT_TYPE, JSON, decode
-from mesh.adapters.bridges.broker import Record
+from mesh.integrations.brokers.bodies import ANYTHING, CONTENT_TYPE, JSON, decode
+from mesh.integrations.brokers.broker import Record
 from tests.mesh.adapters.test_routes import Machine, bridge
 
 

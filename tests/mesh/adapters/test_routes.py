@@ -10,11 +10,11 @@ import pytest
 
 from gossamer import Agent, Fact, MemoryBroker, Record, Route, RouteCounts, RouteStopped
 from gossamer.sim import SimNode, World
-from mesh.adapters.base.url import Url
-from mesh.adapters.bridges import bodies
-from mesh.adapters.bridges.ends import BrokerEnd, Ends
-from mesh.adapters.bridges.errors import NotNow, Unusable
-from mesh.agents.parameters import Parameters
+from mesh.base.urls.url import Url
+from mesh.integrations.brokers import bodies
+from mesh.integrations.brokers.ends import BrokerEnd, Ends
+from mesh.integrations.brokers.errors import NotNow, Unusable
+from mesh.work.agents.parameters import Parameters
 
 TRACE = "0af7651916cd43dd8448eb211c80319c"
 TRACED = {"traceparent": f"00-{TRACE}-b7ad6b7169203331-01"}

@@ -296,7 +296,7 @@ def test_drained_agents_finish_and_take_no_others(world: World, mesh) -> None:
     for each, name in zip(mesh[:2], "ab", strict=True):
         each.node.add(translator(name))
     world.run_for(0.5)
-    from mesh.agents.wire import DRAIN
+    from mesh.work.agents.wire import DRAIN
 
     caller = mesh[2].node
     assert world.run(caller.request(mesh[0].name, DRAIN, True)) is True

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from mesh import Agent, Node
-from mesh.agents import directory
-from mesh.agents.extension import AgentsExtension
+from mesh.work.agents import directory
+from mesh.work.agents.extension import AgentsExtension
 from sim.node import SimNode
 from sim.scenarios.size import living, load, worker
 from sim.world import World

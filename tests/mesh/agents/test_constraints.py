@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from jsonschema import Draft202012Validator
 
-from mesh.agents.parameters import ArgumentsRefused, Parameters
+from mesh.work.agents.parameters import ArgumentsRefused, Parameters
 
 pydantic = pytest.importorskip("pydantic")
 Field = pydantic.Field

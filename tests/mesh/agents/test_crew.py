@@ -17,10 +17,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from mesh import Agent, ProvidersBusy
-from mesh.cli.crew import Crew, Member, Role, listen_options, read_crew
-from mesh.cli.crew_data import Plan, plan
-from mesh.cli.crew_file import node_names
-from mesh.cli.crew_settings import AgentSettings, NodeSettings
+from mesh.cli.process.crew import Crew, Member, Role, listen_options, read_crew
+from mesh.cli.process.crew_data import Plan, plan
+from mesh.cli.process.crew_file import node_names
+from mesh.cli.process.crew_settings import AgentSettings, NodeSettings
 from mesh.control.errors import Misused
 from mesh.core.config import PORTS_TRIED
 from mesh.transport.address import DEFAULT_PORT

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from mesh import Agent, Node
-from mesh.agents import records
+from mesh.work.agents import records
 from sim import World
 
 

@@ -13,7 +13,7 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 
 from mesh import Agent, Conversation, Node
-from mesh.cli.program import agents_in
+from mesh.cli.process.program import agents_in
 from tests.test_docs import ROOT, blocks
 
 PAGES = {"pydantic-ai": "pydantic_ai", "openai-agents": "agents", "langgraph": "langgraph"}

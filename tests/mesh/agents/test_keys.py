@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from mesh import Agent, BodyInvalid, ProvidersBusy
-from mesh.agents.call import NotRun
+from mesh.work.agents.call import NotRun
 from sim import World
 
 

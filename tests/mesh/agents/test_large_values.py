@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 from mesh import Agent, Busy, HandlerFailed, Node, ValueRefused
-from mesh.agents.conversation import Conversation
-from mesh.agents.extension import AgentsExtension
-from mesh.agents.large_values import ARGUMENTS, RESULT, VALUE_BYTES_MAX
 from mesh.client import Client
 from mesh.transport import codec
+from mesh.work.agents.conversation import Conversation
+from mesh.work.agents.extension import AgentsExtension
+from mesh.work.agents.large_values import ARGUMENTS, RESULT, VALUE_BYTES_MAX
 from sim import World
 from tests import inside
 from tests.mesh.gateway.agents import two_nodes

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from mesh import Call
-from mesh.agents.parameters import ArgumentsRefused, Parameters, plain
+from mesh.work.agents.parameters import ArgumentsRefused, Parameters, plain
 
 CALL = Call(None, 0.0)  # type: ignore[arg-type]
 

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.agents.provider_choice import SECOND, Provider, Scheduler, Weights
+from mesh.work.agents.provider_choice import SECOND, Provider, Scheduler, Weights
 
 
 def seen(scheduler: Scheduler[str], key: str, ms: float, *, succeeded: bool = True, at: int, running: int = 0) -> None:

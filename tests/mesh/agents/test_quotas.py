@@ -15,9 +15,9 @@ from hypothesis import strategies as st
 
 from crdt.core.errors import InvalidValue
 from mesh import Fact, Node, QuotaExceeded, QuotaOverdrawn, QuotaReclaimed, QuotaRevoked
-from mesh.agents.quota import Quota
-from mesh.agents.quota_hand_over import HAND_OVER_S, HOLDS_S
-from mesh.agents.quota_service import CLOCK, INHERIT
+from mesh.work.quotas.extension import CLOCK, INHERIT
+from mesh.work.quotas.hand_over import HAND_OVER_S, HOLDS_S
+from mesh.work.quotas.quota import Quota
 from sim import World
 from sim.node import SimNode
 
@@ -234,7 +234,7 @@ def test_a_node_with_rights_on_its_disk_starts_without_importing_agents(tmp_path
     )
     for body in (
         "n.run(lambda n: n.namespace().quota('q').grant(1))",
-        "assert n.space('mesh.quotas').live_keys() and 'mesh.agents.quota' not in sys.modules",
+        "assert n.space('mesh.quotas').live_keys() and 'mesh.work.quotas.quota' not in sys.modules",
     ):
         subprocess.run([sys.executable, "-c", f"{start} {body}"], check=True)
 

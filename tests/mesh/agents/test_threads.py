@@ -17,8 +17,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from mesh import Agent, HandlerFailed, Node, ProvidersBusy
-from mesh.agents import threads
-from mesh.agents.wire import DRAIN
+from mesh.core import function_threads as threads
+from mesh.work.agents.wire import DRAIN
 from sim import World
 
 NAME: contextvars.ContextVar[str] = contextvars.ContextVar("name")
@@ -144,7 +144,7 @@ def test_a_thread_may_outlive_its_loop(caplog, monkeypatch: pytest.MonkeyPatch) 
 
 FORKS_AND_HANGS = """
 import asyncio, os, threading
-from mesh.agents.threads import call
+from mesh.core.function_threads import call
 
 async def hang():
     started = asyncio.Queue()

@@ -15,13 +15,13 @@ import pytest
 from gossamer import AccessDenied, Client, Node, Principal
 from mesh.audit.control import ReadLog
 from mesh.audit.extension import AuditExtension
-from mesh.cli.up import ROOTS
-from mesh.cli.web import WebOptions, open_page
+from mesh.base.http.callers import Caller
+from mesh.cli.process.up import ROOTS
+from mesh.cli.process.web import WebOptions, open_page
 from mesh.control import authorization, requests
 from mesh.control.server import ControlServer
 from mesh.core.control_request import ControlRequest
 from mesh.core.extension import Extension
-from mesh.gateway.http.callers import Caller
 from mesh.trust.admin_key import AdminKey
 from mesh.trust.statements import Grant, Revocation, Withdrawal, parse
 from tests.mesh.audit.test_rights import clerk, lock, stream

@@ -13,11 +13,11 @@ from msgspec import msgpack
 
 from gossamer import AccessDenied, Agent, Call, ConsensusRefused, MeshError, Node, NoProvider, Principal, TaskContext
 from mesh.consensus.group.wire import Enlist
-from mesh.records import wire
-from mesh.records.extension import RecordsExtension
-from mesh.tasks.extension import TasksExtension
-from mesh.tasks.submission import Plan, Submission
+from mesh.storage.records import wire
+from mesh.storage.records.extension import RecordsExtension
 from mesh.trust.statements import Grant, Statement, Withdrawal, parse
+from mesh.work.tasks.extension import TasksExtension
+from mesh.work.tasks.submission import Plan, Submission
 from sim import SimNode, World
 from tests.mesh.audit.support import logged
 

@@ -12,14 +12,14 @@ from typing import Any
 
 from crdt import Document
 from mesh import Member
-from mesh.agents.extension import AgentsExtension
 from mesh.base.errors import HandlerFailed, MeshError, UnknownMember
 from mesh.control.node_requests import Process
 from mesh.control.server import ControlServer
 from mesh.core.metrics import Metrics
-from mesh.keepers.extension import KeepersExtension
-from mesh.tasks.extension import TasksExtension
+from mesh.storage.blobs.extension import KeepersExtension
 from mesh.transport.identity import NodeId
+from mesh.work.agents.extension import AgentsExtension
+from mesh.work.tasks.extension import TasksExtension
 
 ME, OTHER = NodeId(bytes(range(32))), NodeId(bytes(range(1, 33)))
 EXTENSIONS = AgentsExtension, TasksExtension, KeepersExtension  # their requests are read, and not answered

@@ -14,10 +14,11 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from mesh.cli import admin_commands, audit_commands
-from mesh.cli.grant_commands import grant
-from mesh.cli.key_files import write_key
-from mesh.cli.times import now_ms
+from mesh.cli.commands import admin as admin_commands
+from mesh.cli.commands import audit as audit_commands
+from mesh.cli.commands.grants import grant
+from mesh.cli.input.key_files import write_key
+from mesh.cli.input.times import now_ms
 from mesh.control.errors import ControlError
 from mesh.core.diagnosis import _first_remedy
 from mesh.state.disk.memory import open_storage
@@ -126,7 +127,7 @@ def test_an_old_name_does_not_revoke_the_member_that_had_it(trust: Trust) -> Non
 
 @pytest.mark.parametrize("words", ["--task a", "--all"])
 def test_grants_change_also_through_a_node_that_is_behind(trust: Trust, words: str, monkeypatch) -> None:
-    monkeypatch.setattr("mesh.cli.grant_commands.now_ms", count(1000, 10).__next__)
+    monkeypatch.setattr("mesh.cli.commands.grants.now_ms", count(1000, 10).__next__)
     run(grant, "give ann --task a --task b")
     missed = [Withdrawal(each.id, b"", 1001, True) for each in trust.rights("ann")]
     only_at_office = [*map(ADMIN.sign, [*missed, Grant("ann", "task", "a", "write", 1002)])]
@@ -177,7 +178,7 @@ def test_a_limit_that_the_role_overrides_is_reported(trust: Trust, what: str) ->
 
 
 def test_a_grant_counts_after_a_withdrawal_with_a_clock_that_was_ahead(trust: Trust, monkeypatch) -> None:
-    monkeypatch.setattr("mesh.cli.grant_commands.now_ms", iter([10, 9000, 20]).__next__)
+    monkeypatch.setattr("mesh.cli.commands.grants.now_ms", iter([10, 9000, 20]).__next__)
     for verb in ("give", "withdraw", "give"):
         run(grant, f"{verb} hall --task a")
     assert trust.allows(HALL.id, "task", "a")

@@ -13,13 +13,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.agents.parameters import Parameters
-from mesh.cli.arguments import Document, Input, Pair
-from mesh.cli.input_files import FILE_BYTES_MAX, read_input
-from mesh.cli.schemas import Expected
-from mesh.cli.values import ValueUnreadable
+from mesh.cli.input.arguments import Document, Input, Pair
+from mesh.cli.input.files import FILE_BYTES_MAX, read_input
+from mesh.cli.input.schemas import Expected
+from mesh.cli.output.values import ValueUnreadable
 from mesh.control.errors import Misused
-from mesh.tasks.values import answer_schema
+from mesh.work.agents.parameters import Parameters
+from mesh.work.tasks.values import answer_schema
 
 
 @dataclass

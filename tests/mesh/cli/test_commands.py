@@ -289,7 +289,7 @@ def test_help_is_quick_and_light() -> None:
     )
     besides = {each for each in help_loads - libraries if not each.startswith("mesh.cli")}
     packages = {"gossamer", "mesh", "mesh.base", "mesh.control"}
-    assert besides - packages == {"gossamer.moved", "mesh.base.escaping", "mesh.control.errors"}
+    assert besides - packages == {"gossamer.moved", "gossamer.old_paths", "mesh.base.escaping", "mesh.control.errors"}
 
 
 async def test_keys_and_priorities(node: FakeNode) -> None:
@@ -319,7 +319,7 @@ async def test_a_shell_completes_keys_of_the_running_node(node: FakeNode) -> Non
 
 
 def test_no_help_is_cut_or_wider_than_a_terminal() -> None:
-    from mesh.cli.commands import gossamer as root
+    from mesh.cli.commands.root import gossamer as root
 
     helps = [["--help"], ["sim", "--help"], *([name, "--help"] for name in root.list_commands(click.Context(root)))]
     for each in helps:
@@ -330,7 +330,7 @@ def test_no_help_is_cut_or_wider_than_a_terminal() -> None:
 
 
 def test_every_command_is_on_its_page() -> None:
-    from mesh.cli.commands import gossamer as root
+    from mesh.cli.commands.root import gossamer as root
 
     page = (ROOT / "docs" / "command-line.md").read_text(encoding="utf-8")
     names = root.list_commands(click.Context(root))

@@ -16,7 +16,7 @@ import pytest
 
 from mesh import Node
 from mesh.cli.__main__ import run
-from mesh.cli.lock_commands import lock
+from mesh.cli.commands.locks import lock
 from mesh.core.diagnosis import diagnose
 from tests.mesh.cli.nodes import Nodes, read_until, until
 

@@ -16,16 +16,16 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from mesh.cli.member_names import Names
-from mesh.cli.node_access import ControlAccess
+from mesh.base.version import own_version
+from mesh.cli.output.member_names import Names
+from mesh.cli.process.node_access import ControlAccess
 from mesh.control import requests
 from mesh.control.connection import LENGTH, REQUEST_BYTES_MAX, Client, pack, unknown_to_node, unpack
 from mesh.control.data_directories import SOCKET, socket_of
 from mesh.control.errors import ControlError, NoNode, Refused, UnknownRequest
 from mesh.control.node_requests import Status
-from mesh.control.version import own_version
-from mesh.tasks.control import TaskCommand
 from mesh.transport.identity import NodeId, Origin
+from mesh.work.tasks.control import TaskCommand
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.fake import EXTENSIONS, ME, OTHER, FakeNode, eventually, served
 

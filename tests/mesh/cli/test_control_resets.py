@@ -12,7 +12,7 @@ from typing import Any
 import msgpack
 import pytest
 
-from mesh.cli.demo_nodes import Conversation
+from mesh.cli.demo.nodes import Conversation
 from mesh.control import requests, server
 from mesh.control.connection import LENGTH, READS, Client, pack
 from mesh.control.data_directories import SOCKET

@@ -9,7 +9,7 @@ import click
 
 import mesh
 from mesh import NoProvider
-from mesh.cli.commands import gossamer
+from mesh.cli.commands.root import gossamer
 from mesh.control.errors import COMMANDS, Refused
 
 CONTEXT = click.Context(gossamer)

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from mesh.cli import event_lines
+from mesh.cli.output import event_lines
 from mesh.core.diagnosis import Finding
 from mesh.protocol.facts import Fact, MemberDown, MemberSuspect, MemberUp, PartitionSuspected, PeerRefused
 from mesh.transport.identity import NodeId

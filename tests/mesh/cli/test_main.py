@@ -65,7 +65,7 @@ def test_ctrl_c_is_neither_done_nor_failed(monkeypatch: pytest.MonkeyPatch) -> N
     def interrupted(*_: object) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("mesh.cli.identity.new_secret", interrupted)
+    monkeypatch.setattr("mesh.cli.commands.identity.new_secret", interrupted)
     assert run(["secret"]) == 130
 
 

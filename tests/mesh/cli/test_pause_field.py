@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from mesh.cli.output import Output
-from mesh.cli.task_details import print_details
+from mesh.cli.output.printer import Output
+from mesh.cli.output.task_details import print_details
 
 
 @pytest.mark.parametrize("is_requested", [False, True])

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from mesh.cli.program import agents_in
+from mesh.cli.process.program import agents_in
 from mesh.control.errors import ControlError
 
 AGENT = """

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from mesh.cli import reload
+from mesh.cli.process import reload
 from tests.mesh.cli.nodes import Nodes, read_until, until
 
 PROGRAM = """

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from mesh.cli.arguments import Input, read_result
-from mesh.cli.schemas import Expected
+from mesh.cli.input.arguments import Input, read_result
+from mesh.cli.input.schemas import Expected
 from mesh.control.errors import Misused
-from mesh.tasks import values
+from mesh.work.tasks import values
 
 
 def read(text: str, returns: Any) -> Any:

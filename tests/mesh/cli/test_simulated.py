@@ -13,12 +13,12 @@ import msgspec
 import pytest
 
 from gossamer import Agent, Fatal, MeshError, TaskContext
-from mesh.agents.control import Agents, Call, CallStream
-from mesh.cli import top
 from mesh.cli.__main__ import run
+from mesh.cli.commands import top
 from mesh.control import connection
 from mesh.control.errors import Refused
-from mesh.tasks import control
+from mesh.work.agents.control import Agents, Call, CallStream
+from mesh.work.tasks import control
 from sim import World
 from tests.mesh.tasks.support import start
 

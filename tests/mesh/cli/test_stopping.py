@@ -12,8 +12,8 @@ from subprocess import Popen
 import pytest
 
 from mesh import NodeConfig
-from mesh.cli.options import GRACE_S
-from mesh.cli.up import is_worth_logging
+from mesh.cli.input.options import GRACE_S
+from mesh.cli.process.up import is_worth_logging
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.nodes import LONG, SHOP, Nodes, read_until, until
 

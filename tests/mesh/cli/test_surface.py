@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from mesh.cli.up import surface
+from mesh.cli.process.up import surface
 from mesh.transport.certificate import client_context, server_context
 
 TRIES = 60

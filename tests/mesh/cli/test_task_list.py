@@ -11,10 +11,10 @@ from typing import Any
 import click
 import pytest
 
-from mesh.cli import task_commands
 from mesh.cli.__main__ import run
-from mesh.cli.task_list import TERMINAL_ROWS, Filters, read_state
-from mesh.cli.times import read_since
+from mesh.cli.commands import tasks as task_commands
+from mesh.cli.commands.task_list import TERMINAL_ROWS, Filters, read_state
+from mesh.cli.input.times import read_since
 
 NOW_MS = 1_800_000_000_000
 ROWS = [

@@ -21,7 +21,7 @@ from unittest.mock import patch
 import pytest
 
 from mesh.cli.__main__ import run
-from mesh.cli.up import read_secret
+from mesh.cli.process.up import read_secret
 from mesh.control.errors import ControlError
 from mesh.transport.mesh_keys import spelled
 from tests.lan.lan import NEVER_S as WAIT_S

@@ -23,10 +23,10 @@ from a2a.types import AgentCard, AgentSkill
 from a2a.types import Part as OutsidePart
 from aiohttp import web
 
-from mesh.gateway.a2a.executor import A2AExecutorAgent
-from mesh.gateway.a2a.gateway import A2AGateway
-from mesh.gateway.a2a.parts import to_value
-from mesh.gateway.http.outbound import Outbound
+from mesh.integrations.a2a.executor import A2AExecutorAgent
+from mesh.integrations.a2a.gateway import A2AGateway
+from mesh.integrations.a2a.parts import to_value
+from mesh.integrations.gateway.http.outbound import Outbound
 from tests.mesh.gateway.agents import two_nodes
 
 PUBLIC = "example.com"  # the kit names it for pushes that it does not look at

@@ -16,8 +16,8 @@ from dataclasses import dataclass
 from typing import Any, Literal
 
 from mesh import Agent, Call, Part, TaskContext
-from mesh.gateway.base.external_functions import add_function
-from mesh.gateway.mcp.server import MCPGateway
+from mesh.integrations.gateway.base.external_functions import add_function
+from mesh.integrations.mcp.server import MCPGateway
 from tests.mesh.gateway.agents import two_nodes
 
 PAUSE_S = 0.05  # between two reports of progress, as the suite asks

@@ -20,9 +20,9 @@ from a2a.utils.signing import InvalidSignaturesError, create_signature_verifier
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
 from mesh import Node, NodeId
-from mesh.gateway.a2a.gateway import A2AGateway
-from mesh.gateway.a2a.parts import to_value
-from mesh.gateway.http.callers import Caller
+from mesh.base.http.callers import Caller
+from mesh.integrations.a2a.gateway import A2AGateway
+from mesh.integrations.a2a.parts import to_value
 from tests.mesh.gateway.agents import two_nodes, worker
 
 TOKEN = "0123456789abcdef"

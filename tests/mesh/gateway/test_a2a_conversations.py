@@ -17,9 +17,9 @@ pytest.importorskip("starlette", reason="needs gossamer[a2a]")
 import httpx
 
 from mesh import Agent, Call, Node
-from mesh.gateway.a2a import conversations
-from mesh.gateway.a2a.gateway import A2AGateway
-from mesh.gateway.http.callers import Caller
+from mesh.base.http.callers import Caller
+from mesh.integrations.a2a import conversations
+from mesh.integrations.a2a.gateway import A2AGateway
 from tests.mesh.cli.fake import eventually
 from tests.mesh.gateway.agents import ANY
 from tests.mesh.gateway.test_a2a_requests import CURRENT, body, said

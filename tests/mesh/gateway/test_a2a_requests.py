@@ -20,8 +20,8 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 
 from mesh import Agent, Part, TaskContext
-from mesh.gateway.a2a.gateway import A2AGateway
-from mesh.gateway.http.outbound import Outbound
+from mesh.integrations.a2a.gateway import A2AGateway
+from mesh.integrations.gateway.http.outbound import Outbound
 from tests.mesh.cli.fake import eventually
 from tests.mesh.gateway.agents import two_nodes
 from tests.mesh.gateway.test_a2a import CARD

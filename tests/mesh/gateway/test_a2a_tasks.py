@@ -26,11 +26,11 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 
 from mesh import Agent, TaskContext
-from mesh.gateway.a2a.gateway import A2AGateway
-from mesh.gateway.a2a.task_view import CONTROL
-from mesh.gateway.a2a.tasks import Tasks
-from mesh.gateway.http.callers import Caller
-from mesh.gateway.http.outbound import Outbound
+from mesh.base.http.callers import Caller
+from mesh.integrations.a2a.gateway import A2AGateway
+from mesh.integrations.a2a.task_view import CONTROL
+from mesh.integrations.a2a.tasks import Tasks
+from mesh.integrations.gateway.http.outbound import Outbound
 from tests.mesh.cli.fake import eventually
 from tests.mesh.gateway.agents import two_nodes
 from tests.mesh.gateway.test_a2a import TOKEN, answers, message
@@ -200,7 +200,7 @@ async def test_push_targets_are_told_once(clients: Any) -> None:
 
 
 async def test_a_push_target_that_was_away_is_told_and_delays_no_other(clients: Any, monkeypatch) -> None:
-    monkeypatch.setattr("mesh.gateway.a2a.push.TRIES_S", (0.01,) * 10_000)
+    monkeypatch.setattr("mesh.integrations.a2a.push.TRIES_S", (0.01,) * 10_000)
     one, other = clients
     told: dict[str, list[Any]] = {"here": [], "away": []}
     is_back = False
@@ -228,7 +228,7 @@ async def test_a_push_target_that_was_away_is_told_and_delays_no_other(clients: 
 
 
 async def test_a_push_goes_on_after_a_task_could_not_be_read(clients: Any, monkeypatch) -> None:
-    monkeypatch.setattr("mesh.gateway.a2a.push.POLL_S", 0.05)
+    monkeypatch.setattr("mesh.integrations.a2a.push.POLL_S", 0.05)
     one, other = clients
     events, refused, told = Tasks.events, list[str](), list[Any]()
 

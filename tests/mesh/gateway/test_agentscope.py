@@ -18,7 +18,7 @@ from agentscope.agent import A2AAgent
 from agentscope.message import UserMsg
 
 from mesh import Agent, TaskContext
-from mesh.gateway.a2a.gateway import A2AGateway
+from mesh.integrations.a2a.gateway import A2AGateway
 from tests.mesh.gateway.agents import two_nodes
 
 

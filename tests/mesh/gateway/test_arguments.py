@@ -21,17 +21,24 @@ from google.protobuf.json_format import MessageToDict, ParseDict
 from jsonschema import Draft202012Validator
 
 from mesh import Agent, Part
-from mesh.agents.parameters import Parameters, schema_of
-from mesh.agents.records import Capability
-from mesh.agents.values.plain import plain
-from mesh.gateway.a2a.parts import EXACT, from_a2a, to_a2a
-from mesh.gateway.a2a.replies import ReplyBuilder
-from mesh.gateway.a2a.request_info import arguments_for
-from mesh.gateway.base.external_functions import add_function
-from mesh.gateway.base.mesh_access import offers_of
-from mesh.gateway.base.values import to_answer, to_arguments
-from mesh.gateway.mcp.content import from_arguments, from_result, output_schema, to_content, to_result, to_task_result
-from mesh.tasks.values import answer_schema, check_answer
+from mesh.base.values.plain import plain
+from mesh.integrations.a2a.parts import EXACT, from_a2a, to_a2a
+from mesh.integrations.a2a.replies import ReplyBuilder
+from mesh.integrations.a2a.request_info import arguments_for
+from mesh.integrations.gateway.base.external_functions import add_function
+from mesh.integrations.gateway.base.mesh_access import offers_of
+from mesh.integrations.gateway.base.values import to_answer, to_arguments
+from mesh.integrations.mcp.content import (
+    from_arguments,
+    from_result,
+    output_schema,
+    to_content,
+    to_result,
+    to_task_result,
+)
+from mesh.work.agents.parameters import Parameters, schema_of
+from mesh.work.agents.records import Capability
+from mesh.work.tasks.values import answer_schema, check_answer
 from tests.mesh.gateway.test_parts import is_same, json, values
 
 ID = 1234567890123456789

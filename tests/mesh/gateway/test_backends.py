@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 
 from mesh import Agent, Node, TaskContext
-from mesh.gateway.backends.base import CONTEXTS_MAX, NoEndpoint, remember
-from mesh.gateway.backends.local import LocalBackend
-from mesh.gateway.backends.on_mesh import MeshBackend
-from mesh.gateway.backends.remote import UNREAD_MAX, Remote
-from mesh.gateway.backends.suite import *  # noqa: F403
-from mesh.gateway.backends.suite import talk
+from mesh.integrations.gateway.backends.base import CONTEXTS_MAX, NoEndpoint, remember
+from mesh.integrations.gateway.backends.local import LocalBackend
+from mesh.integrations.gateway.backends.on_mesh import MeshBackend
+from mesh.integrations.gateway.backends.remote import UNREAD_MAX, Remote
+from mesh.integrations.gateway.backends.suite import *  # noqa: F403
+from mesh.integrations.gateway.backends.suite import talk
 from tests.mesh.cli.fake import eventually
 from tests.mesh.gateway.agents import two_nodes
 
@@ -31,7 +31,7 @@ async def backend(request: pytest.FixtureRequest) -> AsyncIterator[Any]:
             made = Elsewhere(host, access)
             if request.param == "a2a":
                 pytest.importorskip("a2a", reason="needs gossamer[a2a]")
-                from mesh.gateway.a2a.gateway import A2AGateway
+                from mesh.integrations.a2a.gateway import A2AGateway
 
                 gateway = await opened.enter_async_context(A2AGateway(access))
                 made = Outside(host, access, gateway.url)
@@ -54,7 +54,7 @@ class Elsewhere(MeshBackend):
 
 def Outside(host: Node, access: Node, url: str) -> Any:
     """Agents live on the mesh, and are reached by A2A."""
-    from mesh.gateway.a2a.backend import A2ABackend
+    from mesh.integrations.a2a.backend import A2ABackend
 
     class Backend(A2ABackend):
         async def spawn_local_agent(self, agent: Agent) -> str:

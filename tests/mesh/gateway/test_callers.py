@@ -23,12 +23,12 @@ from mcp.client.streamable_http import streamable_http_client
 from mcp.shared._httpx_utils import create_mcp_http_client
 
 from mesh import Agent, Call, Node, TaskContext
-from mesh.gateway.a2a.gateway import A2AGateway
-from mesh.gateway.base import mesh_access, stopping
-from mesh.gateway.http.admission import Limits
-from mesh.gateway.http.callers import Caller
-from mesh.gateway.http.outbound import Outbound
-from mesh.gateway.mcp.server import MCPGateway
+from mesh.base.http.admission import Limits
+from mesh.base.http.callers import Caller
+from mesh.integrations.a2a.gateway import A2AGateway
+from mesh.integrations.gateway.base import mesh_access, stopping
+from mesh.integrations.gateway.http.outbound import Outbound
+from mesh.integrations.mcp.server import MCPGateway
 from tests.mesh.cli.fake import eventually
 from tests.mesh.gateway.agents import ANY
 from tests.mesh.gateway.test_a2a import message

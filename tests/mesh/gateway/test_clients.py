@@ -122,8 +122,8 @@ def nginx(folder: Path, site: str, listening: socket.socket) -> Iterator[None]:
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def site(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Site]:
     """Only the addresses differ from the manual. A card names the public URL, so direct clients have own gateways."""
-    from mesh.gateway.a2a.gateway import A2AGateway
-    from mesh.gateway.mcp.server import MCPGateway
+    from mesh.integrations.a2a.gateway import A2AGateway
+    from mesh.integrations.mcp.server import MCPGateway
 
     folder, manual = tmp_path_factory.mktemp("nginx"), MANUAL.read_text(encoding="utf-8")
     (config,) = re.findall(r"```nginx\n(.*?)```", manual, re.DOTALL)

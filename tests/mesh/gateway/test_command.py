@@ -18,8 +18,8 @@ pytest.importorskip("a2a", reason="needs gossamer[a2a]")
 import httpx
 from a2a.client import create_client
 
-from mesh.cli.gateway import main
-from mesh.cli.gateways import Gateways
+from mesh.cli.process.gateway import main
+from mesh.cli.process.gateways import Gateways
 from mesh.control.errors import Misused
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.test_up import gossamer, home

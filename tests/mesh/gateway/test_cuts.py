@@ -19,17 +19,17 @@ from a2a.utils.errors import InternalError
 from google.protobuf.json_format import ParseDict
 
 from gossamer import Agent, TaskContext
-from mesh.gateway.a2a.executor import A2AExecutorAgent
-from mesh.gateway.a2a.listing import listed
-from mesh.gateway.a2a.push import Push
-from mesh.gateway.a2a.push_targets import PushTargets
-from mesh.gateway.a2a.request_info import RequestInfo, Target
-from mesh.gateway.a2a.task_view import apply_event
-from mesh.gateway.a2a.tasks import Tasks
-from mesh.gateway.base.stopping import Stopping
-from mesh.gateway.http.callers import Caller
-from mesh.gateway.mcp.task_tools import TaskCall
-from mesh.gateway.mcp.tool_access import NodeToolAccess
+from mesh.base.http.callers import Caller
+from mesh.integrations.a2a.executor import A2AExecutorAgent
+from mesh.integrations.a2a.listing import listed
+from mesh.integrations.a2a.push import Push
+from mesh.integrations.a2a.push_targets import PushTargets
+from mesh.integrations.a2a.request_info import RequestInfo, Target
+from mesh.integrations.a2a.task_view import apply_event
+from mesh.integrations.a2a.tasks import Tasks
+from mesh.integrations.gateway.base.stopping import Stopping
+from mesh.integrations.mcp.task_tools import TaskCall
+from mesh.integrations.mcp.tool_access import NodeToolAccess
 from sim import SimNode, World
 from tests.mesh.tasks.support import start, submit
 

@@ -12,11 +12,11 @@ pytest.importorskip("mcp", reason="needs gossamer[mcp]")
 from mcp import Client
 
 from mesh import Agent, MeshError
-from mesh.agents.records import Capability
-from mesh.cli.node_access import ControlAccess
+from mesh.cli.process.node_access import ControlAccess
 from mesh.control.server import ControlServer
-from mesh.gateway.base.mesh_access import offers_of
-from mesh.gateway.mcp.server import MCPGateway
+from mesh.integrations.gateway.base.mesh_access import offers_of
+from mesh.integrations.mcp.server import MCPGateway
+from mesh.work.agents.records import Capability
 from tests.mesh.cli.fake import eventually
 from tests.mesh.gateway.agents import two_nodes
 

@@ -25,11 +25,11 @@ from google.protobuf.json_format import MessageToDict, ParseDict
 from starlette.applications import Starlette
 
 from mesh import Node
-from mesh.gateway.a2a.executor import A2AExecutorAgent
-from mesh.gateway.a2a.gateway import A2AGateway
-from mesh.gateway.backends.on_mesh import MeshBackend
-from mesh.gateway.http.callers import Caller
-from mesh.gateway.http.server import address_of, listen, serving
+from mesh.base.http.callers import Caller
+from mesh.integrations.a2a.executor import A2AExecutorAgent
+from mesh.integrations.a2a.gateway import A2AGateway
+from mesh.integrations.gateway.backends.on_mesh import MeshBackend
+from mesh.integrations.gateway.http.server import address_of, listen, serving
 from tests.mesh.cli.fake import eventually
 from tests.mesh.gateway.agents import ANY, two_nodes
 from tests.mesh.gateway.test_a2a import CARD, TOKEN

@@ -27,18 +27,18 @@ from aiohttp import web
 from google.protobuf.json_format import ParseDict
 
 from mesh import Agent, Conversation, HandlerFailed, Node, Part, TaskContext
-from mesh.agents.results import marked
-from mesh.gateway.a2a import exchange
-from mesh.gateway.a2a.client import _parts, value_of
-from mesh.gateway.a2a.gateway import A2AGateway
-from mesh.gateway.a2a.replies import ReplyBuilder
-from mesh.gateway.backends.base import NoEndpoint
-from mesh.gateway.backends.http_errors import explain_response
-from mesh.gateway.mcp import transports
-from mesh.gateway.mcp.arguments import for_tool
-from mesh.gateway.mcp.client import _result
-from mesh.gateway.mcp.content import check_result, from_content, output_schema
-from mesh.gateway.mcp.open_requests import OpenRequests
+from mesh.integrations.a2a import exchange
+from mesh.integrations.a2a.client import _parts, value_of
+from mesh.integrations.a2a.gateway import A2AGateway
+from mesh.integrations.a2a.replies import ReplyBuilder
+from mesh.integrations.gateway.backends.base import NoEndpoint
+from mesh.integrations.gateway.backends.http_errors import explain_response
+from mesh.integrations.mcp import transports
+from mesh.integrations.mcp.arguments import for_tool
+from mesh.integrations.mcp.client import _result
+from mesh.integrations.mcp.content import check_result, from_content, output_schema
+from mesh.integrations.mcp.open_requests import OpenRequests
+from mesh.work.agents.results import marked
 from tests.lan.lan import NEVER_S
 from tests.mesh.gateway.agents import ANY
 from tests.mesh.gateway.outside import PROCESS, web_server

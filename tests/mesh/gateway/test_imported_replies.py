@@ -17,19 +17,19 @@ from google.protobuf.json_format import ParseDict
 from mcp import Client, MCPError
 
 from mesh import HandlerFailed, Node, Part
-from mesh.agents.records import Capability
-from mesh.gateway.a2a.backend import card_urls
-from mesh.gateway.a2a.client import value_of
-from mesh.gateway.a2a.exchange import exchange
-from mesh.gateway.a2a.replies import ReplyBuilder
-from mesh.gateway.backends.imported import Failure
-from mesh.gateway.base.external_functions import as_words
-from mesh.gateway.base.mesh_access import offers_of
-from mesh.gateway.base.values import DECLARED
-from mesh.gateway.mcp.client import _result
-from mesh.gateway.mcp.content import URI, from_content, from_error, from_result, remarks, to_content, to_result
-from mesh.gateway.mcp.replies import all_tools, reply_in
-from mesh.gateway.mcp.server import MCPGateway
+from mesh.integrations.a2a.backend import card_urls
+from mesh.integrations.a2a.client import value_of
+from mesh.integrations.a2a.exchange import exchange
+from mesh.integrations.a2a.replies import ReplyBuilder
+from mesh.integrations.gateway.backends.imported import Failure
+from mesh.integrations.gateway.base.external_functions import as_words
+from mesh.integrations.gateway.base.mesh_access import offers_of
+from mesh.integrations.gateway.base.values import DECLARED
+from mesh.integrations.mcp.client import _result
+from mesh.integrations.mcp.content import URI, from_content, from_error, from_result, remarks, to_content, to_result
+from mesh.integrations.mcp.replies import all_tools, reply_in
+from mesh.integrations.mcp.server import MCPGateway
+from mesh.work.agents.records import Capability
 from tests.lan.lan import NEVER_S
 from tests.mesh.gateway.agents import ANY
 from tests.mesh.gateway.outside import HELLO

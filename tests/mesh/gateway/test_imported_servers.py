@@ -24,13 +24,13 @@ from starlette.applications import Starlette
 from starlette.responses import Response
 
 from mesh import Agent, Conversation, HandlerFailed, Node, NoProvider, ProvidersBusy
-from mesh.agents.control import agent_fields
-from mesh.agents.records import CAPABILITIES_MAX
-from mesh.gateway.a2a.replies import ReplyBuilder
-from mesh.gateway.backends import imported
-from mesh.gateway.backends.base import NoEndpoint
-from mesh.gateway.http.server import address_of, listen, serving
-from mesh.gateway.mcp.server import MCPGateway
+from mesh.integrations.a2a.replies import ReplyBuilder
+from mesh.integrations.gateway.backends import imported
+from mesh.integrations.gateway.backends.base import NoEndpoint
+from mesh.integrations.gateway.http.server import address_of, listen, serving
+from mesh.integrations.mcp.server import MCPGateway
+from mesh.work.agents.control import agent_fields
+from mesh.work.agents.records import CAPABILITIES_MAX
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.fake import eventually
 from tests.mesh.gateway.agents import ANY, two_nodes, worker

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from mesh import HandlerFailed, Node, NodeId, ProvidersBusy
-from mesh.gateway.backends.base import NoEndpoint
-from mesh.gateway.http.callers import Caller
+from mesh.base.http.callers import Caller
+from mesh.integrations.gateway.backends.base import NoEndpoint
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.fake import eventually
 from tests.mesh.gateway.agents import two_nodes, worker
@@ -48,7 +48,7 @@ async def both() -> AsyncIterator[tuple[Node, Node]]:
 
 async def test_an_agent_outside_is_in_the_directory(both: Any) -> None:
     pytest.importorskip("a2a", reason="needs gossamer[a2a]")
-    from mesh.gateway.a2a.gateway import A2AGateway
+    from mesh.integrations.a2a.gateway import A2AGateway
 
     access, away = both
     async with A2AGateway(access, tokens={TOKEN: Caller("away")}) as gateway:
@@ -75,7 +75,7 @@ async def test_an_agent_outside_is_in_the_directory(both: Any) -> None:
 
 async def test_a_card_that_another_key_signed_is_refused(both: Any) -> None:
     pytest.importorskip("a2a", reason="needs gossamer[a2a]")
-    from mesh.gateway.a2a.gateway import A2AGateway
+    from mesh.integrations.a2a.gateway import A2AGateway
 
     access, away = both
     async with A2AGateway(access) as gateway:
@@ -86,7 +86,7 @@ async def test_a_card_that_another_key_signed_is_refused(both: Any) -> None:
 
 async def test_tools_of_a_server_over_http(both: Any) -> None:
     pytest.importorskip("mcp", reason="needs gossamer[mcp]")
-    from mesh.gateway.mcp.server import MCPGateway
+    from mesh.integrations.mcp.server import MCPGateway
 
     access, away = both
     async with MCPGateway(access, tokens={TOKEN: Caller("away")}) as gateway:

@@ -22,8 +22,8 @@ import httpx
 from a2a.client import A2AClientError, ClientCallContext, ClientConfig, create_client
 from a2a.types import SubscribeToTaskRequest, TaskState
 
-from mesh.cli.demo_nodes import Cluster, NodeProcess, eventually
-from mesh.gateway.a2a.task_view import CONTROL
+from mesh.cli.demo.nodes import Cluster, NodeProcess, eventually
+from mesh.integrations.a2a.task_view import CONTROL
 from tests.lan.lan import NEVER_S
 from tests.mesh.gateway.test_a2a import message
 

@@ -21,15 +21,15 @@ from mcp.client.streamable_http import streamable_http_client
 from mcp.shared._httpx_utils import create_mcp_http_client
 
 from mesh import Agent, Node, Part, TaskContext
-from mesh.agents.large_values import VALUE_BYTES_MAX
-from mesh.agents.values.plain import plain
-from mesh.gateway.base.mesh_access import Offer
-from mesh.gateway.base.values import REQUEST_BYTES_MAX, with_parts
-from mesh.gateway.http.admission import Limits
-from mesh.gateway.http.callers import Caller
-from mesh.gateway.mcp.content import from_result, to_result
-from mesh.gateway.mcp.names import Target, ToolNames
-from mesh.gateway.mcp.server import MCPGateway
+from mesh.base.http.admission import REQUEST_BYTES_MAX, Limits
+from mesh.base.http.callers import Caller
+from mesh.base.values.plain import plain
+from mesh.integrations.gateway.base.mesh_access import Offer
+from mesh.integrations.gateway.base.values import with_parts
+from mesh.integrations.mcp.content import from_result, to_result
+from mesh.integrations.mcp.names import Target, ToolNames
+from mesh.integrations.mcp.server import MCPGateway
+from mesh.work.agents.large_values import VALUE_BYTES_MAX
 from tests.mesh.cli.fake import eventually
 from tests.mesh.gateway.agents import two_nodes, worker
 

@@ -22,12 +22,12 @@ from mcp.shared._httpx_utils import create_mcp_http_client
 from pydantic import create_model
 
 from mesh import Agent, MeshError, Node, Part, TaskContext
+from mesh.base.http.callers import Caller
 from mesh.control.server import ControlServer
-from mesh.gateway.http.callers import Caller
-from mesh.gateway.mcp.forms import form_for
-from mesh.gateway.mcp.server import MCPGateway
-from mesh.gateway.mcp.task_tools import ROUNDS_MAX
-from mesh.tasks.values import answer_schema, check_answer
+from mesh.integrations.mcp.forms import form_for
+from mesh.integrations.mcp.server import MCPGateway
+from mesh.integrations.mcp.task_tools import ROUNDS_MAX
+from mesh.work.tasks.values import answer_schema, check_answer
 from tests.mesh.cli.fake import eventually
 from tests.mesh.gateway.agents import ANY
 from tests.test_docs import environment

@@ -17,11 +17,11 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
-from mesh.gateway.http import provider_keys
-from mesh.gateway.http.admission import Admission, Refused
-from mesh.gateway.http.callers import Caller
-from mesh.gateway.http.oidc import Oidc
-from mesh.gateway.http.provider_keys import AGAIN_S, ANSWER_BYTES_MAX, DOUBT_S, REFRESH_S, RETRY_S, TRUST_S
+from mesh.base.http.admission import Admission, Refused
+from mesh.base.http.callers import Caller
+from mesh.integrations.gateway.http import provider_keys
+from mesh.integrations.gateway.http.oidc import Oidc
+from mesh.integrations.gateway.http.provider_keys import AGAIN_S, ANSWER_BYTES_MAX, DOUBT_S, REFRESH_S, RETRY_S, TRUST_S
 
 ADA = Caller("ada", "team-a")
 KEYS: dict[str, tuple[Any, str]] = {

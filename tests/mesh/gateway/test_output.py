@@ -13,11 +13,11 @@ from a2a.types import Artifact, Task, TaskArtifactUpdateEvent, TaskState, TaskSt
 from a2a.types import Part as OutsidePart
 from msgspec import Raw
 
-from mesh.gateway.a2a.parts import from_a2a
-from mesh.gateway.a2a.raw import packed
-from mesh.gateway.a2a.task_view import View
-from mesh.tasks import entries, values
-from mesh.tasks.status import Status
+from mesh.integrations.a2a.parts import from_a2a
+from mesh.integrations.a2a.raw import packed
+from mesh.integrations.a2a.task_view import View
+from mesh.work.tasks import entries, values
+from mesh.work.tasks.status import Status
 
 
 def viewed(story: str, stands_for: dict[str, Any]) -> tuple[Any, Any]:

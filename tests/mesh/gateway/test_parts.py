@@ -19,13 +19,13 @@ from google.protobuf.json_format import MessageToJson, Parse
 from google.protobuf.struct_pb2 import Value
 
 from mesh import Part
-from mesh.agents.large_values import VALUE_BYTES_MAX
-from mesh.agents.parameters import Parameters, schema_of
-from mesh.agents.results import marked
-from mesh.agents.values.plain import plain as as_plain
-from mesh.gateway.a2a.parts import from_a2a, to_a2a
-from mesh.gateway.base.numbers import may_be_rounded
-from mesh.gateway.base.values import NoParameter, to_arguments, to_json, to_reply, with_parts
+from mesh.base.values.plain import plain as as_plain
+from mesh.integrations.a2a.parts import from_a2a, to_a2a
+from mesh.integrations.gateway.base.numbers import may_be_rounded
+from mesh.integrations.gateway.base.values import NoParameter, to_arguments, to_json, to_reply, with_parts
+from mesh.work.agents.large_values import VALUE_BYTES_MAX
+from mesh.work.agents.parameters import Parameters, schema_of
+from mesh.work.agents.results import marked
 
 words = st.text(st.characters(exclude_categories=["Cs"]), max_size=8)
 plain = st.one_of(

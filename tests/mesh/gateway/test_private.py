@@ -18,11 +18,11 @@ from a2a.utils.errors import A2AError
 
 from gossamer import AccessDenied, Agent, Call, TaskContext
 from gossamer.a2a import A2AGateway
-from mesh.gateway.a2a.push import Push
-from mesh.gateway.a2a.push_targets import PushTargets
-from mesh.gateway.a2a.task_origins import SPACE
-from mesh.gateway.base.mesh_access import NodeAccess
-from mesh.gateway.http.callers import Caller
+from mesh.base.http.callers import Caller
+from mesh.integrations.a2a.push import Push
+from mesh.integrations.a2a.push_targets import PushTargets
+from mesh.integrations.a2a.task_origins import SPACE
+from mesh.integrations.gateway.base.mesh_access import NodeAccess
 from mesh.trust.statements import Grant, Privacy, Withdrawal
 from tests.mesh.audit.test_callers import BEARER, TOKEN, Hall
 from tests.mesh.cli.fake import eventually

@@ -16,10 +16,10 @@ from starlette.applications import Starlette
 from starlette.responses import JSONResponse
 from starlette.routing import Route
 
-from mesh.gateway.http.admission import Admission, Limits
-from mesh.gateway.http.callers import Anyone, Caller, IssuedTokens, Tokens
-from mesh.gateway.http.proxies import Proxies, PublicAddress, public_url
-from mesh.gateway.http.request_checks import RequestChecks
+from mesh.base.http.admission import Admission, Limits
+from mesh.base.http.callers import Anyone, Caller, IssuedTokens, Tokens
+from mesh.base.http.proxies import Proxies, PublicAddress, public_url
+from mesh.base.http.request_checks import RequestChecks
 
 TOKEN = "0123456789abcdef"
 STRANGER = "192.0.2.1"

@@ -10,7 +10,7 @@ import httpx
 from google.protobuf.json_format import MessageToDict
 
 from gossamer.a2a import A2AGateway
-from mesh.gateway.http.callers import Caller
+from mesh.base.http.callers import Caller
 from tests.mesh.audit.test_callers import BEARER, TOKEN, Hall
 from tests.mesh.gateway.test_a2a import message
 

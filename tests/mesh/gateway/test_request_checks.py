@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from mesh.gateway.http.admission import Admission, Limits
-from mesh.gateway.http.callers import Anyone, Caller, Callers, Tokens
-from mesh.gateway.http.request_checks import CALLER, RequestChecks
-from mesh.gateway.http.token_file import name_of
+from mesh.base.http.admission import Admission, Limits
+from mesh.base.http.callers import Anyone, Caller, Callers, Tokens
+from mesh.base.http.request_checks import CALLER, RequestChecks
+from mesh.base.http.token_file import name_of
 from tests.mesh.cli.fake import eventually
 
 TOKEN = "0123456789abcdef"

@@ -22,10 +22,10 @@ import pydantic
 from referencing import Registry
 from referencing.jsonschema import DRAFT202012
 
-from mesh.agents.large_values import pack
-from mesh.agents.parameters import Parameters
-from mesh.agents.values.plain import plain
-from mesh.gateway.mcp.content import input_schema, output_schema, to_result
+from mesh.base.values.plain import plain
+from mesh.integrations.mcp.content import input_schema, output_schema, to_result
+from mesh.work.agents.large_values import pack
+from mesh.work.agents.parameters import Parameters
 
 
 class Size(Enum):

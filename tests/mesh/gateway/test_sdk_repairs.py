@@ -15,7 +15,7 @@ pytest.importorskip("starlette", reason="needs gossamer[a2a]")
 import httpx
 
 from mesh import Agent, Node, Part, TaskContext
-from mesh.gateway.a2a.gateway import A2AGateway
+from mesh.integrations.a2a.gateway import A2AGateway
 from tests.mesh.cli.fake import eventually
 from tests.mesh.gateway.agents import ANY
 from tests.mesh.gateway.test_a2a_requests import CURRENT, INVALID, body

@@ -23,9 +23,9 @@ from a2a.utils.errors import TaskNotCancelableError, UnsupportedOperationError
 from mcp import Client, StdioServerParameters
 
 from mesh import Agent, TaskContext
-from mesh.gateway.a2a.executor import A2AExecutorAgent
-from mesh.gateway.a2a.gateway import A2AGateway
-from mesh.gateway.a2a.parts import from_a2a
+from mesh.integrations.a2a.executor import A2AExecutorAgent
+from mesh.integrations.a2a.gateway import A2AGateway
+from mesh.integrations.a2a.parts import from_a2a
 from tests.mesh.cli.conftest import nodes
 from tests.mesh.cli.nodes import LONG, Nodes, until
 from tests.mesh.gateway.agents import two_nodes

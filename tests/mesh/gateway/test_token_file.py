@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from mesh.gateway.http import token_file
-from mesh.gateway.http.callers import Caller, Tokens
-from mesh.gateway.http.refusal_log import LINES_MAX, PERIOD_S, RefusalLog
-from mesh.gateway.http.token_file import WRITE_S
+from mesh.base.http import token_file
+from mesh.base.http.callers import Caller, Tokens
+from mesh.base.http.refusal_log import LINES_MAX, PERIOD_S, RefusalLog
+from mesh.base.http.token_file import WRITE_S
 
 ONE, TWO, NEW = "1" * 20, "2" * 20, "3" * 20
 TEXT = f"# für alle\n{ONE} ada team-a\n{TWO} bob\n"

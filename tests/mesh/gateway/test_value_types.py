@@ -18,18 +18,18 @@ from a2a.types import GetTaskRequest, Message, TaskState
 from mcp import Client
 
 from mesh import Agent, MeshError, Node, Part, TaskContext
-from mesh.agents.large_values import VALUE_BYTES_MAX
-from mesh.agents.values.plain import plain
-from mesh.cli.node_access import ControlAccess
+from mesh.base.values.plain import plain
+from mesh.cli.process.node_access import ControlAccess
 from mesh.control import requests
 from mesh.control.server import ControlServer
-from mesh.gateway.a2a.gateway import A2AGateway
-from mesh.gateway.a2a.parts import from_a2a
-from mesh.gateway.backends.base import Turn
-from mesh.gateway.backends.local import LocalBackend
-from mesh.gateway.backends.on_mesh import MeshBackend
-from mesh.gateway.mcp.content import from_content
-from mesh.gateway.mcp.server import MCPGateway, ToolServer
+from mesh.integrations.a2a.gateway import A2AGateway
+from mesh.integrations.a2a.parts import from_a2a
+from mesh.integrations.gateway.backends.base import Turn
+from mesh.integrations.gateway.backends.local import LocalBackend
+from mesh.integrations.gateway.backends.on_mesh import MeshBackend
+from mesh.integrations.mcp.content import from_content
+from mesh.integrations.mcp.server import MCPGateway, ToolServer
+from mesh.work.agents.large_values import VALUE_BYTES_MAX
 from tests.mesh.gateway.agents import two_nodes
 from tests.mesh.gateway.test_a2a import answers, message
 

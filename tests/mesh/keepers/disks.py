@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from random import Random
 from typing import Any
 
-from mesh.keepers.chunks import CHUNK_BYTES
+from mesh.storage.blobs.chunks import CHUNK_BYTES
 from sim.node import SimNode
 
 HEADER = 0  # beside the numbers of entries: 1 is empty, and the parts follow

@@ -14,9 +14,9 @@ from hypothesis import strategies as st
 
 from mesh import BlobsFull, Node, NodeConfig, UnknownBlob
 from mesh.base.state_config import StateConfig
-from mesh.keepers.blobs import BlobRef
-from mesh.keepers.chunks import CHUNK_BYTES, pack, unpack
-from mesh.keepers.temporary import OutputFile, descriptor_of, open_beside
+from mesh.storage.blobs.blobs import BlobRef
+from mesh.storage.blobs.chunks import CHUNK_BYTES, pack, unpack
+from mesh.storage.blobs.temporary import OutputFile, descriptor_of, open_beside
 from sim import World
 from tests.inside import record_store, records
 
@@ -274,7 +274,7 @@ def test_the_name_of_a_folder_makes_no_file(tmp_path: Path) -> None:
 def test_a_temporary_file_of_another_process_with_the_same_id_is_left_alone(tmp_path: Path, monkeypatch) -> None:
     names = set()
     for _ in range(2):
-        monkeypatch.setattr("mesh.keepers.temporary._numbers", itertools.count())
+        monkeypatch.setattr("mesh.storage.blobs.temporary._numbers", itertools.count())
         with open_beside(tmp_path / "file") as file:
             names.add(file.name)
     assert len(names) == 2
@@ -283,7 +283,7 @@ def test_a_temporary_file_of_another_process_with_the_same_id_is_left_alone(tmp_
 @pytest.mark.usefixtures("version_1")
 def test_members_of_a_release_without_keepers_are_not_chosen(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
-        patch.setattr("mesh.keepers.extension.SHARDS", ())
+        patch.setattr("mesh.storage.blobs.extension.SHARDS", ())
         oldest = world.spawn(names=[f"oldest{each}" for each in range(4)])
     old, new = world.spawn(names=["old", "new"])
     world.run_for(1.0)

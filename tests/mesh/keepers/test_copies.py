@@ -8,9 +8,9 @@ from types import SimpleNamespace
 import pytest
 
 from mesh import NodeId
-from mesh.keepers.base import UNOWNED
-from mesh.keepers.copies import Copies
-from mesh.keepers.wire import DONE, Answer, Header, Line, Read
+from mesh.storage.blobs.base import UNOWNED
+from mesh.storage.blobs.copies import Copies
+from mesh.storage.blobs.wire import DONE, Answer, Header, Line, Read
 
 ONE, TWO = (NodeId(bytes([number]) * 32) for number in (1, 2))
 LINES = [Line(UNOWNED, b"\xc0", bytes(8))] * 3

@@ -7,8 +7,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from mesh import BlobDamaged, UnknownBlob
-from mesh.keepers.blob_shard import SCRUB_AFTER_S
-from mesh.keepers.chunks import CHUNK_BYTES
+from mesh.storage.blobs.blob_shard import SCRUB_AFTER_S
+from mesh.storage.blobs.chunks import CHUNK_BYTES
 from sim import World
 from tests.mesh.keepers.disks import HEADER, damage, holders, is_sound, noise
 

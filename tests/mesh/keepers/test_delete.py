@@ -7,8 +7,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from mesh import BlobNotDeleted, KeepersUnreachable, UnknownBlob
-from mesh.keepers.log import FOREVER_MS
-from mesh.keepers.wire import Append, Extend, Read
+from mesh.storage.blobs.log import FOREVER_MS
+from mesh.storage.blobs.wire import Append, Extend, Read
 from sim import World
 from tests.inside import keeping, record_store
 from tests.mesh.keepers.disks import damage, holders, noise
@@ -143,7 +143,7 @@ def test_a_restarted_node_waits_for_the_members_on_its_disk_until_they_are_retir
 
 
 def test_tombstones_are_bounded_in_number_and_in_time(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.keepers.blob_keeper.TOMBSTONES_MAX", 5)
+    monkeypatch.setattr("mesh.storage.blobs.blob_keeper.TOMBSTONES_MAX", 5)
     nodes = world.spawn(3)
     world.run_for(1.0)
     blobs = nodes[0].node.blobs
@@ -248,7 +248,7 @@ def test_a_put_that_repairs_a_copy_from_before_a_delete_gives_it_the_new_time(wo
 
 @pytest.mark.parametrize("put", ["abandoned", "behind a cut"])
 def test_a_delete_outlasts_a_put_that_fails_or_does_not_see_it(world: World, monkeypatch, put: str) -> None:
-    monkeypatch.setattr("mesh.keepers.blob_keeper.ABANDONED_S", 5.0)
+    monkeypatch.setattr("mesh.storage.blobs.blob_keeper.ABANDONED_S", 5.0)
     stays, away = world.spawn(2)
     world.run_for(1.0)
     ref = world.run(stays.node.blobs.put(DATA))

@@ -11,10 +11,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from mesh import NodeId
-from mesh.keepers.keeper import Keeper
-from mesh.keepers.log import chained, rank
-from mesh.keepers.record_store import RecordStore
-from mesh.keepers.wire import DONE, FENCED, Answer, Append, Claim, Create, Extend, Note, Question, Read
+from mesh.storage.blobs.keeper import Keeper
+from mesh.storage.blobs.log import chained, rank
+from mesh.storage.blobs.record_store import RecordStore
+from mesh.storage.blobs.wire import DONE, FENCED, Answer, Append, Claim, Create, Extend, Note, Question, Read
 
 ME = NodeId(bytes(32))
 EPOCHS = [(number, owner) for number in range(1, 4) for owner in "ab"]

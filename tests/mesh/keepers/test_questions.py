@@ -9,9 +9,9 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from mesh import Busy, NodeId
-from mesh.keepers.batcher import LATER, MESSAGE_BYTES_MAX, WAITING_BYTES_MAX, encode_reply
-from mesh.keepers.questions import QuestionBatcher
-from mesh.keepers.wire import DONE, Answer, Line, Offer, Read, decode_answers, decode_questions, encode
+from mesh.storage.batcher import LATER, MESSAGE_BYTES_MAX, WAITING_BYTES_MAX, encode_reply
+from mesh.storage.blobs.questions import QuestionBatcher
+from mesh.storage.blobs.wire import DONE, Answer, Line, Offer, Read, decode_answers, decode_questions, encode
 from mesh.transport.tasks import start_later
 
 ME, OTHER = NodeId(bytes(32)), NodeId(bytes([1]) * 32)

@@ -10,7 +10,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from mesh import RecordFenced, UnknownRecord
-from mesh.keepers.base import Record
+from mesh.storage.blobs.base import Record
 from sim import World
 from tests.inside import record_readers, records
 
@@ -117,7 +117,7 @@ def test_a_closed_record_is_forgotten_after_its_time_and_an_open_one_never(world
 
 
 def test_there_are_only_so_many_closed_records(world: World, mesh, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.keepers.shard.CLOSED_MAX", 10)
+    monkeypatch.setattr("mesh.storage.blobs.shard.CLOSED_MAX", 10)
     one = records(mesh[0].node)
     for number in range(30):
         world.run(one.create("task", f"t{number:02}", 1, head={}))
@@ -237,7 +237,7 @@ def test_a_record_of_any_length_is_read_and_copied(shape: tuple[int, int], owner
 
 def test_a_long_record_is_read_from_a_keeper_whose_pages_are_too_large(world: World, monkeypatch) -> None:
     """As those of protocol version 1 are."""
-    monkeypatch.setattr("mesh.keepers.record_store.encoded_size", lambda line: 1)
+    monkeypatch.setattr("mesh.storage.blobs.record_store.encoded_size", lambda line: 1)
     _, (bare,) = world.spawn(1), world.spawn(1, data=None)
     world.run_for(1.0)
     outside = records(bare.node)

@@ -13,7 +13,7 @@ import pytest
 
 from mesh import KeepersUnreachable, Node
 from mesh.cli.__main__ import run
-from mesh.keepers.base import Record
+from mesh.storage.blobs.base import Record
 from tests.inside import records
 from tests.mesh.cli.fake import served
 
@@ -49,7 +49,7 @@ async def test_a_record_is_written_followed_and_closed(nodes: list[Node]) -> Non
 
 
 async def test_many_records_at_once(nodes: list[Node], monkeypatch) -> None:
-    monkeypatch.setattr("mesh.keepers.questions.PATIENCE_S", 60.0)  # all are waited for, on a slow machine too
+    monkeypatch.setattr("mesh.storage.blobs.questions.PATIENCE_S", 60.0)  # all are waited for, on a slow machine too
     one, two, _ = map(records, nodes)
     await asyncio.gather(*(one.create("task", f"t{each}", each, head={}) for each in range(300)))
     copies = await asyncio.gather(

@@ -11,8 +11,8 @@ from typing import Any
 
 import pytest
 
-from mesh.keepers.chunks import CHUNK_BYTES
-from mesh.keepers.sources import as_stream
+from mesh.storage.blobs.chunks import CHUNK_BYTES
+from mesh.storage.blobs.sources import as_stream
 from sim import World
 from tests.mesh.tasks.support import start
 from tests.mesh.test_client import connect

@@ -14,8 +14,8 @@ import pytest
 from mesh import MeshError
 from mesh.control import requests
 from mesh.core.extension import Extension
-from mesh.metrics.control import ALL_ANSWERS_S
-from mesh.metrics.extension import AGENTS, HISTORY
+from mesh.observe.metrics.control import ALL_ANSWERS_S
+from mesh.observe.metrics.extension import AGENTS, HISTORY
 from sim import World
 from sim.node import SimNode
 

@@ -13,7 +13,7 @@ import pytest
 
 from gossamer import Agent, Client, MeshError, Node, NodeConfig
 from mesh.messaging.config import MessagingConfig
-from mesh.metrics.extension import MetricsExtension
+from mesh.observe.metrics.extension import MetricsExtension
 from sim import World
 from sim.node import SimNode
 from tests.mesh.metrics.samples import Scrape

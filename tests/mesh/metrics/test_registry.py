@@ -13,8 +13,8 @@ from prometheus_client import Histogram as TheirHistogram
 from prometheus_client.parser import text_string_to_metric_families
 
 from mesh.core.metrics import EMPTY, OTHER, SERIES_MAX, Count, Histogram, Metrics, Series
-from mesh.metrics.exposition import prometheus_text
-from mesh.metrics.history import POINTS_MAX, STEP_S, History, Reading
+from mesh.observe.metrics.exposition import prometheus_text
+from mesh.observe.metrics.history import POINTS_MAX, STEP_S, History, Reading
 
 BOUNDS = (0.5, 1, 4)
 ZERO = Reading(*[0.0] * len(Reading.__annotations__))

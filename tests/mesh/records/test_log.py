@@ -11,8 +11,20 @@ import pytest
 from hypothesis import settings
 from msgspec.structs import replace
 
-from mesh.records import log
-from mesh.records.wire import CREATED, Answer, Append, Code, Config, Header, Kind, Line, Term, decode_config, encode
+from mesh.storage.records import log
+from mesh.storage.records.wire import (
+    CREATED,
+    Answer,
+    Append,
+    Code,
+    Config,
+    Header,
+    Kind,
+    Line,
+    Term,
+    decode_config,
+    encode,
+)
 
 pytestmark = pytest.mark.pure
 

@@ -7,8 +7,8 @@ from contextlib import suppress
 import pytest
 
 from mesh import KeepersUnreachable, NoQuorum, UnknownMember, UnknownTask
-from mesh.records.extension import RecordsExtension
-from mesh.records.wire import Kind
+from mesh.storage.records.extension import RecordsExtension
+from mesh.storage.records.wire import Kind
 from sim import World
 from tests import inside
 from tests.mesh.tasks.support import (

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from mesh import Agent, TaskCanceled, TaskContext, TaskOver
-from mesh.agents.wire import DRAIN
+from mesh.work.agents.wire import DRAIN
 from sim import World
 from tests.mesh.tasks.support import add, owner_of
 

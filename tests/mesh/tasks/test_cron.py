@@ -12,7 +12,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from mesh import Agent, TaskContext
-from mesh.agents.cron import Cron, when
+from mesh.work.agents.cron import Cron, when
 
 MINUTE = timedelta(minutes=1)
 

@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from gossamer import Agent, TaskContext, register_type
-from mesh.agents.parameters import ArgumentsRefused, Parameters, schema_of
-from mesh.agents.values.converter import forget_converters
-from mesh.agents.values.custom import REGISTERED
-from mesh.keepers.blobs import BlobRef
-from mesh.tasks.values import ValueUnfit, answer_schema, check_answer, decode, encode, fingerprint
+from mesh.base.values.converter import forget_converters
+from mesh.base.values.custom import REGISTERED
+from mesh.storage.blobs.blobs import BlobRef
+from mesh.work.agents.parameters import ArgumentsRefused, Parameters, schema_of
+from mesh.work.tasks.values import ValueUnfit, answer_schema, check_answer, decode, encode, fingerprint
 from sim import World
 from tests.mesh.tasks.support import start
 

@@ -17,8 +17,8 @@ from pydantic import Field, Json, SecretStr
 from typing_extensions import TypedDict
 
 from mesh import TaskContext, UnfitValue
-from mesh.agents.parameters import ArgumentsRefused, Parameters
-from mesh.tasks import values
+from mesh.work.agents.parameters import ArgumentsRefused, Parameters
+from mesh.work.tasks import values
 from sim import World
 from tests.mesh.tasks.test_same_path import OneNode
 

@@ -10,9 +10,9 @@ from unittest.mock import patch
 import pytest
 
 from mesh import AlreadyAnswered, TaskCanceled, TaskFailed
-from mesh.tasks.entries import EMPTY_NAME, NOTHING, OnceStarted, StepCompleted
-from mesh.tasks.format_2 import read_entry
-from mesh.tasks.store import TaskStore
+from mesh.work.tasks.entries import EMPTY_NAME, NOTHING, OnceStarted, StepCompleted
+from mesh.work.tasks.format_2 import read_entry
+from mesh.work.tasks.store import TaskStore
 from sim import World
 from tests.mesh.tasks.support import Shop, holders_of, result_of, start, step_until, submit, waiting_order
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from mesh import Agent, TaskContext, UnfitValue
-from mesh.agents.parameters import ArgumentsRefused, Parameters
+from mesh.work.agents.parameters import ArgumentsRefused, Parameters
 from sim import World
 from tests.mesh.tasks.support import result_of, start, submit
 from tests.mesh.tasks.test_faithful_values import Cat

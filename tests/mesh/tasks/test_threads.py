@@ -10,7 +10,7 @@ from functools import wraps
 import pytest
 
 from mesh import Agent, Node, TaskContext, TaskFailed
-from mesh.agents.wire import DRAIN
+from mesh.work.agents.wire import DRAIN
 
 NEVER_S = 60.0  # only what hangs takes this long
 

@@ -38,8 +38,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import Meta
 
-from mesh.agents.parameters import plain, schema_of
-from mesh.tasks.values import (
+from mesh.work.agents.parameters import plain, schema_of
+from mesh.work.tasks.values import (
     DEPTH_MAX,
     ValueUnfit,
     answer_schema,

@@ -11,7 +11,7 @@ import pytest
 from gossamer import Agent, BodyInvalid, HandlerFailed
 from gossamer.sim import World
 from mesh.messaging.content.spans import error_text
-from mesh.tracing.extension import TracingExtension
+from mesh.observe.tracing.extension import TracingExtension
 from tests.mesh.tasks.support import start
 
 
@@ -28,7 +28,7 @@ def define(agent: Agent) -> None:
 
 
 def errors(node: Any) -> dict[str, str]:
-    spans = TracingExtension.of(node).spans
+    spans = TracingExtension.of(node).context.spans
     assert spans is not None
     return {each.operation: each.error for each in spans.latest(has_failed=True)}
 

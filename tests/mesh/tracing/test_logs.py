@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 
 from gossamer import Agent, HandlerFailed, TaskContext
 from gossamer.sim import World
-from mesh.cli.json_logs import TEXT_CHARS_MAX, EcsFormatter, JsonStream
+from mesh.cli.output.json_logs import TEXT_CHARS_MAX, EcsFormatter, JsonStream
 from tests.mesh.tasks.support import start
 from tests.mesh.tracing.support import trace_of
 
@@ -163,8 +163,8 @@ def test_a_failed_step_and_its_task_have_the_fields_of_the_error(
 
 PROCESS = """
 import logging.handlers, os, queue, sys, threading, click
-from mesh.cli.logs import show_logs
-from mesh.cli.output import EventLines
+from mesh.cli.output.logs import show_logs
+from mesh.cli.output.printer import EventLines
 
 logging.getLogger("early").addHandler(logging.StreamHandler())
 logging.getLogger("library").addHandler(logging.NullHandler())
@@ -195,7 +195,7 @@ with click.Context(click.Command("run")):
 @pytest.mark.slow
 @pytest.mark.parametrize("format", ["text", "json"])
 def test_each_line_of_a_process_appears_once(format: str) -> None:
-    patient = "import mesh.cli.output_thread as it; it.WAIT_S = 3600.0"
+    patient = "import mesh.cli.output.thread as it; it.WAIT_S = 3600.0"
     command = [sys.executable, "-W", "ignore", "-c", patient + PROCESS, format]
     lines = subprocess.run(command, capture_output=True, text=True, check=True).stderr.splitlines()
     marks = ["<early>", "<library>", "<queued>", "<configured>", "<child>", "<thread>", "<last>"]

@@ -14,13 +14,13 @@ from hypothesis import strategies as st
 
 from gossamer import Agent, CallInfo, Fatal, HandlerFailed, NodeConfig, Request, TaskContext, TaskFailed, Trace
 from gossamer.sim import World
-from mesh.agents.wire import DRAIN
-from mesh.cli.trace_command import tree_lines
+from mesh.cli.commands.traces import tree_lines
 from mesh.core.control_request import NotSo
 from mesh.messaging.content.span_buffer import CHUNK_SPANS, SpanBuffer
-from mesh.tracing.control import ListTraces
-from mesh.tracing.extension import SPANS
-from mesh.tracing.tree import MISSING, OPEN, SpanRecord, joined
+from mesh.observe.tracing.control import ListTraces
+from mesh.observe.tracing.extension import SPANS
+from mesh.observe.tracing.tree import MISSING, OPEN, SpanRecord, joined
+from mesh.work.agents.wire import DRAIN
 from tests.mesh.tasks.support import Shop, owner_of, result_of, start, submit
 from tests.mesh.tracing.support import ancestry, trace_of
 

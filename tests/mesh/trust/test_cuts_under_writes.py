@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from gossamer import AccessDenied, NotConfirmed, WritesUndone
-from mesh.cli.admin_commands import Ending
+from mesh.cli.commands.admin import Ending
 from mesh.control.log_positions import POSITIONS
 from mesh.control.node_requests import Process
 from mesh.control.trust_requests import Cut, Publish

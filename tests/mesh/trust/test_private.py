@@ -25,9 +25,6 @@ from gossamer import (
     UnknownBlob,
     UnknownTask,
 )
-from mesh.agents.directory import SPACE as DIRECTORY
-from mesh.agents.extension import AgentsExtension
-from mesh.agents.records import encode
 from mesh.control.authorization import READS, authorized
 from mesh.control.requests import CORE, requests_in
 from mesh.control.trust_requests import Cut
@@ -35,6 +32,9 @@ from mesh.core.control_request import ControlStream, NotSo
 from mesh.core.extension import Extension
 from mesh.trust.statements import Grant, Privacy, Withdrawal, parse
 from mesh.trust.trust import Trust
+from mesh.work.agents.directory import SPACE as DIRECTORY
+from mesh.work.agents.extension import AgentsExtension
+from mesh.work.agents.records import encode
 from sim import World
 from sim.checkers.wiretap import Wiretap, mark
 from sim.node import SimNode

@@ -9,7 +9,7 @@ from random import Random
 
 import pytest
 
-from mesh.cli.key_files import read_invite, read_key, write_key
+from mesh.cli.input.key_files import read_invite, read_key, write_key
 from mesh.control.errors import ControlError
 from mesh.transport.identity import Identity
 from mesh.trust import statements as st

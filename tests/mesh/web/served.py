@@ -12,8 +12,8 @@ from typing import Any
 import aiohttp
 
 from mesh import Agent, Node
-from mesh.cli.up import ROOTS
-from mesh.cli.web import WebOptions, open_page
+from mesh.cli.process.up import ROOTS
+from mesh.cli.process.web import WebOptions, open_page
 from mesh.control.server import ControlServer
 from tests.lan.lan import NEVER_S
 

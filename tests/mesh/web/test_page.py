@@ -15,9 +15,9 @@ from msgspec import Meta
 
 from mesh import Agent, Fatal, TaskContext, TaskFailed
 from mesh.cli.__main__ import run
-from mesh.cli.demo_nodes import Cluster
-from mesh.cli.demo_web import Playground
-from mesh.cli.web import WebOptions, open_page
+from mesh.cli.demo.nodes import Cluster
+from mesh.cli.demo.web import Playground
+from mesh.cli.process.web import WebOptions, open_page
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.nodes import Nodes
 from tests.mesh.web.browser import CHROMIUM, Tab, attached, chromium

@@ -14,16 +14,16 @@ import aiohttp
 import pytest
 
 from mesh import Agent, TaskContext
+from mesh.base.http.admission import Limits
 from mesh.control.async_client import AsyncClient
 from mesh.control.connection import REQUEST_BYTES_MAX
 from mesh.control.errors import NoNode
 from mesh.control.requests import CORE, requests_in
 from mesh.core.extension import Extension
-from mesh.gateway.http.admission import Limits
-from mesh.web import api, control
-from mesh.web.access import Access, Unprotected
-from mesh.web.own_node import OwnNode
-from mesh.web.server import STATIC, serving
+from mesh.observe.web import api, control
+from mesh.observe.web.access import Access, Unprotected
+from mesh.observe.web.own_node import OwnNode
+from mesh.observe.web.server import STATIC, serving
 from tests.lan.lan import NEVER_S
 from tests.mesh.gateway.certificates import Authority
 from tests.mesh.web.served import served
@@ -71,7 +71,7 @@ async def test_other_sites_are_refused(tmp_path: Path) -> None:
 
 
 async def test_probes_need_no_host_and_are_not_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.web.access.LIMITS", Limits(requests_per_s=1e-9, burst=1))
+    monkeypatch.setattr("mesh.observe.web.access.LIMITS", Limits(requests_per_s=1e-9, burst=1))
     async with served(tmp_path) as page:
         assert [(await page.get(each))[0] for each in ("healthz", "", "", "healthz")] == [200, 200, 429, 200]
         probes = (page.get("readyz") for _ in range(2 * api.PROBES_AT_ONCE))

@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from mesh.core.extension import Context
-from mesh.web.control import Readiness, Topology
-from mesh.web.extension import LINKS, WebExtension
-from mesh.web.topology import Report, picture
+from mesh.observe.web.control import Readiness, Topology
+from mesh.observe.web.extension import LINKS, WebExtension
+from mesh.observe.web.topology import Report, picture
 from sim import World
 
 

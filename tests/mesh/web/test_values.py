@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh.web.excerpts import excerpt
-from mesh.web.json_values import as_line, as_text, dumps
-from mesh.web.typed_values import loads
+from mesh.observe.web.excerpts import excerpt
+from mesh.observe.web.json_values import as_line, as_text, dumps
+from mesh.observe.web.typed_values import loads
 
 floats = st.floats(allow_nan=False, allow_infinity=False)
 values = st.recursive(

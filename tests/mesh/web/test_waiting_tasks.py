@@ -6,8 +6,8 @@ import asyncio
 
 from gossamer import Agent, TaskContext
 from gossamer.sim import World
-from mesh.tasks.control import TaskList, TaskShow
-from mesh.web.control import Questions
+from mesh.observe.web.control import Questions
+from mesh.work.tasks.control import TaskList, TaskShow
 from tests.mesh.metrics.samples import Scrape
 
 

@@ -16,16 +16,16 @@ from typing import Any
 from unittest.mock import AsyncMock, patch
 
 from mesh.core.extension import Context
-from mesh.records import writer
-from mesh.records.members import Members
-from mesh.records.records import Records
-from mesh.records.repair import Repair
-from mesh.records.store import RecordStore
-from mesh.tasks import values
-from mesh.tasks.attempt import Attempt
-from mesh.tasks.engine import Engine
-from mesh.tasks.entries import Answered, StepFailed, TimedOut
-from mesh.tasks.status import Status
+from mesh.storage.records import writer
+from mesh.storage.records.members import Members
+from mesh.storage.records.records import Records
+from mesh.storage.records.repair import Repair
+from mesh.storage.records.store import RecordStore
+from mesh.work.tasks import values
+from mesh.work.tasks.attempt import Attempt
+from mesh.work.tasks.engine import Engine
+from mesh.work.tasks.entries import Answered, StepFailed, TimedOut
+from mesh.work.tasks.status import Status
 from tests.mesh.tasks.promises.generator import case_of
 from tests.mesh.tasks.promises.laws import violations
 from tests.mesh.tasks.promises.simulation import simulate

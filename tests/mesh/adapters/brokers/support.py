@@ -13,10 +13,10 @@ from typing import Any
 import pytest
 
 from gossamer.bench.plain_clients import PlainClient, PlainKafka, PlainRabbit, PlainRedis
-from mesh.adapters.base.url import Url
-from mesh.adapters.bridges.broker import Broker, Record
-from mesh.adapters.bridges.ends import DRIVERS
-from mesh.adapters.bridges.memory import MemoryBroker
+from mesh.base.urls.url import Url
+from mesh.integrations.brokers.broker import Broker, Record
+from mesh.integrations.brokers.ends import DRIVERS
+from mesh.integrations.brokers.memory import MemoryBroker
 from tests.lan.lan import NEVER_S
 
 WINDOW = 1000

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from mesh.adapters.bridges.broker import Record, RecordsRefused
+from mesh.integrations.brokers.broker import Record, RecordsRefused
 from tests.lan.lan import NEVER_S
 from tests.mesh.adapters.brokers.support import Place, bodies, kinds, numbered, open_place, take, until
 

@@ -12,9 +12,9 @@ from typing import Any
 import pytest
 
 from gossamer import Agent, Node
-from mesh.adapters.base.errors import AdapterError, InvalidUrl
-from mesh.adapters.base.url import Url
-from mesh.adapters.bridges.broker import Record, RecordsRefused
+from mesh.base.urls.errors import AdapterError, InvalidUrl
+from mesh.base.urls.url import Url
+from mesh.integrations.brokers.broker import Record, RecordsRefused
 from tests.mesh.adapters.brokers.support import Place, bodies, driver, numbered, take, until
 from tests.mesh.gateway.certificates import Authority
 from tests.services import Kafka, need_client
@@ -67,7 +67,7 @@ async def test_a_tombstone_and_any_header_can_be_read(place: Place) -> None:
 
 async def test_a_full_mesh_stays_in_its_group_and_skips_nothing(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     """The second member can join only while the first one polls."""
-    monkeypatch.setattr("mesh.adapters.bridges.kafka.PAUSE_AFTER_S", 0)
+    monkeypatch.setattr("mesh.integrations.brokers.kafka.PAUSE_AFTER_S", 0)
     await place.send(sent := [Record(b"%d" % each, key=b"%d" % each) for each in range(100)])
     async with place.receiver() as full:
         received = await take(full, 10)
@@ -114,7 +114,7 @@ async def test_a_commit_fails_quietly_in_a_rebalance_and_loudly_without_access(p
 async def test_a_record_is_refused_only_for_a_fault_of_its_own(
     place: Place, kafka: Kafka, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from mesh.adapters.bridges.kafka import PRODUCER
+    from mesh.integrations.brokers.kafka import PRODUCER
 
     monkeypatch.setitem(PRODUCER, "linger.ms", 20_000)  # the records of one call are one batch
     async with place.connect() as sender, place.receiver() as receiver:
@@ -172,7 +172,7 @@ async def test_tls_checks_both_sides(place: Place, kafka: Kafka, tmp_path: Path)
 
 async def test_a_user_logs_in_with_sasl(kafka: Kafka, monkeypatch: pytest.MonkeyPatch) -> None:
     """The mock has no SASL. So this shows the settings, that the client takes them, and that it then insists."""
-    from mesh.adapters.bridges.kafka import MECHANISMS, security_settings
+    from mesh.integrations.brokers.kafka import MECHANISMS, security_settings
 
     if not kafka.is_mock:
         pytest.skip("it needs a broker that has no SASL")

@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from mesh.adapters.base.errors import AdapterError, InvalidUrl
-from mesh.adapters.base.supervisor import Supervisor
-from mesh.adapters.base.url import Url
-from mesh.adapters.bridges.broker import Record, RecordsRefused
-from mesh.adapters.bridges.ends import DRIVERS
+from mesh.base.urls.errors import AdapterError, InvalidUrl
+from mesh.base.urls.url import Url
+from mesh.integrations.brokers.broker import Record, RecordsRefused
+from mesh.integrations.brokers.ends import DRIVERS
+from mesh.integrations.connections.supervisor import Supervisor
 from tests.mesh.adapters.brokers.support import Place, bodies, driver, numbered, open_place, take, until
 from tests.services import RabbitMQ, free_port, need_client
 

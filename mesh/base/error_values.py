@@ -1,0 +1,63 @@
+"""Errors as values, so that a client raises what its member has raised: the same class, text and fields."""
+
+from __future__ import annotations
+
+import builtins
+from collections.abc import Mapping
+from importlib import import_module
+from typing import Any
+
+from gossamer.moved import present_path
+from mesh.base.errors import MeshError
+from mesh.base.stored_names import stored_module
+from mesh.transport.identity import NodeId
+
+MODULES = (  # the only ones in which a name from a member is looked up
+    "gossamer.root", "crdt.core.errors", "mesh.transport.base", "mesh.transport.errors", "mesh.base.errors",
+    "mesh.core.control_request", "mesh.work.agents.errors", "mesh.storage.errors", "mesh.storage.records.errors",
+    "mesh.work.tasks.errors", "mesh.consensus.base.errors", "mesh.base.urls.errors", "mesh.integrations.archive.errors",
+    "mesh.integrations.brokers.errors",
+)  # fmt: skip
+BUILT_IN = (TimeoutError, OSError, ValueError, TypeError, LookupError)
+EXPECTED = (MeshError, *BUILT_IN)
+
+
+def to_value(error: Exception) -> list[Any]:
+    """``error`` as plain values. Its class becomes the nearest one that a client has too."""
+    known = (each for each in type(error).__mro__ if each.__module__ in MODULES or each in BUILT_IN)
+    kind = next(known, MeshError)
+    return [stored_module(kind), kind.__name__, str(error), {name: _plain(each) for name, each in vars(error).items()}]
+
+
+def from_value(value: list[Any]) -> Exception:
+    """The reverse of ``to_value``. A class that this version lacks becomes ``MeshError``."""
+    stored, name, text, fields = value
+    module = present_path(stored)
+    kind = getattr(import_module(module) if module in MODULES else builtins, name, None)
+    if not (isinstance(kind, type) and issubclass(kind, Exception) and (module in MODULES or kind in BUILT_IN)):
+        kind = MeshError
+    error: Exception = kind.__new__(kind)
+    error.args = (text,)
+    vars(error).update({field: _typed(each) for field, each in fields.items()})
+    return error
+
+
+def _plain(value: Any) -> Any:
+    if isinstance(value, NodeId):
+        return {"node": bytes(value)}
+    if isinstance(value, Mapping):
+        return {"pairs": [[_plain(key), _plain(each)] for key, each in value.items()]}
+    if isinstance(value, tuple | list):
+        return [*map(_plain, value)]
+    return value if isinstance(value, str | bytes | int | float) else None
+
+
+def _typed(value: Any) -> Any:
+    match value:
+        case {"node": bytes(id)}:
+            return NodeId(id)
+        case {"pairs": pairs}:
+            return {_typed(key): _typed(each) for key, each in pairs}
+        case list():
+            return tuple(map(_typed, value))
+    return value

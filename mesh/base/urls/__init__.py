@@ -1,0 +1,3 @@
+"""URLs of outside servers, with their credentials and TLS settings."""
+
+__all__: list[str] = []

@@ -1,0 +1,38 @@
+"""The TLS settings of a connection to a server, from the files that its URL names."""
+
+from __future__ import annotations
+
+import ssl
+from pathlib import Path
+from typing import NoReturn
+
+from mesh.base.urls.errors import AdapterError
+
+
+def load_context(cacert: Path | None, cert: Path | None, key: Path | None) -> ssl.SSLContext:
+    """Without ``cacert`` it trusts the authorities of this machine. Raises ``AdapterError``."""
+
+    def refuse_passphrase() -> NoReturn:  # OpenSSL would ask on the terminal
+        raise AdapterError(
+            f"the private key in {key or cert} has a passphrase", "Remove that: openssl pkey -in FILE -out NEW"
+        )
+
+    for option, path in (("cacert", cacert), ("cert", cert), ("key", key)):
+        try:
+            if path is not None:
+                path.open("rb").close()
+        except OSError as failed:
+            raise AdapterError(f"{path} cannot be read: {failed.strerror}", f"Check {option}= in the URL") from None
+    try:
+        context = ssl.create_default_context(cafile=cacert)
+    except OSError:
+        raise AdapterError(f"{cacert} has no certificate in PEM", "Give cacert= the authority of the server") from None
+    if cert is not None:
+        try:
+            context.load_cert_chain(cert, key, refuse_passphrase)
+        except OSError:
+            raise AdapterError(
+                f"{cert} and {key or 'the key in it'} are not a certificate and its private key in PEM",
+                "Check cert= and key= in the URL",
+            ) from None
+    return context

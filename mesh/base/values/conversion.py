@@ -1,0 +1,199 @@
+"""Converts plain values to objects of an annotated type."""
+
+from __future__ import annotations
+
+import dataclasses
+import inspect
+import re
+from contextlib import suppress
+from types import NoneType
+from typing import Any
+
+import msgspec
+
+from mesh.base.values.differences import differences
+from mesh.base.values.fields import is_pydantic_dataclass, keys_of
+from mesh.base.values.forms import Form
+from mesh.base.values.hints import type_name
+from mesh.base.values.models import build_custom
+from mesh.base.values.plain import SCALARS, is_same, plain
+
+_LOCATION = re.compile(r"(.*) - at `\$([^`]*)`", re.DOTALL)
+
+# What each union made of each container, within one conversion. Without it a recursive union takes exponential time.
+_Memo = dict[tuple[Form, int], tuple[Any, Any]]
+
+
+class Mismatch(ValueError):
+    """A plain value does not fit a type. ``path`` leads to the field, as in ``.orders[0].item``."""
+
+    def __init__(self, text: str, path: str = "") -> None:
+        while found := _LOCATION.fullmatch(text):  # msgspec appends one location for each converter on the way out
+            text, path = found[1], path + found[2]
+        super().__init__(f"{text} - at `${path}`" if path else text)
+        self.text, self.path = text, path
+
+
+def build(form: Form, value: Any, memo: _Memo, step: str = "") -> Any:
+    """``value`` as the type of ``form``. ``step`` leads from its container to it."""
+    try:
+        built = _typed(form, value, memo)
+        return built if form.constraints is None else form.constraints.checked(built)
+    except Mismatch as wrong:
+        raise Mismatch(wrong.text, step + wrong.path) from None
+    except (ValueError, TypeError, msgspec.ValidationError) as wrong:
+        raise Mismatch(str(wrong), step) from None
+
+
+def _typed(form: Form, value: Any, memo: _Memo) -> Any:
+    if form.kind in ("any", "unknown"):
+        return value
+    if form.is_native:
+        return msgspec.convert(value, form.annotation, dec_hook=_build_custom)
+    match form.kind:
+        case "union":
+            return _build_union(form, value, memo)
+        case "structure":
+            return _build_structure(form, value, memo)
+        case "model" | "text":
+            return _build_custom(form.cls, value)
+        case "custom":
+            return _decode(form, build(form.parts[0], value, memo))
+        case "leaf":
+            return msgspec.convert(value, form.constrained(form.cls))
+        case "choice":
+            for choice in form.choices:
+                if is_same(plain(choice), value):
+                    return choice
+            raise Mismatch(f"Invalid enum value {value!r:.100}")
+        case "dict":
+            keys, values = form.parts
+            pairs = msgspec.convert(value, form.constrained(dict)).items()
+            return form.cls({build(keys, k, memo): build(values, v, memo, f"[{k!r}]") for k, v in pairs})
+    items = msgspec.convert(value, form.constrained(list))
+    parts = form.parts if form.kind == "tuple" else form.parts * len(items)
+    if len(parts) != len(items):
+        raise Mismatch(f"Expected `array` of length {len(parts)}, got {len(items)}")
+    return form.cls([build(parts[at], item, memo, f"[{at}]") for at, item in enumerate(items)])
+
+
+def _build_custom(cls: Any, value: Any) -> Any:
+    return build_custom(cls, value, _build_field)
+
+
+def _build_field(form: Form, value: Any) -> Any:
+    return build(form, value, {})
+
+
+def _decode(form: Form, stored: Any) -> Any:
+    try:
+        built = form.custom.decode(stored)
+    except Exception as wrong:  # noqa: BLE001 - a function of the application raises anything
+        raise Mismatch(f"Invalid `{form.cls.__name__}` ({type(wrong).__name__}: {wrong!s:.200})") from None
+    if not isinstance(built, form.cls):
+        raise Mismatch(f"Expected `{form.cls.__name__}`, but its decode function returned `{type(built).__name__}`")
+    return built
+
+
+def _differs(one: Any, other: Any) -> bool:
+    """``!=``, also for arrays, whose comparison is an array or raises."""
+    with suppress(ValueError):
+        return (one != other) is not False
+    return True
+
+
+def _build_union(form: Form, value: Any, memo: _Memo) -> Any:
+    """The option that fits best, whatever the order of the options. Two that fit equally well are an error."""
+    key = form, id(value)
+    if key not in memo or type(value) in SCALARS:
+        candidates, errors = [], []
+        for option in form.parts:
+            try:
+                candidates.append((option, build(option, value, memo)))
+            except Mismatch as wrong:
+                errors.append((option, wrong))
+        memo[key] = value, _best(candidates, value) if candidates else _closest(errors)
+    if isinstance(found := memo[key][1], Mismatch):
+        raise found
+    return found
+
+
+def _best(candidates: list[tuple[Form, Any]], value: Any) -> Any:
+    def distance(option: Form, built: Any) -> tuple[int, ...]:
+        found = list(differences(value, built))
+        dropped, filled = sum(len(each.dropped) for each in found), sum(each.filled for each in found)
+        is_unchecked = option.kind in ("any", "unknown")
+        return dropped, is_unchecked, _differs(built, value), type(built) is not type(value), filled
+
+    if len(candidates) > 1:
+        distances = [distance(*each) for each in candidates]
+        candidates = [each for at, each in enumerate(candidates) if distances[at] == min(distances)]
+    if len(candidates) > 1:
+        with suppress(TypeError):  # prefer those that converted no field
+            candidates = [each for each in candidates if plain(each[1]) == value] or candidates
+    (first, built), *others = candidates
+    for other, each in others:
+        if _differs(each, built):
+            names = " and ".join(sorted(f"`{type_name(each.annotation)}`" for each in (first, other)))
+            return Mismatch(f"The value fits both {names}; add a `Literal` field that differs between them")
+    return built
+
+
+def _closest(errors: list[tuple[Form, Mismatch]]) -> Mismatch:
+    """The error of the option that the value followed furthest."""
+    errors = [each for each in errors if each[0].cls is not NoneType] or errors
+    depths = [wrong.path.count(".") + wrong.path.count("[") for _, wrong in errors]
+    errors = [each for at, each in enumerate(errors) if depths[at] == max(depths)]
+    if len({str(wrong) for _, wrong in errors}) == 1:
+        return errors[0][1]
+    reasons = "; ".join(f"`{type_name(option.annotation)}` ({wrong!s:.200})" for option, wrong in errors)
+    return Mismatch(f"The value fits none of {reasons}")
+
+
+def _build_structure(form: Form, value: Any, memo: _Memo) -> Any:
+    if form.is_positional:
+        items = msgspec.convert(value, list)
+        if len(items) > len(form.fields):
+            raise Mismatch(f"Expected `array` of at most length {len(form.fields)}, got {len(items)}")
+        given = {field.key: item for field, item in zip(form.fields, items, strict=False)}
+    else:
+        given = msgspec.convert(value, dict)
+    if form.config("forbid_unknown_fields"):
+        for key in given:
+            if key not in keys_of(form.cls):
+                raise Mismatch(f"Object contains unknown field `{key}`")
+    found = {}
+    for name, key, part, is_required in form.fields:
+        if key in given:
+            built = build(part, given[key], memo, f".{key}")
+            if name is not None:
+                found[name] = built
+        elif is_required:
+            raise Mismatch(f"Object missing required field `{key}`")
+    if is_pydantic_dataclass(form.cls):
+        return _validated(form.cls, given | found)
+    return _instance(form.cls, found)
+
+
+def _validated(cls: Any, fields: dict[str, Any]) -> Any:
+    """A dataclass of pydantic. It is stored by the names of its fields, which pydantic reads from 2.11 on."""
+    validate = cls.__pydantic_validator__.validate_python
+    options = {"by_name": True} if "by_name" in (validate.__text_signature__ or "") else {}
+    return validate(fields, strict=False, **options)
+
+
+def _instance(cls: Any, fields: dict[str, Any]) -> Any:
+    if hasattr(cls, "__attrs_attrs__"):
+        return cls(
+            **{each.alias: fields[each.name] for each in cls.__attrs_attrs__ if each.init and each.name in fields}
+        )
+    if not hasattr(cls, "__dataclass_fields__"):
+        return cls(**fields)
+    made = object.__new__(cls)  # as msgspec does: `__init__` may take other arguments than the fields
+    for each in dataclasses.fields(cls):
+        if each.name not in fields:
+            fields[each.name] = each.default if each.default_factory is dataclasses.MISSING else each.default_factory()
+        object.__setattr__(made, each.name, fields[each.name])
+    if hasattr(made, "__post_init__") and not inspect.signature(made.__post_init__).parameters:  # no `InitVar`
+        made.__post_init__()
+    return made

@@ -1,0 +1,98 @@
+"""``Converter``: the conversion and the JSON schema of one type, with a cache."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import lru_cache
+from types import NoneType
+from typing import Any, get_args
+
+from mesh.base.values.conversion import Mismatch, build
+from mesh.base.values.custom import is_registered
+from mesh.base.values.differences import Difference, differences
+from mesh.base.values.fields import TYPES_CACHED, factories_of
+from mesh.base.values.forms import COLLECTIONS, MAPPINGS, forms_of
+from mesh.base.values.plain import SCALARS
+from mesh.base.values.schema import SchemaWriter
+
+
+class Converter:
+    """Makes values of the type ``wanted`` from plain values. Parts of the type that cannot be checked count as ``Any``.
+
+    ``union_members`` are the classes that share a union with another class, so that their plain form may be ambiguous.
+    """
+
+    def __init__(self, wanted: Any) -> None:
+        self.forms = forms_of(wanted)
+        self.root = self.forms[0]
+        unions = [
+            [part for part in each.parts if part.cls is not NoneType]
+            for each in self.forms
+            if each.kind == "union" and Any not in get_args(each.annotation)
+        ]
+        members = {each.cls for options in unions if len(options) > 1 for each in options}
+        self.union_members = tuple(members - {None, *SCALARS, *COLLECTIONS, *MAPPINGS})
+        structures = {each for each in self.forms if each.kind in ("structure", "model")}
+        self.has_structures = bool(structures)
+        self.has_bytes = any(each.cls in (bytes, bytearray) for each in self.forms)
+        self.has_nested_structures = bool(structures - {self.root})
+        self.has_factories = any(factories_of(each.cls) for each in structures)
+        self.has_unchecked = any(each.kind in ("any", "unknown") for each in self.forms)
+        has_registered = any(each.kind == "custom" and is_registered(each.cls) for each in self.forms)
+        self.can_lose = bool(structures or self.union_members or has_registered)
+
+    def convert(self, value: Any) -> Any:
+        """Raises ``Mismatch``, ``RecursionError``, and whatever else a validator of the application raises."""
+        try:
+            return build(self.root, value, {})
+        except Mismatch as wrong:
+            is_text_wanted = "Expected `str" in wrong.text and "got `object`" in wrong.text
+            if _is_blob_ref(value) or (is_text_wanted and _has_blob_ref(value)):
+                raise Mismatch(f"{wrong.text} (to pass a `BlobRef` as a text, use `str(ref)`)", wrong.path) from None
+            raise
+
+    def changes(self, given: Any, built: Any, path: str = "", *, is_exact: bool) -> Iterator[Difference]:
+        """See ``differences``. A bytearray stays plain where it has no annotation."""
+        for each in differences(given, built, self.union_members, path, is_exact=is_exact):
+            if not (is_exact and isinstance(each.given, bytearray) and self.has_unchecked):
+                yield each
+
+    def schema(self, *, for_answers: bool = False, for_results: bool = False) -> dict[str, Any]:
+        """The JSON schema, with the type itself at the top. Raises ``TypeError``.
+
+        ``for_answers``: with all that a node needs to check a value without having the type.
+        ``for_results``: of what a model writes, which may have other keys than what it reads.
+        """
+        return SchemaWriter(for_answers, for_results).of(self.root)
+
+
+def _is_blob_ref(value: Any) -> bool:
+    """Whether it is the plain form of a ``BlobRef``."""
+    return type(value) is dict and value.keys() == {"name", "size", "copies"} and str(value["name"]).startswith("blob-")
+
+
+def _has_blob_ref(value: Any) -> bool:
+    parts = value.values() if isinstance(value, dict) else value if isinstance(value, list | tuple) else ()
+    return _is_blob_ref(value) or any(map(_has_blob_ref, parts))
+
+
+def converter_of(wanted: Any) -> Converter:
+    """The converter for a type, from a cache if possible."""
+    try:
+        hash(wanted)
+    except TypeError:
+        return Converter(wanted)
+    return _cached_converter(wanted)
+
+
+_cached_converter = lru_cache(TYPES_CACHED)(Converter)
+
+
+def forget_converters() -> None:
+    """Empty the cache, since a class has got another stored form."""
+    _cached_converter.cache_clear()
+
+
+def schema_of(wanted: Any) -> dict[str, Any]:
+    """The JSON schema of a type. Raises ``TypeError``."""
+    return converter_of(wanted).schema()

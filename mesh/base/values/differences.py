@@ -1,0 +1,139 @@
+"""Finds what a conversion dropped, filled in or changed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from enum import Enum
+from typing import Any, NamedTuple
+
+from mesh.base.values.custom import is_registered
+from mesh.base.values.fields import fields_of, is_model, keys_of
+from mesh.base.values.plain import SCALARS, plain
+
+
+class Difference(NamedTuple):
+    """At ``path``, ``given`` became a ``cls``. ``dropped``: its keys that were ignored. ``filled``: how many fields got
+    their default. ``is_changed``: it has another class or value."""
+
+    path: str
+    given: Any
+    cls: type
+    dropped: tuple[Any, ...] = ()
+    filled: int = 0
+    is_changed: bool = False
+
+
+def differences(
+    given: Any,
+    built: Any,
+    union_members: tuple[type, ...] = (),
+    path: str = "",
+    is_field: bool = False,
+    is_exact: bool = False,
+) -> Iterator[Difference]:
+    """Where ``built``, which was converted from the plain form of ``given``, differs from it.
+
+    It is no difference that a value takes the type of its annotation, or stays plain where it has none.
+    ``is_field``: both are fields of objects of one class, so their values have to be equal too.
+    ``is_exact``: it is a difference that a text was read as base64, or that a bytearray became such a text.
+    """
+    cls = type(built)
+    if given is built:
+        return
+    if is_exact and _is_recoded(given, built):
+        yield Difference(path, given, cls, is_changed=True)
+        return
+    if is_registered(cls) and is_registered(type(given)):
+        if type(given) is not cls or (is_field and _is_changed(given, built)):
+            yield Difference(path, given, cls, is_changed=True)
+        return
+    is_complete = not is_exact and type(given) is dict and given and given.keys() == keys_of(cls).keys()
+    if is_complete and SCALARS.issuperset(map(type, given.values())):  # the usual case, which has to be fast
+        return
+    old, new = fields_of(given), fields_of(built)
+    pairs: list[tuple[str, Any, Any]] = []
+    if new is not None and old is not None:
+        if _origin(type(given)) is not _origin(cls):
+            yield Difference(path, given, cls, is_changed=True)
+            return
+        if dropped := tuple(name for name in old if name not in new):
+            yield Difference(path, given, cls, dropped)
+        pairs, is_field = [(f".{name}", old[name], new[name]) for name in old if name in new], True
+    elif isinstance(given, union_members) and not isinstance(built, union_members) and given != built:
+        yield Difference(path, given, cls, is_changed=True)
+    elif isinstance(given, Enum) and isinstance(built, Enum) and isinstance(given, union_members):
+        yield Difference(path, given, cls, is_changed=True)  # members of two enums of numbers or texts may be equal
+    elif isinstance(given, dict) and new is not None:
+        keys = keys_of(cls) | {key: key for key in new}
+        names = {key: name for key in given if (name := keys.get(key)) is not None and name in new}
+        is_opaque = not keys_of(cls) and is_model(cls) and not hasattr(cls, "model_fields")
+        if getattr(cls, "__pydantic_root_model__", False):
+            pairs = [("", given, built.root)]
+        elif not is_opaque:
+            dropped, filled = tuple(key for key in given if key not in keys), len(new) - len(names)
+            if dropped or filled:
+                yield Difference(path, given, cls, dropped, filled)
+            pairs, is_field = [(f".{key}", given[key], new[name]) for key, name in names.items()], False
+    elif isinstance(built, dict) and (old is not None or isinstance(given, dict)):
+        if old is not None and type(given := plain(given)) is not dict:
+            return
+        if len(built) < len(given):
+            yield Difference(path, given, cls, tuple(key for key in given if key not in built))
+        if len(built) != len(given) or built.keys() == given.keys():
+            pairs = [(f"[{key!r}]", each, built[key]) for key, each in given.items() if key in built]
+        else:  # the keys were converted
+            pairs = [(f"[{key!r}]", given[key], each) for key, each in zip(given, built.values(), strict=True)]
+        if len(built) == len(given):
+            pairs += [("[key]", key, to) for key, to in zip(given, built, strict=True) if is_registered(type(to))]
+    elif isinstance(given, list | tuple | set | frozenset):
+        pairs = _items(given, built, new)
+        if is_field and new is None and (built is None or (hasattr(built, "__len__") and len(built) != len(given))):
+            yield Difference(path, given, cls, is_changed=True)
+    elif is_field and _is_changed(given, built):
+        yield Difference(path, given, cls, is_changed=True)
+    for step, one, other in pairs:
+        if type(one) not in SCALARS or (is_field and one != other) or (is_exact and type(one) is not type(other)):
+            yield from differences(one, other, union_members, path + step, is_field, is_exact)
+
+
+def _is_recoded(given: Any, built: Any) -> bool:
+    if isinstance(given, str) and isinstance(built, bytes | bytearray):
+        return built != given.encode()  # as pydantic reads a text
+    return isinstance(given, bytearray) and isinstance(built, str)
+
+
+def _items(given: Any, built: Any, fields: dict[str, Any] | None) -> list[tuple[str, Any, Any]]:
+    """The items of a collection, each beside what it became."""
+    if fields is not None:  # a named tuple, a struct with `array_like`, or a root model
+        if getattr(built, "__pydantic_root_model__", False):
+            return [("", given, built.root)]
+        built = list(fields.values())
+        given = list(given)[len(keys_of(type(built))) - len(built) :] if len(given) > len(built) else given
+    elif not isinstance(built, list | tuple | set | frozenset) or _are_same_scalars(given, built):
+        return []
+    elif isinstance(built, set | frozenset):
+        if not isinstance(given, set | frozenset):
+            return []
+        given, built = (sorted(items, key=lambda each: repr(plain(each))) for items in (given, built))
+    return [(f"[{at}]", one, other) for at, (one, other) in enumerate(zip(given, built, strict=False))]
+
+
+def _are_same_scalars(given: Any, built: Any) -> bool:
+    """Whether both have only scalars, and no text can have become bytes."""
+    old, new = {*map(type, given)}, {*map(type, built)}
+    return SCALARS.issuperset(old | new) and not (str in old and bytes in new)
+
+
+def _origin(cls: type) -> type:
+    """``Box`` for pydantic's ``Box[int]``, which is a subclass."""
+    return getattr(cls, "__pydantic_generic_metadata__", {}).get("origin") or cls
+
+
+def _is_changed(given: Any, built: Any) -> bool:
+    if type(given) is not type(built):
+        return given is None or built is None
+    with suppress(TypeError):
+        return repr(plain(given)) != repr(plain(built))  # NaN is not equal to itself, nor is an ambiguous local time
+    # The field is one that its model leaves out, or converts itself. Arrays and most objects cannot be compared.
+    return any("__eq__" in vars(each) for each in type(given).__mro__[:-1]) and (given != built) is True

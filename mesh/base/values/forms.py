@@ -1,0 +1,231 @@
+"""Parses an annotation into a graph of forms, which conversions and schemas follow."""
+
+from __future__ import annotations
+
+from collections import Counter, OrderedDict, abc, defaultdict
+from collections.abc import Iterator
+from contextlib import suppress
+from enum import Enum
+from functools import cached_property
+from types import GenericAlias, NoneType, UnionType
+from typing import (
+    Annotated,
+    Any,
+    Final,
+    Literal,
+    LiteralString,
+    NamedTuple,
+    NotRequired,
+    Required,
+    TypeVar,
+    Union,
+    get_args,
+    get_origin,
+)
+
+import msgspec
+
+from mesh.base.values.constraints import Constraints, constraints_of
+from mesh.base.values.custom import CustomType, custom_type
+from mesh.base.values.fields import (
+    has_fields,
+    is_model,
+    is_pydantic_dataclass,
+    is_text,
+    is_typed_dict,
+    keys_of,
+    model_fields,
+    optional_fields,
+)
+from mesh.base.values.hints import field_types, substituted
+
+COLLECTIONS: dict[Any, type] = {
+    **dict.fromkeys((list, abc.Sequence, abc.MutableSequence, abc.Collection), list),
+    **dict.fromkeys((set, abc.Set, abc.MutableSet), set),
+    frozenset: frozenset,
+    tuple: tuple,
+}
+MAPPINGS: dict[Any, type] = {
+    **dict.fromkeys((dict, abc.Mapping, abc.MutableMapping, defaultdict), dict),
+    Counter: Counter,
+    OrderedDict: OrderedDict,
+}
+
+
+class Field(NamedTuple):
+    name: str | None  # None: the tag of a struct
+    key: str
+    form: Form
+    is_required: bool
+
+
+class Form:
+    """An annotation, taken apart one level.
+
+    ``cls``: the class of its values. ``parts``: the forms of its items, of its keys and values, or of its options.
+    ``metas`` and ``constraints``: those of msgspec and of pydantic. The kind "any" is unchecked on purpose, "unknown"
+    because it cannot be checked.
+    """
+
+    kind: Literal[
+        "any", "unknown", "leaf", "choice", "text", "model", "custom", "list", "tuple", "dict", "union", "structure"
+    ]
+    custom: CustomType  # of the kind "custom", whose only part is the form of what is stored
+
+    def __init__(self, annotation: Any) -> None:
+        self.annotation = annotation
+        self.kind = "unknown"
+        self.cls: Any = None
+        self.parts: list[Form] = []
+        self.fields: list[Field] = []
+        self.metas: tuple[msgspec.Meta, ...] = ()
+        self.constraints: Constraints | None = None
+        self.choices: tuple[Any, ...] = ()
+        self.is_foreign = False  # msgspec would take it for a class of the application
+
+    def below(self) -> list[Form]:
+        """This form and all that it consists of."""
+        found = [self]
+        for form in found:
+            found += [each for each in dict.fromkeys(form.parts) if each not in found]
+        return found
+
+    @cached_property
+    def is_native(self) -> bool:
+        """Whether msgspec converts all of it, with the help of ``build_custom``."""
+        if any(each.is_foreign or each.constraints or each.kind == "unknown" for each in self.below()):
+            return False
+        return _is_supported(self.annotation)
+
+    @cached_property
+    def is_positional(self) -> bool:
+        """Whether the plain form of this structure is a list."""
+        return issubclass(self.cls, tuple) or bool(self.config("array_like"))
+
+    def config(self, name: str) -> Any:
+        """A setting of a msgspec struct; None for other forms."""
+        return getattr(getattr(self.cls, "__struct_config__", None), name, None)
+
+    def constrained(self, cls: Any) -> Any:
+        return Annotated[(cls, *self.metas)] if self.metas else cls
+
+
+def _is_supported(annotation: Any) -> bool:
+    try:
+        msgspec.msgpack.Decoder(annotation)
+    except Exception:  # noqa: BLE001 - it evaluates annotations, which may raise anything
+        return False
+    return True
+
+
+def forms_of(annotation: Any) -> list[Form]:
+    """The form of ``annotation``, followed by the forms of all that it refers to."""
+    return _Parser().parse(annotation)
+
+
+class _Parser:
+    """Takes one annotation apart. Equal parts get the same form, so that a recursive type ends."""
+
+    def __init__(self) -> None:
+        self._forms: dict[Any, Form] = {}
+        self._models_open = 0  # a model applies the constraints of its fields itself
+
+    def parse(self, annotation: Any) -> list[Form]:
+        self._form(annotation)
+        return list(self._forms.values())
+
+    def _form(self, annotation: Any) -> Form:
+        try:
+            key = (annotation, repr(annotation), self._models_open > 0 and "Annotated" in repr(annotation))
+            if key in self._forms:
+                return self._forms[key]
+        except TypeError:
+            key = (id(annotation), "", False)
+        form = self._forms[key] = Form(annotation)  # before its parts, which may refer to it
+        self._classify(form, annotation)
+        if form.kind == "structure":
+            form.parts = [each.form for each in form.fields]
+        return form
+
+    def _classify(self, form: Form, annotation: Any) -> None:
+        annotation = NoneType if annotation is None else annotation
+        cls, arguments = get_origin(annotation) or annotation, get_args(annotation)
+        if cls is Annotated:
+            form.metas = (*(each for each in arguments[1:] if isinstance(each, msgspec.Meta)), *form.metas)
+            if not self._models_open:
+                form.constraints = form.constraints or constraints_of(arguments[0], arguments[1:])
+            self._classify(form, arguments[0])
+        elif cls in (Final, Required, NotRequired) or getattr(cls, "_name", None) == "ReadOnly":
+            self._classify(form, (*arguments, Any)[0])
+        elif isinstance(cls, TypeVar):
+            self._classify(form, cls.__bound__ or Any)
+            if form.kind == "unknown":
+                form.kind, form.is_foreign = "any", True
+        elif hasattr(cls, "__supertype__") or cls is LiteralString:
+            self._classify(form, getattr(cls, "__supertype__", str))
+        elif type(cls).__name__ == "TypeAliasType":
+            with suppress(NameError):
+                value = substituted(cls.__value__, dict(zip(cls.__type_params__, arguments, strict=False)))
+                self._classify(form, value)
+        elif cls is Union or cls is UnionType:
+            form.kind, form.parts = "union", [self._form(each) for each in arguments if each is not msgspec.UnsetType]
+        elif cls is Literal:
+            form.kind, form.choices = "choice", arguments
+        elif cls is Any:
+            form.kind = "any"
+        elif isinstance(cls, type):
+            self._classify_class(form, annotation, cls, arguments)
+
+    def _classify_class(self, form: Form, annotation: Any, cls: Any, arguments: tuple[Any, ...]) -> None:
+        form.cls = COLLECTIONS.get(cls) or MAPPINGS.get(cls) or cls
+        if cls is tuple and hasattr(annotation, "__args__") and arguments[-1:] != (...,):
+            form.kind, form.parts = "tuple", [self._form(each) for each in arguments]
+        elif cls in COLLECTIONS:
+            form.kind, form.parts = "list", [self._form((*arguments, Any)[0])]
+        elif cls in MAPPINGS:
+            form.kind, form.parts = "dict", [self._form(each) for each in (*arguments, Any, Any)[:2]]
+            form.is_foreign = cls in (Counter, OrderedDict, defaultdict)
+        elif cls is abc.Iterable and arguments:
+            form.kind, form.cls, form.is_foreign = "union", None, True
+            options = GenericAlias(list, arguments), GenericAlias(dict, (*arguments, Any)), *{str} & {*arguments}
+            form.parts = [self._form(each) for each in options]
+        elif (custom := custom_type(cls, arguments)) is not None:
+            form.kind, form.custom, form.is_foreign = "custom", custom, True
+            form.parts = [self._form(custom.stored)]
+        elif issubclass(cls, Enum):
+            form.kind, form.choices = "choice", tuple(cls)
+        elif cls is msgspec.Struct or (cls.__name__, cls.__module__) == ("BaseModel", "pydantic.main"):
+            form.cls = None  # a bare base class defines no fields
+        elif is_model(cls):
+            form.kind = "model"
+            fields = model_fields(cls).items()  # no `parts`: a model converts its fields itself
+            self._models_open += 1
+            form.fields = [Field(name, name, self._form(each.annotation), each.is_required()) for name, each in fields]
+            self._models_open -= 1
+        elif has_fields(cls):
+            form.kind, form.fields = "structure", list(self._fields(annotation, cls))
+            form.cls = dict if is_typed_dict(cls) else cls
+            form.is_foreign |= is_pydantic_dataclass(cls)  # msgspec would skip its validation
+        elif is_text(cls):
+            form.kind = "text"
+        elif cls is object or getattr(cls, "_is_protocol", False):
+            form.kind, form.cls, form.is_foreign = "any", None, True
+        elif _is_supported(cls) and not isinstance(msgspec.inspect.type_info(cls), msgspec.inspect.CustomType):
+            form.kind = "leaf"
+        else:
+            form.cls = None
+
+    def _fields(self, annotation: Any, cls: Any) -> Iterator[Field]:
+        hints, keys = field_types(annotation), keys_of(cls)
+        if is_typed_dict(cls):
+            for name, hint in hints.items():
+                origin = get_origin(get_args(hint)[0] if get_origin(hint) is Annotated else hint)
+                is_required = origin is Required or (origin is not NotRequired and name in cls.__required_keys__)
+                yield Field(name, name, self._form(hint), is_required)
+            return
+        optional = optional_fields(cls)
+        for key, attribute in sorted(keys.items(), key=lambda each: each[1] is not None):
+            if attribute is None:
+                yield Field(None, key, self._form(Literal[cls.__struct_config__.tag]), False)
+            else:
+                yield Field(attribute, key, self._form(hints.get(attribute, Any)), attribute not in optional)

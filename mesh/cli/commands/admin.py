@@ -1,0 +1,331 @@
+"""``gossamer admin``, ``invite`` and ``revoke``. Slow imports are deferred, so that help answers at once."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from datetime import datetime
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from mesh.cli.input.group import Command
+from mesh.cli.input.options import PathName, client_of, command, join_options, node_options
+from mesh.cli.input.times import now_ms, read_duration_ms
+from mesh.cli.output.printer import Output, complain, protect_stdout
+from mesh.control.errors import ControlError, Misused
+
+if TYPE_CHECKING:
+    from mesh.transport.identity import NodeId
+    from mesh.trust.admin_key import AdminKey
+    from mesh.trust.statements import Role
+    from mesh.trust.trust import Trust
+
+SKEW_MS_MAX = 60_000  # between this machine's clock and the node's
+
+admin = click.Group("admin", help="Create and replace the administrator's key of a mesh by invitation.")
+admin.command_class = Command
+
+key_option = click.option(
+    "--key", "key_file", type=PathName(dir_okay=False), required=True, envvar="GOSSAMER_ADMIN_KEY",
+    help="File of the administrator's key.",
+)  # fmt: skip
+force_option = click.option("--force", is_flag=True, help="Also if that may undo confirmed writes.")
+_json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+
+
+def _entropy(size: int) -> bytes:
+    from mesh.transport.system import SystemEnv
+
+    return SystemEnv.entropy(size)
+
+
+@contextmanager
+def administer(key: AdminKey, data: Path | None) -> Iterator[tuple[Any, Trust, dict[str, Any]]]:
+    """The connection to a running member of the mesh of ``key``, the statements that it holds, and its whole answer."""
+    from mesh.trust.trust import Trust
+
+    with client_of(data, key.mesh, is_any=True) as client:
+        held = client.ask("trust.statements")
+        if held["statements"][0] != key.charter:
+            raise ControlError("this key belongs to another mesh than the node", "check --key and --data")
+        trust = Trust(key.charter, had_secret=held["had_secret"])
+        trust.add([*held["statements"], *key.chain])
+        if not key.is_spare and key.id not in trust.admins:
+            raise ControlError("this key was replaced", "use the one that `gossamer admin replace` wrote")
+        try:
+            yield client, trust, held
+        except ValueError as wrong:
+            raise ControlError(f"nothing was changed: {wrong}") from None
+
+
+class Ending:
+    """The two steps that end a right: ask for a cut, and publish the statements that have it."""
+
+    def __init__(self, client: Any, key: AdminKey, trust: Trust, force: bool) -> None:
+        self._client, self._key, self._trust, self._force = client, key, trust, force
+        self._notice = b""
+
+    def cut(
+        self, keys: Sequence[NodeId] | None = None, grants: Sequence[bytes] = (), namespace: str | None = None
+    ) -> Any:
+        from mesh.trust.notice import Notice
+
+        authors = None if keys is None else tuple(map(bytes, keys))
+        self._notice = self._key.announce(Notice(_entropy(16), authors, tuple(grants), namespace), self._trust)
+        if self._key.chain[1:]:  # the node may not know this key yet
+            self._client.ask("trust.publish", statements=self._key.chain)
+        return self._client.ask("trust.cut", keys=authors, namespace=namespace, force=self._force, notice=self._notice)
+
+    def publish(self, signed: bytes) -> None:
+        notice = b"" if self._force else self._notice
+        self._client.ask("trust.publish", statements=[*self._key.chain, signed], notice=notice)
+
+
+def report_absent(names: list[str]) -> None:
+    """Names the members that a new statement has not reached."""
+    if names:
+        complain(f"unreachable now: {', '.join(names)}", "they learn of it from the first member that knows")
+
+
+@admin.command()
+@key_option
+@click.option("--spare", type=PathName(dir_okay=False), help="File of the spare key.  [default: FILE.spare]")
+@click.option("--mesh", default="default", show_default=True, help="Name of the mesh.")
+@click.option("--lifetime", metavar="TIME", default="7d", show_default=True, help="How long a certificate lasts.")
+@_json_option
+def create(key_file: Path, spare: Path | None, mesh: str, lifetime: str, as_json: bool) -> None:
+    """Create the administrator's key of a mesh, and a spare key.
+
+    The spare key can replace the other. No node needs either of them. Keep the spare key in another place.
+    """
+    from mesh.cli.input.key_files import write_key
+    from mesh.transport.mesh_keys import admission
+    from mesh.trust.admin_key import AdminKey
+
+    try:
+        admission(mesh, secret=None, open=True)  # checks the name
+    except ValueError as wrong:
+        raise click.BadParameter(str(wrong), param_hint="--mesh") from None
+    key, spare_key = AdminKey.create(mesh, _entropy, lifetime_ms=read_duration_ms(lifetime, "--lifetime"))
+    spare = spare or Path(f"{key_file}.spare")
+    write_key(key_file, key)
+    try:
+        write_key(spare, spare_key)
+    except (ControlError, OSError):
+        key_file.unlink()
+        raise
+    Output(json=as_json).value(
+        {"mesh": mesh, "id": str(key.id), "key": str(key_file), "spare": str(spare)},
+        f"created {key_file} for the mesh {mesh}, and the spare key {spare}: move that to a safe place\n"
+        f"next: gossamer invite NAME --key {key_file} --role admin",
+    )
+
+
+@admin.command()
+@key_option
+@click.option("--spare", type=PathName(dir_okay=False), required=True, help="File of the spare key.")
+@click.option("--force", is_flag=True, help="Also while members are unreachable.")
+@node_options
+def replace(key_file: Path, spare: Path, force: bool, data: Path | None, mesh: str | None, as_json: bool) -> None:
+    """Replace the administrator's key, which may be lost or stolen. The new one is written to --key.
+
+    The members, grants, revocations and private namespaces that the running node knows stay. Unused invitations end.
+    """
+    from mesh.cli.input.key_files import read_key, write_key
+
+    spare_key = read_key(spare, mesh, is_spare=True)
+    with administer(spare_key, data) as (client, trust, held):
+        if (absent := sorted({*held["absent"], *held["left"]})) and not force:  # one that left may have run since
+            why = (
+                f"unreachable: {', '.join(absent)}. What only they know would be undone: invitations, grants, "
+                "revocations, and the privacy of namespaces"
+            )
+            raise ControlError(why, "start them, revoke those that will not return, or add --force")
+        key, statements = spare_key.replace_admins(trust, _entropy)
+        write_key(key_file, key)
+        client.ask("trust.publish", statements=statements)
+    text = f"{key_file} is now the administrator's key; check who is invited: gossamer admin list"
+    Output(json=as_json).value({"id": str(key.id), "key": str(key_file)}, text)
+
+
+@admin.command()
+@key_option
+@click.option("--force", is_flag=True, help="Also if that excludes members, or some are unreachable.")
+@node_options
+def close(key_file: Path, force: bool, data: Path | None, mesh: str | None, as_json: bool) -> None:
+    """End the change from a secret to invitations. The secret admits no node or client any more."""
+    from mesh.cli.input.key_files import read_key
+    from mesh.trust.statements import Closure
+
+    key = read_key(key_file, mesh)
+    with administer(key, data) as (client, trust, held):
+        if trust.is_mixed:
+            others = [each["name"] for each in client.ask("members") if not each["role"] and each["state"] != "left"]
+            if (late := sorted({*others, *held["absent"]})) and not force:
+                why = f"not invited yet, or unreachable: {', '.join(late)}"
+                raise ControlError(why, "start each with --invite and --secret-file, or add --force")
+            ending = Ending(client, key, trust, force)
+            ending.publish(key.sign(Closure(ending.cut())))
+    Output(json=as_json).value(True, "only invited nodes and clients are admitted")
+
+
+@admin.command("list")
+@node_options
+def list_keys(data: Path | None, mesh: str | None, as_json: bool) -> None:
+    """List every key that has used an invitation. That includes clients and revoked keys."""
+    from mesh.trust.trust import Trust
+
+    with client_of(data, mesh, is_any=True) as client:
+        statements = client.ask("trust.statements")["statements"]
+    (trust := Trust(statements[0])).add(statements)
+    rows = [
+        {"name": each.name, "id": str(key), "kind": "client" if each.is_client else "node", **trust.describe(key)}
+        for key, each in sorted(trust.standings.items(), key=lambda pair: (pair[1].name, pair[0]))
+    ]
+    shown = [{**row, "id": row["id"][:8], **role_cells(row)} for row in rows]
+    Output(json=as_json).table(shown, ("name", "kind", "id", "role", "ends"), full=rows)
+
+
+def role_cells(row: dict[str, Any]) -> dict[str, Any]:
+    """The role of a member and the end of its certificate, for a table."""
+    ends = row["ends_ms"] and datetime.fromtimestamp(row["ends_ms"] // 1000).strftime("%Y-%m-%d %H:%M")
+    return {"role": "revoked" if row["revoked"] else row["role"] or "not invited", "ends": ends}
+
+
+@command()
+@click.argument("name")
+@key_option
+@click.option(
+    "--role", type=click.Choice(("reader", "writer", "admin"), case_sensitive=False), default="writer",
+    show_default=True, help="A node with the role admin also renews the certificates of all members.",
+)  # fmt: skip
+@click.option("--expires", metavar="TIME", default="7d", show_default=True, help="It has to be used within this time.")
+@click.option("--mesh", default=None, help="Check that the key is for this mesh.")
+@_json_option
+def invite(name: str, key_file: Path, role: Role, expires: str, mesh: str | None, as_json: bool) -> None:
+    """Print an invitation for one node or client, for its --invite.
+
+    This needs no running node. The line is a secret: the first to use it becomes NAME.
+    """
+    from mesh.base.node_names import NAME_BYTES_MAX, is_name
+    from mesh.cli.input.key_files import read_key
+
+    if not is_name(name):
+        raise click.BadParameter(f"it must have 1 to {NAME_BYTES_MAX} printable bytes", param_hint="NAME")
+    made = read_key(key_file, mesh).invite(name, role, now_ms(), _entropy, read_duration_ms(expires, "--expires"))
+    protect_stdout()
+    Output(json=as_json).value(made.text, made.text)
+
+
+@command()
+@click.argument("member")
+@key_option
+@click.option("--unused", is_flag=True, help="End only the unused invitations for the name MEMBER.")
+@force_option
+@node_options
+def revoke(
+    member: str, key_file: Path, unused: bool, force: bool, data: Path | None, mesh: str | None, as_json: bool
+) -> None:
+    """Remove MEMBER for good: a name with all its invitations so far, or the id of one key.
+
+    Its writes count as far as reachable members have them now. It refuses if unreachable ones may hold further
+    confirmed writes. Each member closes its links when the news arrives.
+
+    MEMBER hands nothing over: tasks, blobs and partial spaces that no other member holds are lost. If you still trust
+    it, stop it first.
+    """
+    from mesh.base.escaping import escape
+    from mesh.cli.input.key_files import read_key
+
+    key = read_key(key_file, mesh)
+    with administer(key, data) as (client, trust, held):
+        meant = _unused_name(member, trust) if unused else _resolve(member, trust)
+        behind_ms = held["now_ms"] - now_ms()
+        until_ms = held["now_ms"] if behind_ms < -SKEW_MS_MAX else now_ms()  # a future date would block the name
+        ending = Ending(client, key, trust, force)
+        if unused:
+            revocation = key.revoke_unused(member, trust, until_ms)
+        else:
+            revocation = key.revoke(meant, trust, until_ms, ending.cut)
+        spaces = client.ask("status").get("spaces", [])
+        ending.publish(revocation)
+    Output(json=as_json).value(True, f"revoked {'the unused invitations for ' if unused else ''}{escape(member)}")
+    if unused and (users := [each.short for each in trust.keys(member) if not trust.is_revoked(each)]):
+        complain(
+            f"these keys have used an invitation for {escape(member)}, and stay members: {', '.join(users)}",
+            "if one of them is not yours: gossamer revoke ID",
+        )
+    lost_before = _without_holder(spaces, trust)
+    trust.add([revocation])
+    if lost := [escape(each) for each in _without_holder(spaces, trust) if each not in lost_before]:
+        complain(
+            f"no other member has a complete copy of these spaces, so their data is lost: {', '.join(lost)}",
+            "keep the data directory of the revoked node: it has the only copy",
+        )
+    if isinstance(meant, str) and abs(behind_ms) > SKEW_MS_MAX:
+        complain(
+            f"this clock and the node's differ by {abs(behind_ms) // 1000} s: an unused invitation may remain valid",
+            "correct the clocks, and repeat this command",
+        )
+    report_absent([each for each in held["absent"] if unused or each != member])
+    if trust.is_mixed:
+        complain("with the secret it can still join under another key", f"gossamer admin close --key {key_file}")
+
+
+def _without_holder(spaces: list[dict[str, Any]], trust: Trust) -> list[str]:
+    """The partial spaces of which only revoked members have a complete copy."""
+    from mesh.transport.identity import NodeId
+
+    return [
+        space["name"]
+        for space in spaces
+        if all(trust.is_revoked(NodeId.parse(each["id"])) for each in space["holders"] if each["ready"])
+    ]
+
+
+def _spare_renamed(name: str, trust: Trust) -> None:
+    """The revocation of a name ends each key that has used an invitation for it, whatever that is called now."""
+    users = [trust.standings[key] for key in trust.keys(name) if not trust.is_revoked(key)]
+    if others := sorted({each.name for each in users} - {name}):
+        remedy = f"to remove that member: gossamer revoke {shlex.quote(others[0])}"
+        if ids := [each.key.short for each in users if each.name == name]:
+            remedy += f". To remove only the present {name}: gossamer revoke {ids[0]}"
+        why = f"an invitation for {name} was used by the member that is now called {', '.join(others)}"
+        raise ControlError(f"{why}; nothing was revoked", remedy)
+
+
+def _keys_with_id(id: str, trust: Trust) -> list[NodeId]:
+    return [each for each in trust.standings if id.lower() in (str(each), each.short)]
+
+
+def _unused_name(name: str, trust: Trust) -> str:
+    if not trust.keys(name) and (keys := _keys_with_id(name, trust)):
+        remedy = f"to end unused invitations: gossamer revoke {shlex.quote(trust.standings[keys[0]].name)} --unused"
+        why = f"--unused takes a name, and {name} is the id of a member; nothing was revoked"
+        raise Misused(why, f"{remedy}. To remove that member, leave out --unused")
+    return name
+
+
+def _resolve(member: str, trust: Trust) -> str | NodeId:
+    from mesh.cli.input.spelling import choices
+
+    names = sorted({each.name for each in trust.standings.values()})
+    _spare_renamed(member, trust)
+    if member in names:
+        return member
+    keys = _keys_with_id(member, trust)
+    if len(keys) > 1:
+        raise Misused(f"several ids begin with {member}", "give the whole id: gossamer admin list --json")
+    if not keys:
+        remedy = f"{choices(member, names, 'members')}. If it has not joined yet, add --unused"
+        if trust.rights(member):
+            remedy += ". For a caller of a gateway or the page, remove its token or use `gossamer grant withdraw`"
+        raise ControlError(f"no invited member has the name or id {member!r}", remedy)
+    return keys[0]
+
+
+for _each in (replace, close, list_keys, revoke):
+    _each.params += join_options()

@@ -1,0 +1,280 @@
+"""Commands about the node and its members. Slow imports are deferred, so that help answers at once."""
+
+from __future__ import annotations
+
+import gc
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from mesh.cli.commands.admin import role_cells
+from mesh.cli.commands.gateways import gateway_options
+from mesh.cli.commands.voters import consensus_of
+from mesh.cli.commands.web import web_options
+from mesh.cli.input.options import (
+    GRACE_S,
+    GRACE_VARIABLE,
+    PathName,
+    Seconds,
+    client_of,
+    command,
+    invite_option,
+    log_format_option,
+    node_options,
+)
+from mesh.cli.output.printer import Output, complain, protect_stdout
+
+if TYPE_CHECKING:
+    from mesh import Agent
+
+LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
+
+
+@command()
+@click.argument("name", required=False)
+@click.option("--mesh", default="default", show_default=True, help="Name of the mesh.")
+@click.option(
+    "--secret-file", type=PathName(dir_okay=False), default=None, envvar="GOSSAMER_SECRET_FILE",
+    help="File with the secret of the mesh (gossamer secret creates one).",
+)  # fmt: skip
+@invite_option
+@click.option("--open", "is_open", is_flag=True, help="No secret: anyone who can reach the node can join.")
+@click.option("--listen", metavar="HOST:PORT", default=None, help="Address to listen on. Port 0: any free port.")
+@click.option(
+    "--advertise", metavar="HOST[:PORT]", default=None, envvar="GOSSAMER_ADVERTISE",
+    help="Address at which others reach this node, if it differs from the one it listens on.",
+)  # fmt: skip
+@click.option(
+    "--join", metavar="HOST:PORT|URL", multiple=True, envvar="GOSSAMER_JOIN",
+    help="Address of another member, or a registry: dns://, etcd://, consul://, zookeeper://. May be repeated.",
+)  # fmt: skip
+@click.option("--no-discovery", is_flag=True, help="Do not search the LAN; use only --join and known peers.")
+@click.option("--data", type=PathName(file_okay=False), default=None, envvar="GOSSAMER_DATA", help="Data directory.")
+@click.option(
+    "--audit/--no-audit", default=None, envvar="GOSSAMER_AUDIT", help="Keep an audit log. Default: with an invitation."
+)
+@click.option(
+    "--consensus", metavar="URL", default=None, envvar="GOSSAMER_CONSENSUS",
+    help="Keep locks, leaders and kv in this etcd cluster (etcd://HOST:PORT), and not on voters.",
+)  # fmt: skip
+@click.option(
+    "--archive", metavar="URL|off", default=None, envvar="GOSSAMER_ARCHIVE",
+    help="Also archive finished tasks in this database: postgresql://, mongodb://, redis://, sqlite://. off: nowhere.",
+)  # fmt: skip
+@click.option("--archive-calls", is_flag=True, help="Also archive the calls that this node's agents answer.")
+@click.option("--archive-bodies", is_flag=True, help="The same, with their arguments and results.")
+@click.option("--mirror", metavar="SPACE", multiple=True, help="Copy this space to the archive. May be repeated.")
+@click.option(
+    "--grace", type=Seconds(), default=GRACE_S, show_default=True, envvar=GRACE_VARIABLE,
+    help="Time for running steps of tasks to finish when the node stops.",
+)  # fmt: skip
+@click.option(
+    "--log-level", type=click.Choice(LOG_LEVELS, case_sensitive=False), default=None, envvar="GOSSAMER_LOG_LEVEL",
+    help="Print log lines from this level on, also those of your own code. Without it: warning.",
+)  # fmt: skip
+@log_format_option
+@click.option("--json", "as_json", is_flag=True, help="Print events as JSON, one per line. The first is ready.")
+@click.option("--chaos", is_flag=True, help="Let commands cut links on purpose, for demos and tests.")
+@web_options()
+@gateway_options
+def up(
+    name: str | None, mesh: str, secret_file: Path | None, is_open: bool, listen: str | None, join: tuple[str, ...],
+    no_discovery: bool, data: Path | None, grace: float, log_level: str | None, as_json: bool, chaos: bool,
+    advertise: str | None = None, archive: str | None = None, archive_calls: bool = False, archive_bodies: bool = False,
+    mirror: tuple[str, ...] = (), audit: bool | None = None, invite: str | None = None,
+    agents: tuple[Agent, ...] = (), log_format: str = "text", consensus: str | None = None, **gateways: Any,
+) -> None:  # fmt: skip
+    """Run a node here until Ctrl-C, SIGTERM or `gossamer leave`.
+
+    Without --secret-file, --invite or --open it listens on this machine only. NAME defaults to the name in the
+    invitation, else to the host's name.
+
+    When it stops, running steps of tasks may finish, and other members take over its tasks. A second Ctrl-C or SIGTERM
+    stops it at once.
+    """
+    if secret_file is not None and is_open:
+        raise click.UsageError("--secret-file and --open cannot be combined")
+    if invite is not None and is_open:
+        raise click.UsageError("--invite and --open cannot be combined")
+    gc.disable()  # imports create no garbage, so this saves 50 ms; it is enabled again when the node is ready
+    from mesh.transport.system import fetch_ahead
+
+    fetch_ahead()
+    from mesh.cli.output.logs import show_logs
+    from mesh.cli.process.crew_settings import NodeSettings
+    from mesh.cli.process.gateways import Gateways
+    from mesh.cli.process.up import UpOptions, main
+    from mesh.cli.process.web import WebOptions
+
+    show_logs(log_level, log_format)
+    options = UpOptions(
+        name=name, mesh=mesh, secret_file=secret_file, open=is_open, listen=listen, advertise=advertise, join=join,
+        discovery=not no_discovery, data=data and data.absolute(), json=as_json, chaos=chaos, agents=agents,
+        grace_s=grace, web=WebOptions.take(gateways), gateways=Gateways(**gateways), crew=NodeSettings.take(),
+        consensus=consensus, archive=archive, archive_calls="bodies" if archive_bodies else archive_calls,
+        mirror=mirror, audit=audit, invite=invite,
+    )  # fmt: skip
+    if options.crew is not None and name in options.crew.leaving:
+        from mesh.cli.process.crew_hand_over import run as hand_over
+
+        main(options, hand_over)
+    else:
+        main(options)
+
+
+@command()
+@node_options
+def leave(data: Path | None, mesh: str | None, as_json: bool) -> None:
+    """Stop the running node. The other members see it leave.
+
+    The command returns when the node has stopped: its running steps have finished, and its tasks are handed over.
+    """
+    with client_of(data, mesh) as client:
+        client.ask("leave")
+        client.wait_closed()
+    Output(json=as_json).value(True, "left")
+
+
+@command()
+@click.argument("member")
+@node_options
+def retire(member: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
+    """Declare that MEMBER will not return, so that nothing waits for it.
+
+    Confirmations and clean-up continue without it, and durable messages to it become dead letters. Its logs are closed.
+    If it returns after all, it is a member again and continues in new logs. Writes that only it had are not merged, but
+    returned to it.
+
+    Tasks no longer wait for its vote. If it still runs, or if it alone knew that a step had begun, a `once` can run
+    again. Retire only a member that is stopped and lost for good.
+    """
+    with client_of(data, mesh) as client:
+        client.ask("retire", member=member)
+    Output(json=as_json).value(True, "retired")
+    complain(
+        f"warning: if {member} still runs, or alone knew that a step had begun, a `once` of a task can run again",
+        "make sure that it is stopped, and check the effects of the tasks that it ran",
+    )
+
+
+@command(name="id")
+@click.argument("name", required=False)
+@node_options
+def show_id(name: str | None, data: Path | None, mesh: str | None, as_json: bool) -> None:
+    """Print a node's id, running or not. That of NAME, of --data, or of the node that runs."""
+    from mesh.cli.commands.identity import node_id
+
+    Output(json=as_json).value(str(node_id(name, data, mesh)))
+
+
+@command()
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+def secret(as_json: bool) -> None:
+    """Print a new secret of 128 bits: gossamer secret > mesh.secret"""
+    from mesh.cli.commands.identity import new_secret
+
+    protect_stdout()
+    Output(json=as_json).value(new_secret())
+
+
+@command()
+@node_options
+def members(data: Path | None, mesh: str | None, as_json: bool) -> None:
+    """List who is in the mesh, this node included."""
+    with client_of(data, mesh) as client:
+        rows = client.ask("members")
+    shown = [
+        {**row, "id": row["id"][:8], "address": next(iter(row["addresses"]), None), "rtt_ms": _brief(row["rtt_ms"])}
+        for row in rows
+    ]
+    roles = ("role", "ends") if "role" in rows[0] else ()
+    shown = [row | role_cells(row) for row in shown] if roles else shown
+    Output(json=as_json).table(shown, ("name", "state", "id", "address", "rtt_ms", *roles), full=rows)
+
+
+def _brief(rtt_ms: float | None) -> str | None:
+    """Format a round-trip time. Only this node has 0.0."""
+    return "this node" if rtt_ms == 0 else None if rtt_ms is None else f"{rtt_ms:.1f}"
+
+
+@command()
+@node_options
+def status(data: Path | None, mesh: str | None, as_json: bool) -> None:
+    """Show the name, addresses and state of the running node."""
+    with client_of(data, mesh) as client:
+        fields, (groups, etcd) = client.ask("status"), consensus_of(client)
+    out = Output(json=as_json)
+    if as_json:
+        out.value(fields | {key: each for key, each in (("consensus", groups), ("etcd", etcd)) if each})
+        return
+    from mesh.base.escaping import escape
+    from mesh.core.diagnosis import summary_of, summary_of_adapter, summary_of_etcd
+
+    adapters, spaces = fields.pop("adapters", ()), fields.pop("spaces", ())
+    for key, value in fields.items():
+        if value is not False:
+            shown = [f"{name}={round(each, 2)}" for name, each in value.items()] if key == "metrics" else value
+            out.note(f"{key.replace('_', ' '):<14} {escape(_flat(shown))}", hang=15)
+    for space in spaces:
+        out.note(f"{'space':<15}{escape(_holders_of(space))}", hang=15)
+    for adapter in adapters:
+        out.note(f"{escape(adapter['kind']):<15}{escape(summary_of_adapter(adapter))}", hang=15)
+    for group in groups:
+        out.note(f"{'voters':<15}{escape(summary_of(group))}", hang=15)
+    if etcd:
+        out.note(f"{'etcd':<15}{escape(summary_of_etcd(etcd))}", hang=15)
+
+
+def _holders_of(space: dict[str, Any]) -> str:
+    def shown(holder: dict[str, Any]) -> str:
+        note = holder["state"] if holder["state"] != "alive" else "" if holder["ready"] else "fetching"
+        return f"{holder['name']} ({note})" if note else str(holder["name"])
+
+    keepers, users = (
+        ", ".join(shown(it) for it in space["holders"] if it["role"] == role) for role in ("keeper", "user")
+    )
+    also = f"; also on {users}" if users else ""
+    return f"{space['name']} (replicas={space['replicas']}): kept by {keepers or 'no member yet'}{also}"
+
+
+def _flat(value: Any) -> str:
+    if isinstance(value, dict):
+        return ", ".join(f"{each} {key}" for key, each in value.items() if each)
+    return ", ".join(map(str, value)) if isinstance(value, list) else "yes" if value is True else str(value)
+
+
+@command()
+@node_options
+def doctor(data: Path | None, mesh: str | None, as_json: bool) -> int:
+    """Show why other nodes are not found, what limits tasks and voters, and what to do.
+
+    Exit 0 if all is well (notes are harmless), 1 if something is wrong or no other member is alive.
+    """
+    from mesh.base.escaping import escape
+    from mesh.core.diagnosis import Finding, diagnose
+
+    with client_of(data, mesh) as client:
+        status_fields, listed, explained = client.ask("status"), client.ask("members"), client.ask("explain")
+        has_older = any(each["kind"] == "older" for each in explained)
+        agents = client.ask("agents") if has_older else []
+        groups, etcd = consensus_of(client)
+    findings = diagnose(status_fields, listed, explained, agents, groups, etcd)
+    rows = [{"is": each.level, "what": each.text, "remedy": each.remedy} for each in findings]
+    full = {"well": all(each.level != "bad" for each in findings), "findings": rows, "explain": explained}
+    out = Output(json=as_json)
+    if as_json:
+        out.value(full)
+    marks = {"ok": "ok  ", "note": "note", "bad": "BAD "}
+    if is_first := all(
+        each["id"] == status_fields["id"] for each in listed
+    ):  # or the only one, which need not be a problem
+        text = "no other member was found yet, which is normal for the first node of a mesh"
+        findings[0] = Finding("note", text, findings[0].remedy)
+    for number, each in enumerate(findings):
+        if is_first and number == 1:
+            out.note("if others are running, this may be why they are not found:")
+        out.note(f"{marks[each.level]}  {escape(each.text)}", hang=6)
+        if each.remedy:
+            out.note(f"      -> {escape(each.remedy)}", hang=9)
+    return 0 if full["well"] else 1

@@ -1,0 +1,103 @@
+"""The ``gossamer`` command and its list of subcommands."""
+
+from __future__ import annotations
+
+import click
+
+from mesh.cli.commands import agents, blobs, messages, nodes, state, tasks
+from mesh.cli.commands.admin import admin, invite, revoke
+from mesh.cli.commands.audit import audit
+from mesh.cli.commands.history import history
+from mesh.cli.commands.kv import kv
+from mesh.cli.commands.locks import leader, lock
+from mesh.cli.commands.traces import trace
+from mesh.cli.commands.voters import voters
+from mesh.cli.input.group import Group, Lazy
+from mesh.cli.input.options import ANY_MEMBER, join_options
+from mesh.cli.output.printer import Output
+
+gossamer = Group(
+    name="gossamer",
+    help="A peer-to-peer mesh with shared state: no server, no broker, no daemon.",
+    epilog="VALUE is JSON; anything else is text. Exit codes: 0 success, 1 failure, 2 wrong usage, 3 no running node.",
+    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110},
+    no_args_is_help=True,
+    lazy={
+        "demo": Lazy("mesh.cli.demo.command", "demo", "Three real nodes here: cut, healed, killed, recovered."),
+        "web": Lazy("mesh.cli.commands.web", "web", "Serve a live page of the mesh, beside a running node."),
+        "top": Lazy("mesh.cli.commands.top", "top", "Show nodes, agents and tasks, live."),
+        "bench": Lazy("gossamer.bench.cli", "command", "Measure this machine: each figure beside its reference."),
+        "gateway": Lazy(
+            "mesh.cli.commands.gateways", "gateway", "Offer all agents to A2A and MCP clients, beside a running node."
+        ),
+        "bridge": Lazy("mesh.cli.commands.bridge", "bridge", "Forward messages between a broker and the mesh."),
+        "mcp": Lazy("mesh.cli.commands.gateways", "mcp", "Offer all agents as tools to an editor or assistant."),
+        "grant": Lazy("mesh.cli.commands.grants", "grant", "Give, list and withdraw rights beyond a role."),
+        "namespace": Lazy("mesh.cli.commands.namespaces", "namespace", "Make namespaces private, and list them."),
+        "sim": Lazy("sim.tools.cli", "group", "Run the same nodes in a simulated world that obeys a seed."),
+    },
+    sections={
+        "A node": ("up", "leave", "retire", "id", "secret"),
+        "Trust": ("admin", "invite", "revoke", "grant", "namespace", "audit"),
+        "What it sees": ("members", "status", "doctor", "web"),
+        "Shared state": (
+            "get", "put", "incr", "decr", "add", "remove", "edit", "delete", "dump", "digest", "watch", "drop-space"
+        ),
+        "Messages": ("send", "request", "publish", "subscribe", "pending-letters", "dead-letters", "bridge"),
+        "Consensus": ("voters", "lock", "leader", "kv"),
+        "Files": ("blob",),
+        "Agents": ("run", "agents", "pool", "call", "task", "history", "trace", "top", "drain", "gateway", "mcp"),
+        "Try it": ("demo", "sim", "bench", "completion"),
+    },
+)  # fmt: skip
+
+
+def _print_version(ctx: click.Context, _: click.Parameter, wanted: bool) -> None:
+    if wanted and not ctx.resilient_parsing:
+        from mesh.base.version import own_version
+
+        Output().value(f"gossamer {own_version()}")
+        ctx.exit()
+
+
+gossamer.params.append(
+    click.Option(
+        ["-V", "--version"],
+        is_flag=True,
+        expose_value=False,
+        is_eager=True,
+        callback=_print_version,
+        help="Show the version.",
+    )
+)
+
+
+@gossamer.result_callback()
+def _result(code: int | None) -> int:
+    return code or 0
+
+
+for _module in (nodes, state, messages, agents):
+    for _each in vars(_module).values():
+        if isinstance(_each, click.Command):
+            gossamer.add_command(_each)
+gossamer.add_command(tasks.task)  # groups: their commands are below them
+gossamer.add_command(blobs.blob)
+for _each in (audit, history, trace, voters, lock, leader, kv, admin, invite, revoke):
+    gossamer.add_command(_each)
+for _name in ANY_MEMBER & gossamer.commands.keys():
+    _each = gossamer.commands[_name]
+    for _leaf in _each.commands.values() if isinstance(_each, click.Group) else (_each,):
+        _leaf.params += join_options()
+
+
+@gossamer.command()
+@click.argument("shell", type=click.Choice(("bash", "zsh", "fish")))
+def completion(shell: str) -> None:
+    """Complete in your shell: eval "$(gossamer completion bash)"."""
+    from click.shell_completion import get_completion_class
+
+    made = get_completion_class(shell)
+    if made is None:
+        raise click.UsageError(f"click knows no completion for {shell}")
+    click.echo(made(gossamer, {}, "gossamer", "_GOSSAMER_COMPLETE").source())

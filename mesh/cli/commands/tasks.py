@@ -1,0 +1,272 @@
+"""``gossamer task``: commands for durable tasks. Slow imports are deferred, so that help answers at once."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import click
+
+from mesh.cli.input.files import read_input, value_parameters
+from mesh.cli.input.group import Group
+from mesh.cli.input.options import client_of, join_arguments, node_options
+from mesh.cli.output.printer import Output, complain
+
+ENDS = {"completed": 0, "failed": 1, "canceled": 1, "rejected": 1}  # exit codes of a watcher
+
+task = Group(
+    name="task",
+    help="Long work that is submitted once and ends, whatever dies meanwhile.",
+    no_args_is_help=True,
+    lazy={},
+    sections={"Tasks": ("submit", "list", "show", "watch", "answer", "pause", "resume", "cancel", "retry", "resolve")},
+)
+_id = click.argument("id")
+_by = click.option("--by", default="", help="Who wants it; the node's name by default.")
+
+
+def _ask(client: Any, do: str, /, **fields: Any) -> Any:
+    from mesh.control.connection import TASK_WAIT_S
+
+    return client.ask(do, wait=TASK_WAIT_S, **fields)
+
+
+@task.command()
+@click.argument("name")
+@value_parameters
+@click.option("--key", default=None, help="Submitted again under the same key, it is the same task.")
+@click.option("--priority", type=click.Choice(("high", "normal", "low")), default="normal", show_default=True)
+@click.option("--ttl", type=click.FloatRange(min=0.001), default=None, help="Seconds in which it has to begin.")
+@click.option(
+    "--at", "--delay", "start", metavar="TIME", multiple=True, help="Begin not before: 90s, 2h, or 2026-01-31T14:00."
+)
+@click.option("--version", default=None, help="Only agents with this version of it.")
+@click.option("--agent", default=None, help="Only agents with this name.")
+@click.option("--namespace", default="default", show_default=True, help="Of which agents.")
+@click.option("--watch", "is_watched", is_flag=True, help="Show what happens, until it ends.")
+@node_options
+def submit(
+    name: str, words: tuple[str, ...], files: tuple[str, ...], key: str | None, priority: str, ttl: float | None,
+    start: tuple[str, ...], version: str | None, agent: str | None, namespace: str, is_watched: bool, data: Path | None,
+    mesh: str | None, as_json: bool,
+) -> int:  # fmt: skip
+    """Have the task NAME done by an agent that offers it, and print its id.
+
+    \b
+    Give the arguments by name, as JSON, in a file, or on standard input:
+      gossamer task submit report topic=tea pages=3
+      gossamer task submit report '{"topic": "tea", "pages": 3}'
+      gossamer task submit report --file arguments.json
+      cat arguments.json | gossamer task submit report -
+
+    A task that no agent offers yet is submitted with a warning, and waits for one.
+    """
+    from mesh.cli.input.offers import Offers
+    from mesh.cli.input.times import read_start
+    from mesh.cli.output.values import to_json
+
+    if len(start) > 1:
+        raise click.UsageError("a task has one start time: give --at or --delay, and only once")
+    out, given, later = Output(json=as_json), read_input(words, files), read_start(*start) if start else {}
+    with client_of(data, mesh) as client:
+        offers = Offers.ask(client, "tasks", namespace)
+        chosen = offers.of_agent(agent)
+        expected = (chosen if chosen.has(name) else offers).expected(name, version)
+        arguments = given.as_arguments(expected, f"the task {name!r}")
+        found = _ask(
+            client, "task-submit-2" if later or agent else "task-submit", name=name, arguments=arguments.value, key=key,
+            priority=priority, ttl=ttl, version=version, namespace=namespace, agent=agent, **later,
+        )  # fmt: skip
+        out.value(found, found["id"])
+        for warning in arguments.warnings:
+            complain(*warning)
+        if not chosen.has(name, version) and found["state"] not in ENDS:
+            named, of = f" named {agent!r}" if agent else "", f" in version {version!r}" if version else ""
+            complain(f"no agent{named} offers the task {name!r}{of}, so it waits for one", chosen.remedy(name))
+        if arguments.is_guessed:
+            complain(
+                f"the types of its fields are not known, so the arguments are {to_json(arguments.value):.200}",
+                f"if that is wrong, give them as JSON, and cancel this one: gossamer task cancel {found['id']}",
+            )
+        if found.get("copies") == 1 and not as_json:
+            complain("only one member has this task on disk", "it is copied when other members are reached")
+        return _watch(client, out, found["id"], 0) if is_watched else 0
+
+
+@task.command(name="list")
+@click.option("--state", "states", multiple=True, help="Only those in this state. May be repeated.")
+@click.option("--open", "is_open", is_flag=True, help="Only those that have not ended.")
+@click.option("--version", default=None, help="Only those that began with this version; '' for those without one.")
+@click.option("--name", default=None, help="Only tasks of this name.")
+@click.option("--namespace", default=None, help="Only tasks in this namespace.")
+@click.option("--since", metavar="TIME", default=None, help="Only those submitted since: 15m, 2h, 1d, or 2026-01-31.")
+@click.option(
+    "--limit", metavar="N", type=click.IntRange(min=0, max=10**9), default=None,
+    help="Only the newest N; 0 for all. Without it a terminal gets 50, and a pipe or --json all.",
+)  # fmt: skip
+@node_options
+def list_(
+    states: tuple[str, ...], is_open: bool, version: str | None, name: str | None, namespace: str | None,
+    since: str | None, limit: int | None, data: Path | None, mesh: str | None, as_json: bool,
+) -> None:  # fmt: skip
+    """List tasks of all nodes, the newest first."""
+    from mesh.cli.commands import task_list
+    from mesh.cli.input.times import read_since
+
+    if limit is None and not as_json and sys.stdout.isatty():
+        limit = task_list.TERMINAL_ROWS
+    filters = task_list.Filters(
+        states=tuple(dict.fromkeys(map(task_list.read_state, states))),
+        is_open=is_open,
+        name=name,
+        namespace=namespace,
+        version=version,
+        since_ms=None if since is None else read_since(since),
+        limit=limit or None,
+    )
+    if is_open and (ended := [each for each in filters.states if each in ENDS]):
+        raise click.UsageError(f"a {ended[0]} task has ended, so it is never open: leave out --open or that --state")
+    with client_of(data, mesh) as client:
+        task_list.print_tasks(client, Output(json=as_json), filters)
+
+
+@task.command()
+@_id
+@node_options
+def show(id: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
+    """Show all that is known of a task.
+
+    This is why it waits, its result or its last traceback, its timeline, and the tree of its children.
+    """
+    from mesh.cli.output.task_details import print_details
+
+    out = Output(json=as_json)
+    with client_of(data, mesh) as client:
+        found = _ask(client, "task-show", id=id, history=True)
+    if as_json:
+        out.value(found)
+    else:
+        print_details(out, found, _node_arguments(data, mesh))
+
+
+def _node_arguments(data: Path | None, mesh: str | None) -> list[str]:
+    """The options with which a suggested command reaches the same node."""
+    return [
+        word for name, each in (("--data", data), ("--mesh", mesh)) if each for word in (name, str(each))
+    ] + join_arguments()
+
+
+@task.command()
+@_id
+@click.option("--after", type=click.IntRange(min=0), default=0, help="Only events after this number.")
+@node_options
+def watch(id: str, after: int, data: Path | None, mesh: str | None, as_json: bool) -> int:
+    """Show what happens to a task, from its first event until it ends. Exit 0 if it completed, else 1."""
+    with client_of(data, mesh) as client:
+        return _watch(client, Output(json=as_json), id, after)
+
+
+def _watch(client: Any, out: Output, id: str, after: int) -> int:
+    from mesh.cli.output.task_view import TaskView
+
+    state = ""
+    with suppress(KeyboardInterrupt), TaskView(out) as view:
+        for item in client.stream("task-watch", id=id, after=after, reasons=not out.json):
+            if "reason" in item:
+                view.reason(item["reason"])
+            else:
+                state = item["state"]
+                view.event(item)
+    return ENDS.get(state, 0)
+
+
+@task.command()
+@_id
+@value_parameters
+@click.option("--question", metavar="NAME", default=None, help="Which one, if several are open; by default the first.")
+@_by
+@node_options
+def answer(
+    id: str, words: tuple[str, ...], files: tuple[str, ...], question: str | None, by: str, data: Path | None,
+    mesh: str | None, as_json: bool,
+) -> None:  # fmt: skip
+    """Answer what a task asks: gossamer task answer ID true. The first answer counts.
+
+    An answer with fields can be given as approved=yes note="looks good".
+    """
+    from mesh.base.escaping import escape
+    from mesh.cli.input.schemas import Expected
+    from mesh.cli.input.spelling import choices
+    from mesh.cli.output.task_details import open_questions
+    from mesh.control.errors import Refused
+
+    if not words and not files:
+        raise click.UsageError("Missing argument 'VALUE'.")
+    given = read_input(words, files)
+    with client_of(data, mesh) as client:
+        shown = _ask(client, "task-show", id=id)
+        questions = open_questions(shown)
+        asked = next((each for each in questions if question in (None, each["name"], each.get("text"))), {})
+        reading = given.as_answer(Expected.of(asked.get("schema")), f"the question {asked.get('name', question)!r}")
+        name = asked["name"] if "schema" in asked else question  # the value was read for this question
+        try:
+            found = _ask(client, "task-answer", id=shown["id"], value=reading.value, question=name, by=by)
+        except Refused as refused:
+            if questions and not asked:
+                refused.remedy = choices(question or "", (each["name"] for each in questions), "open questions")
+            raise
+    for warning in reading.warnings:
+        complain(*warning)
+    text = "answered"
+    if found.get("questions"):
+        text += f" {found['answered']!r}; still open: {', '.join(repr(each['name']) for each in found['questions'])}"
+    Output(json=as_json).value(found, escape(text))
+
+
+@task.command()
+@_id
+@click.argument("step")
+@click.option("--result", metavar="VALUE", default=None, help="It had its effect: continue with this as its result.")
+@click.option("--run-again", is_flag=True, help="It had no effect: run it again.")
+@_by
+@node_options
+def resolve(
+    id: str, step: str, result: str | None, run_again: bool, by: str, data: Path | None, mesh: str | None, as_json: bool
+) -> None:
+    """Settle an uncertain `once` of a failed task, and let the task continue.
+
+    STEP began, and has no recorded result. Check first whether it had its effect. `gossamer task show ID` names it.
+    VALUE is read as the type that the step returns.
+    """
+    from mesh.cli.input.arguments import Reading, read_result
+
+    if (result is not None) == run_again:
+        raise click.UsageError("give either --result VALUE or --run-again")
+    with client_of(data, mesh) as client:
+        reading = Reading(None)
+        if result is not None:
+            schemas = _ask(client, "task-show", id=id).get("result_schemas", {})
+            reading = read_result(result, schemas.get(step), step)
+        found = _ask(client, "task-resolve", id=id, step=step, result=reading.value, run_again=run_again, by=by)
+    for warning in reading.warnings:
+        complain(*warning)
+    Output(json=as_json).value(found, "the step runs again" if run_again else "the task continues with this result")
+
+
+def _add_command(name: str, text: str, done: str) -> None:
+    @task.command(name=name, help=text)
+    @_id
+    @_by
+    @node_options
+    def send(id: str, by: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
+        with client_of(data, mesh) as client:
+            found = _ask(client, "task-wish", id=id, want=name, by=by)
+        Output(json=as_json).value(found, done)
+
+
+_add_command("pause", "Let a task stop at its next step, and stay so.", "it pauses at its next step")
+_add_command("resume", "Let a paused task go on.", "it goes on")
+_add_command("cancel", "End a task where it stands.", "it is canceled")
+_add_command("retry", "Send a failed task again; its finished steps stay.", "it is sent again")

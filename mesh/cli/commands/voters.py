@@ -1,0 +1,114 @@
+"""``gossamer voters``: founds and changes the group that decides about locks, leaders and linearizable keys."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import click
+
+from mesh.cli.input.group import Command
+from mesh.cli.input.options import F, client_of, node_options
+from mesh.cli.output.printer import Output
+
+ANSWER_S = 10.0  # beyond the node's own limit, so that its error comes first
+
+voters = click.Group("voters", help="Found and change the voters, which locks, leaders and kv need.")
+voters.command_class = Command
+
+
+def consensus_of(client: Any) -> tuple[list[dict[str, Any]], dict[str, Any] | None]:
+    """The groups of voters that a node knows, and the state of its etcd. One of an older version has neither."""
+    from mesh.control.errors import UnknownRequest
+
+    with suppress(UnknownRequest):
+        return client.ask("voters.status"), client.ask("consensus.etcd")
+    return [], None
+
+
+def _change(function: F) -> click.Command:
+    timeout: Callable[[F], F] = click.option(
+        "--timeout", type=click.FloatRange(0.001, 86_400), default=30.0, show_default=True, help="In seconds."
+    )
+    return voters.command()(timeout(node_options(function)))
+
+
+def _ask(what: str, data: Path | None, mesh: str | None, as_json: bool, **fields: Any) -> None:
+    """Send a request, and print the voters as they are afterwards."""
+    with client_of(data, mesh, is_any=what != "recover") as client:
+        rows = client.ask(f"voters.{what}", wait=fields.get("timeout", 0) + ANSWER_S, **fields)
+    shown = [{**row, "id": row["id"][:8]} for row in rows]
+    problem = ("problem",) if any(row["problem"] for row in rows) else ()
+    Output(json=as_json).table(shown, ("name", "id", "role", "term", "lag", *problem), full=rows)
+
+
+@_change
+@click.argument("names", nargs=-1, required=True, metavar="NAME...")
+@click.option("--force", is_flag=True, help="All voters are lost for good: begin again, without their keys.")
+def found(names: tuple[str, ...], **options: Any) -> None:
+    """Make these running members the voters, once for a mesh.
+
+    Three voters continue without one of them, and five without two. Each needs a data directory.
+    """
+    _ask("found", names=[*names], **options)
+
+
+@voters.command("list")
+@node_options
+def list_voters(**options: Any) -> None:
+    """List the voters, with their roles, terms and lag. This needs no majority."""
+    _ask("list", **options)
+
+
+@_change
+@click.argument("name")
+def add(**options: Any) -> None:
+    """Make the member NAME a voter, once it has copied the log."""
+    _ask("add", **options)
+
+
+@_change
+@click.argument("name")
+def remove(**options: Any) -> None:
+    """Remove the voter NAME. It stays a member of the mesh."""
+    _ask("remove", **options)
+
+
+@_change
+@click.argument("old")
+@click.argument("new")
+def replace(**options: Any) -> None:
+    """Replace the voter OLD by the member NEW.
+
+    Give one name twice for a voter that has lost its data.
+    """
+    _ask("replace", **options)
+
+
+@_change
+@click.argument("group")
+def choose(**options: Any) -> None:
+    """Keep GROUP, if several were founded apart. The keys and locks of the others are given up.
+
+    GROUP is an id that `gossamer doctor` shows, or the name of one of its voters.
+    """
+    _ask("choose", **options)
+
+
+@_change
+@click.option("--force", is_flag=True, help="Also if a majority answers: it has voters from a backup.")
+@click.option("--yes", is_flag=True, help="Do not ask.")
+def recover(yes: bool, **options: Any) -> None:
+    """Continue after a majority of the voters is lost for good.
+
+    Writes that only the lost voters had are lost. Make sure that these voters are stopped, and stay so.
+    """
+    if not yes:
+        warning = "Recent writes may be lost, and the missing voters must not run"
+        if not sys.stdin.isatty():
+            raise click.UsageError(f"{warning}: confirm this with --yes")
+        click.confirm(f"{warning}. Continue?", abort=True, err=True)
+    _ask("recover", **options)

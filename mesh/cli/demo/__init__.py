@@ -1,0 +1,3 @@
+"""``gossamer demo``: real nodes on this machine, under faults."""
+
+__all__: list[str] = []

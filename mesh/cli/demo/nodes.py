@@ -1,0 +1,238 @@
+"""Starts, kills and cleans up real nodes for ``gossamer demo``."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import json
+import os
+import shutil
+import signal
+import sys
+import tempfile
+from collections.abc import Callable
+from pathlib import Path
+from types import TracebackType
+from typing import TYPE_CHECKING, Any
+
+import mesh
+from mesh.cli.commands.identity import new_secret
+from mesh.cli.input.options import GRACE_S, GRACE_VARIABLE
+from mesh.cli.process.stopping import stop_timeout_s
+from mesh.control.connection import ANSWER_BYTES_MAX, LENGTH, READS, REQUEST_BYTES_MAX, pack, result, unpack
+from mesh.control.data_directories import socket_of
+from mesh.control.errors import ConnectionLost, Unanswered
+from mesh.transport.tasks import start_later
+
+if TYPE_CHECKING:
+    from typing import Self
+
+ANSWER_WAIT_S = 60.0  # a healthy node needs milliseconds; on a busy machine all takes a hundred times longer
+LEAVE_WAIT_S = stop_timeout_s(GRACE_S)
+LINES_MAX = 20  # of a node's standard error that are shown when a step fails
+
+
+class Conversation:
+    """One connection to a node's control socket, on the loop. A command uses ``control.Client`` instead."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._reader, self._writer = reader, writer
+        self.is_closed = False
+        self._turn = asyncio.Lock()  # one request at a time
+
+    async def ask(self, do: str, /, **fields: Any) -> Any:
+        """Send a request, and return the answer. Raises ``Refused``, or ``ConnectionLost`` if the connection ended.
+
+        A missing answer closes the connection, since a late one would be mistaken for that of the next request.
+        """
+        request = pack({"do": do, **fields}, REQUEST_BYTES_MAX)
+        async with self._turn:
+            if self.is_closed:
+                raise ConnectionLost("the conversation with the node has ended")
+            try:
+                async with asyncio.timeout(ANSWER_WAIT_S):
+                    answer = await self._answer(request)
+            except (ConnectionError, asyncio.IncompleteReadError):
+                self.close()
+                raise ConnectionLost("the node stopped before it answered") from None
+            except TimeoutError:
+                self.close()
+                raise Unanswered(f"the node did not answer {do!r} within {ANSWER_WAIT_S} s") from None
+            except (asyncio.CancelledError, Unanswered):
+                self.close()
+                raise
+        return result(answer)
+
+    async def _answer(self, request: bytes) -> Any:
+        self._writer.write(request)
+        await self._writer.drain()
+        size = LENGTH.unpack(await self._reader.readexactly(LENGTH.size))[0]
+        if size > ANSWER_BYTES_MAX:
+            raise Unanswered("the node's answer is too large")
+        return unpack(await self._reader.readexactly(size))
+
+    def close(self) -> None:
+        """Close the connection."""
+        self.is_closed = True
+        self._writer.close()
+
+
+class NodeProcess:
+    """One node in its own process, with its data directory and its output."""
+
+    def __init__(self, name: str, cluster: Cluster, program: Path | None = None, options: tuple[str, ...] = ()) -> None:
+        self.name, self.data, self.id, self.program, self._options = name, cluster.folder / name, "", program, options
+        self._cluster = cluster
+        self._process: asyncio.subprocess.Process | None = None
+        self._connection: Conversation | None = None
+        self._reading: asyncio.Task[None] | None = None
+
+    async def start(self, *options: str) -> dict[str, Any]:
+        """Start the process with further ``options``, and return its ready event. Raises ``Unanswered`` if it ends."""
+        command = ["up"] if self.program is None else ["run", str(self.program)]
+        with (self._cluster.folder / f"{self.name}.err").open("ab") as errors:
+            self._process = await asyncio.create_subprocess_exec(
+                sys.executable, "-m", "mesh.cli", *command, self.name, "--json", "--chaos",
+                "--mesh", self._cluster.mesh, "--secret-file", str(self._cluster.secret_file),
+                "--listen", "127.0.0.1:0", "--data", str(self.data), *self._options, *options,
+                stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.PIPE, stderr=errors,
+                env=self._cluster.environment, start_new_session=True,
+            )  # fmt: skip
+        assert self._process.stdout is not None
+        try:
+            async with asyncio.timeout(ANSWER_WAIT_S):
+                line = await self._process.stdout.readline()
+        except TimeoutError:
+            raise Unanswered(f"{self.name} was not ready within {ANSWER_WAIT_S} s") from None
+        if not line:
+            raise Unanswered(f"{self.name} ended instead of getting ready", self.stderr_tail())
+        ready: dict[str, Any] = json.loads(line)
+        self.id = ready["id"]
+        self._reading = start_later(_drain(self._process.stdout), f"output of {self.name}")
+        return ready
+
+    async def ask(self, do: str, /, **fields: Any) -> Any:
+        """Send a request over a persistent connection. A read-only one is retried once if the connection ends."""
+        try:
+            return await self._ask_once(do, fields)
+        except ConnectionLost:
+            if do not in READS:
+                raise
+        return await self._ask_once(do, fields)
+
+    async def _ask_once(self, do: str, fields: dict[str, Any]) -> Any:
+        connection = self._connection
+        if connection is None or connection.is_closed:
+            try:
+                reader, writer = await asyncio.open_unix_connection(str(socket_of(self.data)))
+            except OSError as failed:
+                raise Unanswered(f"{self.name} does not listen ({failed.strerror})") from None
+            connection = self._connection = Conversation(reader, writer)
+        return await connection.ask(do, **fields)
+
+    async def states(self) -> dict[str, str]:
+        """How this node sees the members: name -> state."""
+        return {each["name"]: each["state"] for each in await self.ask("members")}
+
+    def send_signal(self, number: int) -> None:
+        """Send a signal to the process, if it runs."""
+        if self._process is not None and self._process.returncode is None:
+            self._process.send_signal(number)
+
+    async def kill(self) -> int:
+        """``kill -9``. The return code: minus the signal that ended it."""
+        assert self._process is not None
+        self._process.kill()
+        return await self._ended()
+
+    async def leave(self) -> int:
+        """Stop the process with SIGTERM. Returns its return code, which is -9 if it had to be killed."""
+        if self._process is None:
+            return 0
+        self.send_signal(signal.SIGTERM)
+        try:
+            async with asyncio.timeout(LEAVE_WAIT_S):
+                return await self._ended()
+        except TimeoutError:
+            return await self.kill()
+
+    async def _ended(self) -> int:
+        assert self._process is not None
+        code = await self._process.wait()
+        if self._reading is not None:
+            await self._reading
+        if self._connection is not None:
+            self._connection.close()
+            self._connection = None
+        return code
+
+    def stderr_tail(self) -> str:
+        """Return the last lines of its standard error."""
+        path = self._cluster.folder / f"{self.name}.err"
+        lines = path.read_text(errors="replace").splitlines() if path.exists() else []
+        return "\n".join(lines[-LINES_MAX:])
+
+
+async def _drain(stream: asyncio.StreamReader) -> None:
+    """Discard the output of the process, so that it never blocks on a full pipe."""
+    while await stream.read(1 << 16):
+        pass
+
+
+class Cluster:
+    """The nodes of the demo, with a temporary directory, a secret file and a unique mesh name.
+
+    Leaving the block ends every process and removes every file, whatever happened.
+    """
+
+    def __init__(self) -> None:
+        self.nodes: list[NodeProcess] = []
+
+    async def __aenter__(self) -> Self:
+        self.folder = Path(tempfile.mkdtemp(prefix="gossamer-demo-"))
+        secret = new_secret()
+        self.secret_file = self.folder / "secret"
+        self.secret_file.touch(mode=0o600)
+        self.secret_file.write_text(secret + "\n")
+        self.mesh = "demo-" + hashlib.blake2b(secret.encode(), digest_size=4).hexdigest()
+        root = str(Path(mesh.__file__).parent.parent)
+        path = os.pathsep.join(each for each in (root, os.environ.get("PYTHONPATH")) if each)
+        # its own state folder: the user's commands do not see these nodes
+        self.environment = {**os.environ, "PYTHONPATH": path, "XDG_STATE_HOME": str(self.folder / "state")}
+        for name in ("GOSSAMER_DATA", "GOSSAMER_SECRET_FILE", GRACE_VARIABLE):
+            self.environment.pop(name, None)
+        return self
+
+    def add_node(self, name: str, program: Path | None = None, *options: str) -> NodeProcess:
+        """A new node, not started yet; with the agents of ``program``, and more ``options`` of ``gossamer up``."""
+        node = NodeProcess(name, self, program, options)
+        self.nodes.append(node)
+        return node
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        ending = asyncio.gather(*(each.leave() for each in self.nodes), return_exceptions=True)
+        try:
+            await asyncio.shield(ending)
+        except asyncio.CancelledError:  # a second Ctrl-C: kill the processes
+            for each in self.nodes:
+                if each._process is not None and each._process.returncode is None:
+                    each._process.kill()
+            await ending
+            raise
+        finally:
+            shutil.rmtree(self.folder, ignore_errors=True)
+
+
+async def eventually(holds: Callable[[], Any], within_s: float, step_s: float = 0.005) -> Any:
+    """Poll the coroutine function ``holds``, and return its first true result, or None after ``within_s``."""
+    loop = asyncio.get_running_loop()
+    until = loop.time() + within_s
+    while True:
+        found = await holds()
+        if loop.time() >= until:
+            return None  # even if it is true by now: it was too late
+        if found:
+            return found
+        await asyncio.sleep(step_s)

@@ -1,0 +1,3 @@
+"""What commands read: options, arguments and files."""
+
+__all__: list[str] = []

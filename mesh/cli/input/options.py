@@ -1,0 +1,200 @@
+"""Options that several commands share."""
+
+from __future__ import annotations
+
+import math
+import os
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypeVar
+
+import click
+from click.core import ParameterSource
+
+from mesh.cli.input.group import Command
+
+if TYPE_CHECKING:
+    from mesh.trust.invite import Invite
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+GRACE_S = 10.0  # as ``NodeConfig.grace_s``, which help must not import
+GRACE_VARIABLE = "GOSSAMER_GRACE"
+
+# Commands that only need some member. A client on another machine may give the first ones.
+WEB_PREFIX = "--web"  # of all options of the page
+ANY_MEMBER = frozenset({
+    "members", "get", "dump", "watch", "subscribe", "agents", "pool", "call", "task", "top", "blob", "trace",
+    "voters", "lock", "leader", "kv", "history", "audit",
+})  # fmt: skip
+ANY_NODE = (ANY_MEMBER - {"audit"}) | {
+    "put",
+    "incr",
+    "decr",
+    "add",
+    "remove",
+    "edit",
+    "delete",
+    "drop-space",
+    "publish",
+    "request",
+}
+
+command = partial(click.command, cls=Command)
+
+
+class PathName(click.Path):
+    """A path in which ``~`` is expanded. No shell does that in ``--data=~/node``, or in an environment variable."""
+
+    def __init__(self, **named: Any) -> None:
+        super().__init__(path_type=Path, **named)
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if value == "":  # a variable of the shell that is not set; it would be the current folder
+            self.fail("it is empty", param, ctx)
+        return super().convert(os.path.expanduser(value), param, ctx)  # noqa: PTH111 - stays as it is without a home
+
+
+class Seconds(click.FloatRange):
+    """A time from ``least`` to one day."""
+
+    name = "seconds"
+
+    def __init__(self, least: float = 0) -> None:
+        super().__init__(min=least, max=86_400)
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        seconds = super().convert(value, param, ctx)
+        if math.isnan(seconds):
+            self.fail(f"{value!r} is not a number", param, ctx)
+        return seconds
+
+
+def node_options(function: F) -> F:
+    """Add the options that select a running node and the output format."""
+    function = click.option("--json", "as_json", is_flag=True, help="Print JSON.")(function)
+    function = click.option("--mesh", default=None, help="Only a node of this mesh.")(function)
+    return click.option(
+        "--data",
+        type=PathName(),
+        metavar="NODE",
+        default=None,
+        envvar="GOSSAMER_DATA",
+        help="Name or data directory of the node, if several run here.",
+    )(function)
+
+
+def invite_option(function: F) -> F:
+    """Add the option that gives a node its invitation."""
+    return click.option(
+        "--invite",
+        metavar="TEXT|FILE",
+        default=None,
+        envvar="GOSSAMER_INVITE",
+        help="The line that `gossamer invite` printed, or a file with it.",
+    )(function)
+
+
+def log_format_option(function: F) -> F:
+    """Add the option that selects the format of a node's output."""
+    return click.option(
+        "--log-format",
+        type=click.Choice(("text", "json"), case_sensitive=False),
+        default="text",
+        envvar="GOSSAMER_LOG_FORMAT",
+        help="json: one object a line, with the field names of the Elastic Common Schema.",
+    )(function)
+
+
+def space_option(function: F) -> F:
+    """Add the option that selects a space."""
+    return click.option("--space", default="main", show_default=True, help="Space that contains the key.")(function)
+
+
+def write_options(function: F) -> F:
+    """Add the options of a write: the node, the space, and the confirmation to wait for."""
+    function = click.option(
+        "--timeout", type=click.FloatRange(min=0.001, max=86_400), default=10.0, show_default=True,
+        help="Seconds to wait for --confirm.",
+    )(function)  # fmt: skip
+    function = click.option(
+        "--confirm", type=click.Choice(("one", "quorum", "all")), default=None,
+        help="Wait until other members have it on disk, too.",
+    )(function)  # fmt: skip
+    return space_option(node_options(function))
+
+
+def join_options() -> list[click.Option]:
+    """The options with which a command uses a member on another machine. ``client_of`` reads them."""
+
+    def keep(ctx: click.Context, option: click.Parameter, value: Any) -> None:
+        ctx.meta[f"gossamer.{option.name}"] = value
+
+    return [
+        click.Option(
+            ["--join"], metavar="HOST:PORT|URL", multiple=True, expose_value=False, callback=keep,
+            help="Use this member or one of this registry, and no node of this machine. May be repeated.",
+        ),
+        click.Option(
+            ["--secret-file"], type=PathName(dir_okay=False), envvar="GOSSAMER_SECRET_FILE", expose_value=False,
+            callback=keep, help="With --join: the file with the secret of the mesh.",
+        ),
+        click.Option(
+            ["--invite"], metavar="TEXT|FILE", envvar="GOSSAMER_INVITE", expose_value=False, callback=keep,
+            help="With --join: the invitation of this client, or a file with it.",
+        ),
+    ]  # fmt: skip
+
+
+def join_arguments() -> list[str]:
+    """These options as they were given, without passwords."""
+    from mesh.base.urls.url import without_passwords
+
+    meta = click.get_current_context().meta
+    words = [word for each in meta.get("gossamer.join", ()) for word in ("--join", without_passwords(each, {}))]
+    if words and (invite := meta["gossamer.invite"]):
+        words += ["--invite", invite if os.path.exists(invite) else "INVITATION"]  # noqa: PTH110 - any length
+    return [*words, "--secret-file", str(file)] if words and (file := meta["gossamer.secret_file"]) else words
+
+
+def client_invite() -> Invite | None:
+    """The invitation among these options. Raises ``ControlError``."""
+    if (given := click.get_current_context().meta["gossamer.invite"]) is None:
+        return None
+    from mesh.cli.input.key_files import read_invite
+
+    return read_invite(given)
+
+
+def client_of(data: Path | None, mesh: str | None, *, is_any: bool = False) -> Any:
+    """The connection of the current command: to the member of ``--join``, or to a node on this machine.
+
+    ``is_any``: any member of the mesh will do, as it does for the commands in ``ANY_NODE``.
+    """
+    from mesh.cli.output.printer import complain
+
+    ctx = click.get_current_context(silent=True)
+    if ctx is not None and (join := ctx.meta.get("gossamer.join")):
+        from mesh.control.client.control import RemoteControl
+
+        if ctx.get_parameter_source("data") is ParameterSource.COMMANDLINE:
+            raise click.UsageError("--join and --data cannot be combined")
+        return RemoteControl(join, mesh, ctx.meta["gossamer.secret_file"], client_invite(), complain)
+    from mesh.control.connection import connect
+
+    if ctx is not None and ctx.find_root().invoked_subcommand in ANY_NODE:
+        return connect(data, mesh, is_any=True, warn=complain)
+    return connect(data, mesh, is_any=is_any)
+
+
+def complete_key(ctx: click.Context, _: click.Parameter, incomplete: str) -> list[str]:
+    """Return keys of the running node for shell completion, or none if no node runs."""
+    from mesh.control.errors import ControlError
+
+    try:
+        with client_of(ctx.params.get("data"), ctx.params.get("mesh")) as client:
+            keys = client.ask("keys", wait=2.0, prefix=incomplete, space=ctx.params.get("space") or "main")
+    except ControlError:
+        return []
+    return [key for key in keys if key.isprintable()]

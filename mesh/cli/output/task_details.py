@@ -1,0 +1,74 @@
+"""Prints a task for ``gossamer task show``, with the commands that it waits for."""
+
+from __future__ import annotations
+
+import shlex
+from typing import Any
+
+from mesh.base.escaping import escape
+from mesh.cli.output.printer import Output
+from mesh.cli.output.task_history import print_history
+from mesh.cli.output.values import show_lines
+
+PROVISIONAL = "only a minority of the task's keepers has this end; it may change when the others are reached"
+VALUE_CHARS_MAX = 2000  # of a value: about one screen
+INDENT = 11
+RETRY_IN_PYTHON = "; `await task.retry()` sends it again"  # each failed child adds it to the error of its parent
+
+_VALUES = ("arguments", "data", "result")
+_SHOWN_APART = ("question", "data", "questions", "provisional", "unresolved", "result_schemas", "timeline", "children")
+
+
+def print_details(out: Output, task: dict[str, Any], options: list[str]) -> None:
+    """Print a task. ``options`` select the node in the suggested commands."""
+    for field, value in task.items():
+        if field.endswith("_ms") or field in _SHOWN_APART or value in (None, "", [], {}):
+            continue
+        if field == "attempts":
+            value = "; ".join(each["error"] for each in value)
+            if value == task.get("error"):
+                continue
+        if field in ("error", "attempts"):
+            value = value.replace(RETRY_IN_PYTHON, "")
+        elif field == "state" and task.get("provisional"):
+            value = f"{value} (provisional: {PROVISIONAL})"
+        elif field == "pause_requested":
+            if not value or task["state"] == "paused":
+                continue
+            field, value = "pause", "requested"
+        _print_field(out, field, value)
+
+    print_history(out, task)
+
+    def suggest(verb: str, *words: str) -> None:
+        out.note(" " * INDENT + escape(shlex.join(["gossamer", "task", verb, task["id"], *words, *options])))
+
+    for question in open_questions(task):
+        _print_field(out, "question", question.get("text", question["name"]))
+        if question["data"] is not None:
+            _print_field(out, "data", question["data"])
+        suggest("answer", "VALUE", "--question", question["name"])
+    for step in task.get("unresolved", ()):
+        _print_field(out, "unresolved", f"{step!r} began and has no result. Check whether it had its effect, then:")
+        suggest("resolve", step, "--result", "VALUE")
+        suggest("resolve", step, "--run-again")
+
+
+def open_questions(task: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return the open questions in an answer to ``task-show``. A node of an older version reports only one."""
+    only = [] if task["question"] is None else [{"name": task["question"], "data": task["data"]}]
+    return list(task.get("questions", only))
+
+
+def _print_field(out: Output, field: str, value: Any) -> None:
+    out.note(f"{field:{INDENT}}{_shortened(value) if field in _VALUES else show_lines(value)}", hang=INDENT)
+
+
+def _shortened(value: Any) -> str:
+    match value:
+        case {"$large": int(size)} if len(value) == 1:
+            return f"({size:,} bytes, too large to show here)"
+    text = show_lines(value)
+    if len(text) <= VALUE_CHARS_MAX:
+        return text
+    return f"{text[:VALUE_CHARS_MAX]}… ({len(text):,} characters; --json prints all)"

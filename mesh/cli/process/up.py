@@ -1,0 +1,392 @@
+"""``gossamer up``: a node in the foreground, until Ctrl-C, SIGTERM, or ``gossamer leave``."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import gc
+import logging
+import os
+import socket
+import sys
+from collections.abc import Callable, Coroutine, Iterator
+from dataclasses import dataclass, field, replace
+from functools import partial
+from importlib.metadata import version
+from pathlib import Path
+from typing import Any, Literal
+
+from crdt.core.errors import CrdtError
+from mesh import Agent, Message, Node
+from mesh.base.audit_config import AuditConfig
+from mesh.base.errors import DataOfAnotherMesh, MeshError, NotAdmitted, UnknownDataFormat
+from mesh.base.escaping import escape
+from mesh.base.urls.errors import AdapterError
+from mesh.base.version import own_version
+from mesh.cli.output.event_lines import EventPrinter
+from mesh.cli.output.printer import EventLines, complain
+from mesh.cli.output.values import show
+from mesh.cli.process.crew_data import is_running
+from mesh.cli.process.crew_joining import turn_to_start
+from mesh.cli.process.crew_settings import NodeSettings
+from mesh.cli.process.gateways import Gateways, prepare
+from mesh.cli.process.stopping import LINGER_S, exit_soon, handle_signals
+from mesh.cli.process.web import WebOptions, open_page
+from mesh.control import data_directories
+from mesh.control.errors import ControlError, Misused
+from mesh.control.server import ControlServer
+from mesh.core.config import DEFAULT, NodeConfig
+from mesh.core.node import HAND_OVER_S
+from mesh.observe.web.own_node import OwnNode
+from mesh.transport.base import StorageFault, StorageInUse
+from mesh.transport.errors import KeyFileUnsafe, TransportError
+from mesh.transport.keyfile import KEY_FILE
+from mesh.transport.mesh_keys import spelled, text_of
+
+SECRET_BYTES_MAX = 4096
+SECRET_CHARS_LEAST = 12  # a shorter secret causes a warning; length alone cannot show that a phrase is strong
+STOP_NOTICE_S = 1.0  # a stop that takes longer prints what it waits for
+
+ROOTS = (CrdtError, MeshError, TransportError, StorageFault)  # the root errors of a node's packages
+
+REACH_OTHERS = (
+    "only programs on this machine can reach this node. For others: gossamer secret > mesh.secret, copy that file to "
+    "each machine, and start with --secret-file mesh.secret"
+)
+# Up to 0.22 a cancelled dial closed its descriptor twice, which could close another file, such as the database
+# (github.com/MagicStack/uvloop/issues/738).
+UVLOOP_LEAST = (0, 23)
+HINT = "try in another terminal: gossamer members, gossamer watch. Ctrl-C stops this node"
+STILL_RUNNING = (
+    f"the node has stopped; waiting up to {LINGER_S:g} s for a function that still runs. "
+    "A second Ctrl-C or SIGTERM ends it"
+)
+LEFT_NAMED_MAX = 10  # of the functions and threads that the process ends with
+OPEN_WARNING = "--open: anyone who can reach this node can join, and read and write everything"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class UpOptions:
+    """The options of ``gossamer up``."""
+
+    name: str | None
+    mesh: str
+    secret_file: Path | None
+    open: bool
+    listen: str | None
+    join: tuple[str, ...]
+    discovery: bool
+    data: Path | None
+    json: bool
+    chaos: bool
+    advertise: str | None = None
+    grace_s: float = DEFAULT.grace_s
+    agents: tuple[Agent, ...] = ()
+    gateways: Gateways = field(default_factory=Gateways)
+    web: WebOptions = field(default_factory=WebOptions)
+    beside: str | None = None  # the node that this one serves: it is named after it, not after the host
+    crew: NodeSettings | None = None
+    consensus: str | None = None
+    audit: bool | None = None
+    archive: str | None = None
+    archive_calls: bool | Literal["bodies"] = False
+    mirror: tuple[str, ...] = ()
+    invite: str | None = field(default=None, repr=False)
+
+
+def read_secret(path: Path | None) -> str | None:
+    """The secret in ``path``, surrounding whitespace stripped. Raises ``ControlError``."""
+    if path is None:
+        return None
+    try:
+        with path.open("rb") as file:
+            raw = file.read(SECRET_BYTES_MAX + 1)
+        if len(raw) > SECRET_BYTES_MAX:
+            raise ControlError(
+                f"secret file {path}: more than {SECRET_BYTES_MAX} bytes", "check that it is the right file"
+            )
+        secret = text_of(raw).strip()
+    except OSError as failed:
+        raise ControlError(f"secret file {path}: {failed.strerror}", f"create one: gossamer secret > {path}") from None
+    except UnicodeDecodeError:
+        raise ControlError(f"secret file {path}: neither UTF-8 nor UTF-16", "save it as UTF-8") from None
+    if not secret:
+        raise ControlError(f"secret file {path} is empty", f"create one: gossamer secret > {path}")
+    if "\n" in secret:
+        complain(f"secret file {path} has several lines; all of them are the secret", "check that it is the right file")
+    elif len(secret) < SECRET_CHARS_LEAST:
+        complain(
+            f"the secret in {path} is short enough to be guessed", f"create one of 128 bits: gossamer secret > {path}"
+        )
+    with contextlib.suppress(UnicodeDecodeError):  # UTF-16 was never taken for another secret, but refused
+        if spelled(secret) != raw.decode().strip().encode():
+            complain(
+                f"{path} contains more than the secret (a byte-order mark, capitals, quotes …): this node ignores "
+                "that, but an older gossamer does not",
+                "if you run an older one, save the secret as `gossamer secret` prints it",
+            )
+    return secret
+
+
+def candidates(options: UpOptions) -> Iterator[tuple[str, Path]]:
+    """Yield the names and data directories to try.
+
+    That is the named one, or else the name of the host (or of the node ``beside``), then with -2, -3 and so on.
+    """
+    if options.name is not None or options.data is not None:
+        name = options.name or next(data_directories.names_after(socket.gethostname()))
+        yield name, options.data or data_directories.data_directory(options.mesh, name)
+        return
+    for name in data_directories.names_after(options.beside or socket.gethostname()):
+        yield name, data_directories.data_directory(options.mesh, name)
+
+
+async def start_node(options: UpOptions) -> tuple[Node, Path]:
+    """A started node, and its data directory. Raises ``ControlError`` when all its possible directories are taken."""
+    secret = read_secret(options.secret_file)
+    if options.invite is not None:
+        from mesh.cli.input.key_files import read_invite
+
+        invite = read_invite(options.invite, options.name)
+        mesh = invite.mesh if options.mesh == "default" else options.mesh
+        options = replace(options, invite=invite.text, mesh=mesh, name=options.name or invite.invitation.name)
+    taken = None
+    for name, data in candidates(options):
+        taken = data
+        if is_running(data):
+            continue
+        is_new = not (options.name or options.data or options.beside) and not (data / KEY_FILE).exists()
+        try:
+            data.mkdir(parents=True, exist_ok=True, mode=0o700)
+            node = Node(
+                name, mesh=options.mesh, secret=secret, open=options.open, listen=options.listen,
+                advertise=options.advertise, bootstrap=options.join, discovery=options.discovery, data=str(data),
+                config=NodeConfig(tune_interpreter=True, audit=AuditConfig(enabled=options.audit)),
+                consensus=options.consensus, archive=options.archive,
+                archive_calls=options.archive_calls, mirror=options.mirror, invite=options.invite,
+            )  # fmt: skip
+            for agent in options.agents:
+                node.add(agent)
+            await node.start()
+        except StorageInUse:
+            continue
+        except DataOfAnotherMesh as failed:
+            remedy = f"start it with --mesh {failed.owner or 'and its former name'}, or use another --data"
+            raise ControlError(f"data directory {data} belongs to another mesh than {options.mesh}", remedy) from failed
+        except NotAdmitted as failed:
+            raise ControlError(failed.trouble, failed.remedy) from failed
+        except KeyFileUnsafe as failed:
+            raise ControlError(f"{failed.path}: {failed.trouble}", failed.remedy) from failed
+        except UnknownDataFormat as failed:
+            raise ControlError(f"{failed.trouble}; nothing was changed", failed.remedy) from failed
+        except StorageFault as failed:
+            raise ControlError(
+                f"data directory {data}: {failed}", "free disk space, correct its owner, or use --data"
+            ) from failed
+        except CrdtError as failed:  # the data is intact according to its digest, but cannot be decoded
+            raise ControlError(
+                f"data directory {data}: {failed}",
+                "another version of gossamer wrote it: use that version, or an empty --data; members send the state",
+            ) from failed
+        except AdapterError as failed:
+            raise Misused(failed.reason, failed.remedy) from None
+        except ValueError as failed:
+            raise Misused(str(failed), "see gossamer up --help") from failed
+        except OSError as failed:
+            raise ControlError(*_describe_os_error(failed, options, data)) from failed
+        except ROOTS as failed:  # such as an agent that this node may not run; the text has the remedy
+            raise ControlError(str(failed)) from failed
+        if is_new and (stopped := _stopped_nodes(options.mesh, data)):
+            complain(
+                f"{name} is a new node, named after this host; an earlier one is not running: {', '.join(stopped)}",
+                f"to start that one: gossamer up {stopped[0]}",
+            )
+        return node, data
+    raise ControlError(f"a node is already running with the data directory {taken}", "use another NAME, or --data")
+
+
+def _describe_os_error(failed: OSError, options: UpOptions, data: Path) -> tuple[str, str]:
+    """Return the message and the remedy for a system error."""
+    if failed.errno in (errno.EADDRINUSE, errno.EADDRNOTAVAIL, errno.EACCES) and failed.filename is None:
+        what = "the port is in use" if failed.errno == errno.EADDRINUSE else os.strerror(failed.errno)
+        return f"cannot listen at {options.listen}: {what}", "choose another with --listen HOST:PORT (port 0: any)"
+    if isinstance(failed, socket.gaierror):
+        return f"cannot listen at {options.listen}: no such host", "give an address of this machine, or *:PORT for all"
+    if failed.errno == errno.ENETDOWN:
+        return str(failed.strerror), "activate one: ip link set lo up"
+    return f"cannot start in {data}: {failed.strerror or failed}", "check its owner and permissions, or use --data"
+
+
+def _stopped_nodes(mesh: str, own: Path) -> list[str]:
+    """Return the other nodes of a mesh that ran on this machine and are stopped: its host may have been renamed."""
+    return [each.name for each in data_directories.used_directories(mesh) if each != own and not is_running(each)]
+
+
+async def stop_node(node: Node, options: UpOptions, lines: EventLines) -> None:
+    """Stop the node gracefully. If that takes more than a moment, print what it waits for."""
+    waits = f"up to {HAND_OVER_S:g} s for other members to take over its tasks"
+    if any(agent.tasks for agent in options.agents):
+        waits = f"up to {options.grace_s:g} s for running steps to finish, then {waits}"
+    notice = asyncio.get_running_loop().call_later(
+        STOP_NOTICE_S,
+        lines.event,
+        {"event": "stopping", "grace_s": options.grace_s, "hand_over_s": HAND_OVER_S},
+        f"waiting {waits}; a second Ctrl-C or SIGTERM stops at once",
+    )
+    try:
+        await node.stop(options.grace_s)
+    finally:
+        notice.cancel()
+
+
+async def run(options: UpOptions, lines: EventLines) -> None:
+    """Run a node until a signal or ``gossamer leave`` arrives, then leave the mesh."""
+    own = OwnNode()
+    async with open_page(options.web, own) as page, contextlib.AsyncExitStack() as starting:
+        if options.crew is not None:
+            others = await starting.enter_async_context(turn_to_start(options.crew))
+            options = replace(options, join=(*options.join, *others))
+        await _run(options, lines, starting, own, page)
+
+
+async def _run(
+    options: UpOptions, lines: EventLines, starting: contextlib.AsyncExitStack, own: OwnNode, page: str | None
+) -> None:
+    """``starting`` is closed when the node answers commands. ``page`` is the URL of the page, which uses ``own``."""
+    loop = asyncio.get_running_loop()
+    loop.set_exception_handler(surface)
+    logging.getLogger("gossamer.facts").setLevel(logging.CRITICAL)  # ``EventPrinter`` shows them
+    over = asyncio.Event()
+    handle_signals(over.set)
+    if options.open:
+        complain(OPEN_WARNING, "use --secret-file to choose who joins")
+    open_gateways = prepare(options.gateways)
+    node, data = await start_node(options)
+    gc.freeze()
+    gc.enable()
+
+    @node.on_message
+    async def show_message(message: Message[Any]) -> None:
+        fields = {"event": "message", "from": str(message.sender), "body": message.body}
+        lines.event(fields, f"message from {printer.name_of(message.sender)}: {show(message.body)}")
+
+    secret_file = options.secret_file and str(options.secret_file.absolute())
+    server = ControlServer(
+        node, data, leave=over.set, errors=ROOTS, version=own_version(), chaos=options.chaos,
+        invitation={"secret_file": secret_file, "open": options.open, "discovery": options.discovery},
+    )  # fmt: skip
+    printer = EventPrinter(node, lines)
+    link, gateways = None, contextlib.AsyncExitStack()
+    beside: list[asyncio.Task[Any]] = []
+    try:
+        facts = node.events()
+        await server.start()
+        await starting.aclose()
+        link = data_directories.announce(data)
+        urls = await gateways.enter_async_context(open_gateways(node))
+        own.on_ready(data, node.metrics)
+        reached_at = next(each.addresses for each in node.members() if each.id == node.id)
+        lines.event(
+            {"event": "ready", "id": str(node.id), "name": node.name, "mesh": node.mesh_name,
+             "addresses": list(node.addresses), "data": str(data), **urls, **({"web": page} if page else {})},
+            f"ready: {escape(node.name)} ({node.id.short}) of the mesh {escape(node.mesh_name)}, "
+            f"at {', '.join(reached_at)}",
+        )  # fmt: skip
+        for kind, url in urls.items():
+            lines.say(f"{kind.upper()} clients: {url}")
+        if page:
+            lines.say(f"page: {page}")
+        if lines.stdout.isatty():
+            lines.say(HINT)
+        if node.is_loopback_only and options.listen is None:
+            complain(REACH_OTHERS)
+        elif not options.json:
+            beside.append(asyncio.create_task(printer.explain_if_alone()))
+        printing = asyncio.create_task(printer.print_events(facts))
+        beside += [printing, waiting := asyncio.create_task(over.wait())]
+        await asyncio.wait((printing, waiting), return_when=asyncio.FIRST_COMPLETED)
+        if printing.done():
+            printing.result()  # raises its error, if it failed
+            await over.wait()
+        over_ctrl_c = "\r" if lines.stdout.isatty() else ""
+        lines.say(f"{over_ctrl_c}stopping; its state stays in {escape(str(data))}")
+    finally:
+        own.on_stopping()
+        if link is not None:
+            link.unlink(missing_ok=True)
+        await gateways.aclose()
+        await server.stop()
+        await stop_node(node, options, lines)
+        await server.end_leave_requests()
+        for task in beside:
+            task.cancel()
+        await asyncio.gather(*beside, return_exceptions=True)
+
+
+def surface(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    """Report uncaught errors, except for one harmless error of uvloop (seen with 0.23).
+
+    If a dial is cancelled in the loop iteration in which its TLS handshake ends, its transport is closed. uvloop still
+    writes the last message of the handshake, and reports the failure as fatal. The code that cancelled the dial needs
+    no report. One start in four showed this error.
+    """
+    if context.get("message") == "Fatal error on SSL protocol":
+        error = context.get("exception")
+        if isinstance(error, RuntimeError) and str(error).endswith("the handler is closed"):
+            return
+    loop.default_exception_handler(context)
+
+
+def is_worth_logging(record: logging.LogRecord) -> bool:
+    """False for the traceback of a request that a stopping gateway cancelled. uvicorn also logs how many there were."""
+    return not (record.exc_info and isinstance(record.exc_info[1], asyncio.CancelledError))
+
+
+async def _then_exit(work: Coroutine[Any, Any, None], lines: EventLines) -> None:
+    """Run ``work``. Afterwards the process ends, whatever the functions of its agents still do."""
+    failure, code = None, 0
+    try:
+        await work
+    except Exception as failed:
+        failure, code = failed, failed.exit_code if isinstance(failed, ControlError) else 1
+        raise
+    finally:
+        asyncio.get_running_loop().call_later(STOP_NOTICE_S, lines.say, STILL_RUNNING)
+        exit_soon(code, partial(_report_exit, lines, failure))
+
+
+def _report_exit(lines: EventLines, failure: Exception | None, left: list[str]) -> None:
+    """Print what a forced exit interrupts, and the error that a normal one would print."""
+    lines.close()
+    if isinstance(failure, ControlError):
+        complain(failure.text, failure.remedy)
+    elif failure is not None:
+        sys.excepthook(type(failure), failure, failure.__traceback__)
+    names = ", ".join(left[:LEFT_NAMED_MAX]) or "a function"
+    more = f" and {len(left) - LEFT_NAMED_MAX} more" if len(left) > LEFT_NAMED_MAX else ""
+    complain(
+        f"the node has stopped; exiting without waiting for {names}{more}",
+        "let functions end when they are cancelled, and give blocking calls a timeout",
+    )
+    sys.stdout.flush()
+
+
+def main(options: UpOptions, work: Callable[[UpOptions, EventLines], Coroutine[Any, Any, None]] = run) -> None:
+    """Run the loop until the node has left: uvloop's where ``gossamer[speed]`` is installed, else asyncio's."""
+    run_loop: Callable[[Coroutine[Any, Any, None]], None] = asyncio.run
+    with contextlib.suppress(ImportError):
+        import uvloop
+
+        if tuple(int(part) for part in version("uvloop").split(".")[:2]) >= UVLOOP_LEAST:
+            run_loop = uvloop.run
+    logging.getLogger("uvicorn.error").addFilter(is_worth_logging)
+    with contextlib.closing(EventLines(json=options.json)) as lines:
+        try:
+            run_loop(_then_exit(work(options, lines), lines))
+        except KeyboardInterrupt:
+            pass  # before the handler was set, or where the platform has none
+        except SystemExit as ended:
+            text = "sys.exit(%r) has ended the node. To end only a call or a task, raise an exception instead"
+            logging.getLogger("gossamer").exception(text, ended.code)
+            raise

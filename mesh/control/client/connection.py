@@ -1,0 +1,97 @@
+"""A client's connection to the mesh: it sends requests to one member, and repeats them at another if that one fails."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+import msgspec
+
+from mesh.base.errors import AccessDenied, ValueRefused
+from mesh.control.client.errors import MeshUnreachable
+from mesh.control.client.failover import Failover
+from mesh.control.session import Channel, Lost
+from mesh.core.control_request import ControlRequest
+from mesh.storage.errors import UnknownRecord
+from mesh.work.tasks.errors import UnknownTask
+
+if TYPE_CHECKING:
+    from mesh.consensus.recipes.service import Service
+
+TRIES_MAX = 8  # of one request, whose members keep failing
+
+Request: TypeAlias = ControlRequest | dict[str, Any]
+
+
+class Connection(Failover):
+    """Sends each request to the member that is in use at that time."""
+
+    consensus: Service | None = None  # from the first use of a lock or a key
+
+    async def close(self) -> None:
+        """Release its locks first."""
+        try:
+            if self.consensus is not None:
+                await self.consensus.close()
+        finally:
+            await super().close()
+
+    @asynccontextmanager
+    async def open(
+        self, request: Request, patience_s: float = 0.0, *, is_repeatable: bool = False
+    ) -> AsyncIterator[Channel]:
+        """Send ``request`` once. Leaving the block cancels it. If only its member lacks a right, this raises
+        ``MeshUnreachable``; or ``Lost``, if it ``is_repeatable`` and another member was found."""
+        try:
+            raw = msgspec.msgpack.encode(request)
+        except (OverflowError, TypeError, RecursionError) as wrong:
+            raise ValueRefused(f"this value cannot be sent: {wrong}") from None
+        channel = (await self.session(patience_s)).open(raw)
+        session, member = channel.session, self.members.get(str(channel.session.link.peer))
+        try:
+            yield channel
+        except (AccessDenied, UnknownRecord, UnknownTask) as refused:
+            denied = refused if isinstance(refused, AccessDenied) else None
+            if member is None or (denied is not None and denied.caller != member.name):
+                raise
+            if not await self.lacks_rights(session, to_see=denied is None):
+                raise
+            if await self.leaves(session, patience_s) and is_repeatable:
+                raise Lost(was_sent=False) from refused
+            lack = f"may not {denied.action}" if denied else "cannot see all tasks that this client may see"
+            raise MeshUnreachable(
+                f"the member {member.name} {lack}, and no member with more rights was reached in time"
+            ) from refused
+        finally:
+            channel.close()
+            self._release(session)
+
+    async def ask(self, request: Request, patience_s: float = 0.0) -> Any:
+        """The answer to a request that is safe to repeat. Raises the member's error, and ``MeshUnreachable``."""
+        attempt = Attempt()
+        while True:
+            with attempt:
+                async with self.open(request, patience_s, is_repeatable=True) as channel:
+                    return await channel.answer()
+
+
+class Attempt:
+    """``while True: with attempt: …`` repeats its block at another member if this one fails, at most ``TRIES_MAX``
+    times. ``was_sent``: an earlier attempt may have had its effect."""
+
+    def __init__(self) -> None:
+        self.was_sent, self.failures = False, 0
+
+    def __enter__(self) -> None: ...
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
+        if isinstance(error, MeshUnreachable) and self.was_sent:
+            raise MeshUnreachable(error.why, may_take_effect=True) from None
+        if not isinstance(error, Lost):
+            return False
+        self.was_sent, self.failures = self.was_sent or error.was_sent, self.failures + 1
+        if self.failures >= TRIES_MAX:
+            why = f"{TRIES_MAX} members in a row failed or stopped during this request"
+            raise MeshUnreachable(why, may_take_effect=self.was_sent) from None
+        return True

@@ -1,0 +1,113 @@
+"""Finds a member that admits a client."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+
+from mesh.control.client.invited_mesh import InvitedMesh
+from mesh.transport.base import SECOND, Conduit, DialFailed, Env, Link
+from mesh.transport.identity import KEY_BYTES, Identity, Mesh
+from mesh.transport.opening import Opening, Refusal
+from mesh.trust.gate import Gate
+
+DIAL_S = 5.0  # for one address, and as long for its handshake
+NEXT_S = 0.25  # the next address is tried after this time, while the others go unanswered (RFC 8305)
+
+REMEDIES = {  # of refusals that trying again does not change
+    "wrong-mesh": "it belongs to another mesh; give the name of that one",
+    "wrong-secret": "its secret is another one, or only one of the two has a secret",
+    "wrong-version": "it runs a release without clients; upgrade it, or name another member",
+    "not-invited": "not invited: only one of the two has an invitation; give the line from `gossamer invite`",
+    "expired": "expired: the invitation was not used in time, or no node with the role admin renews certificates",
+    "revoked": "the invitation was revoked; ask for a new one",
+    "bad-certificate": "a certificate is not valid; use the invitation as `gossamer invite` printed it",
+    "invitation-used": "a node has used this invitation; a client needs its own",
+}
+FAULTS = {"refused": "no node listens there", "timeout": "no answer", "tls": "what listens there is no node"}
+
+
+@dataclass(frozen=True, slots=True)
+class Failure:
+    """Why an address did not lead to a member."""
+
+    text: str
+    is_final: bool = False
+
+
+async def dial_any(
+    env: Env, mesh: Mesh, addresses: Iterable[str], failures: dict[str, Failure], on_link: Callable[[Link], None]
+) -> None:
+    """Try ``addresses`` in their order until one admits this client, and call ``on_link`` with its link."""
+    gate = mesh.gate(env) if isinstance(mesh, InvitedMesh) else None
+    identity, attempts = gate.identity if gate else Identity(env.entropy(KEY_BYTES), env.suite), list[_Attempt]()
+    changed, is_linked = asyncio.Event(), False
+
+    def on_done(address: str, outcome: Link | Failure) -> None:
+        nonlocal is_linked
+        if isinstance(outcome, Failure):
+            failures[address] = outcome
+        else:
+            is_linked = True
+            for each in attempts:
+                each.cancel()
+            failures[address] = Failure("it ended the connection; it may be stopping, or have too many clients")
+            on_link(outcome)
+        changed.set()
+
+    try:
+        for address in addresses:
+            failures.setdefault(address, Failure(FAULTS["timeout"]))
+            attempts.append(_Attempt(env, identity, mesh, gate, address, on_done))
+            timer = asyncio.get_running_loop().call_later(NEXT_S, changed.set)
+            await changed.wait()
+            timer.cancel()
+            changed.clear()
+            if is_linked:
+                return
+        while not all(each.is_over for each in attempts):
+            await changed.wait()
+            changed.clear()
+    finally:
+        for each in attempts:
+            each.cancel()
+
+
+class _Attempt:
+    """The dial of one address, and its handshake."""
+
+    def __init__(
+        self,
+        env: Env,
+        identity: Identity,
+        mesh: Mesh,
+        gate: Gate | None,
+        address: str,
+        on_done: Callable[[str, Link | Failure], None],
+    ) -> None:
+        self._env, self._identity, self._mesh, self._address, self._on_done = env, identity, mesh, address, on_done
+        self._gate, self.is_over = gate, False
+        self._stop: Callable[[], None] = env.transport.dial(address, self._on_dialed, round(DIAL_S * SECOND)).cancel
+
+    def cancel(self) -> None:
+        if not self.is_over:
+            self.is_over = True
+            self._stop()
+
+    def _on_dialed(self, conduit: Conduit | DialFailed) -> None:
+        if isinstance(conduit, DialFailed):
+            self._end(Failure(FAULTS.get(conduit.fault) or conduit.detail or conduit.fault))
+            return
+        self._stop = Opening(
+            self._env, conduit, self._identity, self._mesh, dialed=True, on_link=self._end,
+            on_refused=self._on_refused, as_client=True, gate=self._gate,
+        ).abandon  # fmt: skip
+
+    def _on_refused(self, refusal: Refusal) -> None:
+        remedy = REMEDIES.get(refusal.reason)
+        self._end(Failure(remedy or f"{refusal.reason} {refusal.detail}".strip(), is_final=remedy is not None))
+
+    def _end(self, outcome: Link | Failure) -> None:
+        self.is_over = True
+        self._on_done(self._address, outcome)

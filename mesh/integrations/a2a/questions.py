@@ -1,0 +1,32 @@
+"""The question of a task that an A2A client sees, and that its next message answers."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from mesh.integrations.a2a.task_view import View
+from mesh.integrations.gateway.base.shown_questions import note_question
+
+if TYPE_CHECKING:
+    from mesh.work.tasks.entries import Asked
+    from mesh.work.tasks.handle import TaskHandle
+    from mesh.work.tasks.status import Status
+
+
+def next_question(status: Status) -> Asked | None:
+    """Return the question that a message answers, also while the task moves to another node."""
+    unanswered = (
+        each for name, each in status.questions.items() if name not in status.outcomes and name not in status.cancelled
+    )
+    return None if status.is_over else status.question or next(unanswered, None)
+
+
+def is_open(task: TaskHandle, view: View) -> bool:
+    """Whether the task still waits for an answer to the question that ``view`` shows."""
+    return view.takes_answer and any(each.name == view.question for each in task.known.open_questions)
+
+
+async def note_shown(task: TaskHandle, view: View) -> None:
+    """Call this before ``view`` is sent to the caller. If it fails, the caller has to read the task again."""
+    if is_open(task, view) and not view.has_executor_event:
+        await note_question(task, view.question)

@@ -1,0 +1,136 @@
+"""Joins the parts of the archive on one node, for one run."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from mesh.base.errors import StorageFault
+from mesh.base.urls.errors import AdapterError
+from mesh.core.extension import Context
+from mesh.integrations.archive.collector import Collector
+from mesh.integrations.archive.hand_over import HandOver
+from mesh.integrations.archive.history import Question, Reply, newest
+from mesh.integrations.archive.local import LocalArchive
+from mesh.integrations.archive.losses import Losses
+from mesh.integrations.archive.wire import FILE
+
+if TYPE_CHECKING:
+    from mesh.integrations.archive.database import Database
+    from mesh.integrations.archive.drivers import Target
+    from mesh.integrations.archive.forwarder import Forwarder
+    from mesh.integrations.archive.mirror import Mirror
+
+SWEEP_S = 1.0  # a query waits this long for the sweep after a start, which does the newest tasks first
+DATABASE_S = 6.0  # and this long for the database, which is less than other members wait
+LAST_WRITE_S = 5.0  # a stopping node gives up on a database that takes nothing for this long
+
+log = logging.getLogger("gossamer.archive")
+
+
+class Archiver:
+    """``folder``: for the node's own archive; None keeps that in memory. ``target``: its database, if it has one."""
+
+    def __init__(self, context: Context, folder: Path | None, target: Target | None, mirrors: tuple[str, ...]) -> None:
+        self._context, self.losses = context, Losses(context)
+        path = None if folder is None else folder / FILE
+        self.local = LocalArchive(path, target=str(target.url) if target else "", is_simulated=context.is_simulated)
+        context.on_exit(self.local.close)
+        self.collector = Collector(context, self.local, self.losses)
+        self.transfer = HandOver(context, self.local, self.collector)
+        self.database: Database | None = None
+        self.forwarder: Forwarder | None = None
+        self._mirrors: list[Mirror] = []
+        if target is not None or (mirrors and path is not None):
+            self._connect(target, path, mirrors)
+        jobs = [self.collector.run, self.collector.keep_sweeping, self.collector.keep_pruning]
+        jobs += [each.run for each in self._mirrors]
+        jobs += [] if self.forwarder is None else [self.forwarder.run, self.forwarder.keep_pruning]
+        self._tasks = [context.spawn(each(), "archive") for each in jobs]
+
+    def _connect(self, target: Target | None, path: Path | None, mirrors: tuple[str, ...]) -> None:
+        """Without a target, mirrors are tables in the node's own file."""
+        from mesh.base.urls.url import Url
+        from mesh.integrations.archive.database import Database
+        from mesh.integrations.archive.drivers import Target
+        from mesh.integrations.archive.forwarder import Forwarder
+        from mesh.integrations.archive.mirror import Mirror
+
+        self.database = database = Database(self._context, target or Target(Url("sqlite", path=str(path))), self.losses)
+        self._mirrors = [Mirror(self._context, database, each) for each in mirrors]
+        if target is not None:
+            self.forwarder = Forwarder(self._context, self.local, database, self.losses)
+            self.collector.on_written = self.forwarder.wake
+
+    def close(self) -> None:
+        for each in self._tasks:
+            each.cancel()
+        self.losses.report()
+
+    @property
+    def shared_database(self) -> str:
+        """The name of its database, unless that is a file, which is another one on each machine."""
+        return "" if self.database is None or self.database.url.scheme == "sqlite" else str(self.database.url)
+
+    async def _flush(self) -> StorageFault | None:
+        """Write what has ended so far. After a fault, what was written earlier can often still be read."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(SWEEP_S):
+                await self.collector.swept()
+        try:
+            await self.collector.flush()
+        except StorageFault as fault:
+            return fault
+        return None
+
+    async def answer(self, question: Question) -> Reply:
+        """What this node and its database have. Raises ``StorageFault``."""
+        silent = () if await self._flush() is None else (self._context.node.name,)
+        query, database = question.query, self.database
+        rows = await self.local.find(query)
+        if database is not None and not (question.asked and question.asked == self.shared_database):
+            try:
+                async with asyncio.timeout(DATABASE_S):
+                    rows = query.select(newest(rows + await database.find(query)))
+            except (AdapterError, TimeoutError):
+                return Reply(True, rows, (*silent, str(database.url)))
+        return Reply(True, rows, silent)
+
+    async def hand_over(self, deadline: float) -> None:
+        """Write all that waits. What the database does not get goes to members that stay."""
+        try:
+            async with asyncio.timeout(deadline - self._context.clock()):
+                await self._flush()
+                if self.database is not None:
+                    await self._last_writes(self.database)
+                await self.transfer.give()
+                await self.collector.flush()
+        except (StorageFault, TimeoutError) as failed:
+            reason = str(failed) or "the time for it was over"
+            log.warning("the archive was not handed over in full, and stays on this node's disk: %s", reason)
+
+    async def _last_writes(self, database: Database) -> None:
+        is_done = asyncio.Event()
+
+        async def write() -> None:
+            if self.forwarder is not None:
+                with suppress(StorageFault):
+                    await self.forwarder.flush()
+            for each in self._mirrors:
+                await each.flush()
+            is_done.set()
+
+        self._tasks.append(self._context.spawn(write(), "archive"))
+        while not is_done.is_set():
+            sent = database.sent
+            try:
+                await asyncio.wait_for(is_done.wait(), LAST_WRITE_S)
+            except TimeoutError:
+                if database.sent == sent:
+                    log.warning(
+                        "%s lacks this node's last rows. Other members send them, or its next run", database.url
+                    )
+                    return

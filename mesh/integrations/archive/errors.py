@@ -1,0 +1,11 @@
+"""The error of an archive's driver."""
+
+from __future__ import annotations
+
+from mesh.base.urls.errors import AdapterError
+
+__all__ = ["RowRefused"]
+
+
+class RowRefused(AdapterError):
+    """The database works, but cannot store one of the rows, and never will. The others may have been stored."""

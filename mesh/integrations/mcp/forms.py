@@ -1,0 +1,66 @@
+"""Converts the type of a question's answer to a form for elicitation, and the filled form to the answer."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from mesh.integrations.gateway.base.schemas import Schema, is_untyped, options_of
+
+FIELD = "answer"
+_KEYWORDS = {
+    "string": ("minLength", "maxLength"), "integer": ("minimum", "maximum"), "number": ("minimum", "maximum"),
+    "boolean": (),
+}  # fmt: skip
+_LABELS = ("title", "description")
+_FORMATS = ("date", "date-time", "email", "uri")
+
+
+@dataclass(frozen=True, slots=True)
+class Form:
+    """``is_wrapped``: the answer is the only field. ``nullable``: the fields that are None if they stay empty."""
+
+    schema: dict[str, Any]
+    is_wrapped: bool
+    nullable: tuple[str, ...]
+
+    def answer(self, content: Mapping[str, Any] | None) -> Any:
+        filled = dict.fromkeys(self.nullable) | dict(content or {})
+        return filled.get(FIELD) if self.is_wrapped else filled
+
+
+def form_for(returns: Schema | None) -> Form | None:
+    """The form for an answer with this schema. None if there is none: a form has only texts, numbers and choices."""
+    root = returns or {}
+    is_wrapped = "properties" not in root
+    wanted = {FIELD: root} if is_wrapped else root["properties"]
+    needed = [FIELD] if is_wrapped else root.get("required", [])
+    fields = {name: _field(each, root) for name, each in wanted.items()}
+    if not all(fields.values()):
+        return None
+    nullable = tuple(name for name in needed if any(map(_is_null, options_of(wanted[name], root))))
+    required = [name for name in needed if name not in nullable]
+    return Form({"type": "object", "properties": fields, "required": required}, is_wrapped, nullable)
+
+
+def _field(schema: Schema, root: Schema) -> dict[str, Any] | None:
+    options = [each for each in options_of(schema, root) if not _is_null(each)]
+    if len(options) != 1:
+        return None
+    (only,) = options
+    labels: dict[str, Any] = {key: text for key in _LABELS if isinstance(text := schema.get(key), str)}
+    if isinstance(default := schema.get("default"), str | int | float):  # None is an empty field
+        labels["default"] = default
+    if "enum" in only or "const" in only:
+        choices = only["enum"] if "enum" in only else [only["const"]]
+        return {"type": "string", "enum": [*choices], **labels} if all(type(each) is str for each in choices) else None
+    kind = "string" if is_untyped(only) else only.get("type")
+    if not isinstance(kind, str) or kind not in _KEYWORDS or "contentEncoding" in only:
+        return None
+    limits = {key: only[key] for key in _KEYWORDS[kind] if key in only}
+    return {"type": kind, **labels, **limits, **({"format": only["format"]} if only.get("format") in _FORMATS else {})}
+
+
+def _is_null(schema: Schema) -> bool:
+    return schema.get("type") == "null"

@@ -1,0 +1,246 @@
+"""The methods that ``Node`` and ``Client`` share: call agents, submit and find tasks, and use locks and keys."""
+
+from __future__ import annotations
+
+import builtins
+from abc import abstractmethod
+from collections.abc import Awaitable, Callable, Sequence
+from datetime import datetime, timedelta
+from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
+
+from mesh.base.durations import to_seconds
+from mesh.work.agents.extension import CALL_S
+
+if TYPE_CHECKING:
+    from mesh.consensus.recipes.keys import KeyValues
+    from mesh.consensus.recipes.lock import Lock
+    from mesh.consensus.recipes.service import Service
+    from mesh.control.client.calls import RemoteAgents
+    from mesh.control.client.tasks import RemoteTasks
+    from mesh.work.agents.caller import Answers
+    from mesh.work.agents.conversation import Conversation
+    from mesh.work.agents.extension import AgentsExtension
+    from mesh.work.agents.records import AgentRecord
+    from mesh.work.tasks.engine import Engine
+    from mesh.work.tasks.entries import Priority
+    from mesh.work.tasks.handle import TaskHandle
+    from mesh.work.tasks.head import State
+    from mesh.work.tasks.listing import TaskList
+
+T = TypeVar("T")
+
+
+class Work:
+    """Calls, tasks and consensus. Each method forwards to an extension of a node, or to a client's member."""
+
+    @abstractmethod
+    def _agents(self, method: str) -> AgentsExtension | RemoteAgents:
+        """What does the work of ``method``. Raises ``Closed``."""
+
+    @abstractmethod
+    def _tasks(self, method: str) -> Engine | RemoteTasks:
+        """The same for tasks."""
+
+    @abstractmethod
+    def _consensus(self, method: str) -> Callable[[], Service]:
+        """The same for locks and keys, which look it up at each call: they outlast a restart or a fork."""
+
+    def agents(
+        self, capability: str | None = None, *, type: str | None = None, tag: str | None = None,
+        namespace: str | None = None,
+    ) -> builtins.list[AgentRecord]:  # fmt: skip
+        """Return the agents of all nodes that match the given filters. This reads the local directory, and sends
+        nothing.
+
+        Agents on nodes that do not respond are marked ``stale``, and are left out after ten minutes.
+        """
+        return self._agents("agents").list(capability, type=type, tag=tag, namespace=namespace)
+
+    @overload
+    def call(
+        self, capability: str, arguments: Any = None, *, timeout: float | timedelta | None = CALL_S,
+        retries: int | None = None,
+        stream: Literal[False] = False, version: str | None = None, tags: Sequence[str] = (),
+        namespace: str = "default", agent: str | None = None, conversation: Conversation | None = None, key: str = "",
+        returns: None = None,
+    ) -> Awaitable[Any]: ...  # fmt: skip
+
+    @overload
+    def call(
+        self, capability: str, arguments: Any = None, *, timeout: float | timedelta | None = CALL_S,
+        retries: int | None = None,
+        stream: Literal[False] = False, version: str | None = None, tags: Sequence[str] = (),
+        namespace: str = "default", agent: str | None = None, conversation: Conversation | None = None, key: str = "",
+        returns: type[T],
+    ) -> Awaitable[T]: ...  # fmt: skip
+
+    @overload
+    def call(
+        self, capability: str, arguments: Any = None, *, timeout: float | timedelta | None = CALL_S,
+        retries: int | None = None,
+        stream: Literal[False] = False, version: str | None = None, tags: Sequence[str] = (),
+        namespace: str = "default", agent: str | None = None, conversation: Conversation | None = None, key: str = "",
+        returns: Any,
+    ) -> Awaitable[Any]: ...  # fmt: skip
+
+    @overload
+    def call(
+        self, capability: str, arguments: Any = None, *, timeout: float | timedelta | None = CALL_S,
+        retries: int | None = None,
+        stream: Literal[True], version: str | None = None, tags: Sequence[str] = (), namespace: str = "default",
+        agent: str | None = None, conversation: Conversation | None = None, key: str = "", returns: Any = None,
+    ) -> Answers: ...  # fmt: skip
+
+    def call(
+        self, capability: str, arguments: Any = None, *, timeout: float | timedelta | None = CALL_S,
+        retries: int | None = None,
+        stream: bool = False, version: str | None = None, tags: Sequence[str] = (), namespace: str = "default",
+        agent: str | None = None, conversation: Conversation | None = None, key: str = "", returns: Any = None,
+    ) -> Any:  # fmt: skip
+        """Call an agent that offers ``capability``, on any node. Await the result.
+
+        A provider that is full, unreachable or not ready is skipped, as long as the function did not run there.
+
+        - ``arguments``: a dict by parameter name.
+        - ``timeout``: the time limit in seconds, or None.
+        - ``retries``: how often a call that may have run is repeated at another provider. The default is 2 if the
+          capability is idempotent, else 0.
+        - ``stream``: return an async iterator over the items that the function yields.
+        - ``version``: call only providers of this version.
+        - ``tags``: prefer the providers that have most of these tags.
+        - ``agent``: call only agents of this name. ``capability`` may then also name a function that was registered
+          with ``@agent.on``.
+        - ``conversation``: make this call a turn of that ``Conversation``.
+        - ``key``: an idempotency key, as in ``request``.
+        - ``returns``: the type of the result, or of each item of a stream. The default is plain values.
+
+        Raises ``NoProvider``, ``ProvidersBusy``, ``BodyInvalid`` (which names the field), ``HandlerFailed``,
+        ``RequestTimeout``, ``AnswerLost`` and ``UnexpectedResult``.
+        """
+        return self._agents("call").call(
+            capability, arguments, timeout=to_seconds(timeout), retries=retries, stream=stream, version=version,
+            tags=tags, namespace=namespace, agent=agent, conversation=conversation, key=key, returns=returns,
+        )  # fmt: skip
+
+    @overload
+    async def submit(
+        self, name: Callable[..., Awaitable[T]], arguments: Any = None, *, key: str | None = None,
+        namespace: str = "default", priority: Priority = "normal", ttl: float | timedelta | None = None,
+        version: str | int | None = None, about: Any = None, delay: float | timedelta | None = None,
+        at: datetime | None = None, agent: str | None = None, returns: None = None,
+    ) -> TaskHandle[T]: ...  # fmt: skip
+
+    @overload
+    async def submit(
+        self, name: Callable[..., T], arguments: Any = None, *, key: str | None = None,
+        namespace: str = "default", priority: Priority = "normal", ttl: float | timedelta | None = None,
+        version: str | int | None = None, about: Any = None, delay: float | timedelta | None = None,
+        at: datetime | None = None, agent: str | None = None, returns: None = None,
+    ) -> TaskHandle[T]: ...  # fmt: skip
+
+    @overload
+    async def submit(
+        self, name: str | Callable[..., Any], arguments: Any = None, *, key: str | None = None,
+        namespace: str = "default", priority: Priority = "normal", ttl: float | timedelta | None = None,
+        version: str | int | None = None, about: Any = None, delay: float | timedelta | None = None,
+        at: datetime | None = None, agent: str | None = None, returns: type[T],
+    ) -> TaskHandle[T]: ...  # fmt: skip
+
+    @overload
+    async def submit(
+        self, name: str | Callable[..., Any], arguments: Any = None, *, key: str | None = None,
+        namespace: str = "default", priority: Priority = "normal", ttl: float | timedelta | None = None,
+        version: str | int | None = None, about: Any = None, delay: float | timedelta | None = None,
+        at: datetime | None = None, agent: str | None = None, returns: Any = None,
+    ) -> TaskHandle[Any]: ...  # fmt: skip
+
+    async def submit(
+        self, name: str | Callable[..., Any], arguments: Any = None, *, key: str | None = None,
+        namespace: str = "default", priority: Priority = "normal", ttl: float | timedelta | None = None,
+        version: str | int | None = None, about: Any = None, delay: float | timedelta | None = None,
+        at: datetime | None = None, agent: str | None = None, returns: Any = None,
+    ) -> TaskHandle[Any]:  # fmt: skip
+        """Submit the task ``name``, and return its handle.
+
+        When this returns, a majority of the task's keepers has it on disk; ``task.copies`` counts them. A node that has
+        just started first waits for the mesh.
+
+        - ``name``: a name, or a function with ``@agent.task``. A function also gives its namespace, its version and the
+          type of the result, and its arguments are checked at once.
+        - ``arguments``: a dict by parameter name.
+        - ``key``: an idempotency key. Submitting again with the same key, on any node, returns the same task.
+        - ``ttl``: the task fails unless an agent starts it within this many seconds after it may start.
+        - ``version``: run it only on agents with this version.
+        - ``about``: a small value that is stored with the task.
+        - ``delay``, ``at``: it starts after so many seconds, or at this time, which needs a time zone.
+        - ``agent``: run it only on agents of this name.
+        - ``returns``: the type of the result. The default is plain values.
+
+        Raises ``KeyTaken``, ``TasksFull``, ``UnfitValue`` and ``KeepersUnreachable``.
+        """
+        return await self._tasks("submit").submit(
+            name, arguments, key=key, namespace=namespace, priority=priority, ttl=ttl, version=version, about=about,
+            delay=delay, at=at, agent=agent, returns=returns,
+        )  # fmt: skip
+
+    @overload
+    def task(self, id: str, *, returns: type[T]) -> TaskHandle[T]: ...
+
+    @overload
+    def task(self, id: str, *, returns: Any = None) -> TaskHandle[Any]: ...
+
+    def task(self, id: str, *, returns: Any = None) -> TaskHandle[Any]:
+        """Return a handle for the task ``id``, wherever it was submitted or runs. This sends nothing, so its state is
+        "unknown" until ``await task.refresh()``. ``returns`` is the type of the result."""
+        return self._tasks("task").task(id, returns)
+
+    async def tasks(
+        self, *, state: State | None = None, name: str | None = None, namespace: str | None = None,
+        since: float | timedelta | datetime | None = None, limit: int | None = None,
+    ) -> TaskList:  # fmt: skip
+        """Return the tasks of the mesh that match the given filters, the newest first.
+
+        ``since``: only those that were submitted after this time, or within so many seconds. ``limit``: at most so
+        many. The result says whether it is complete.
+        """
+        return await self._tasks("tasks").list(state=state, name=name, namespace=namespace, since=since, limit=limit)
+
+    def lock(
+        self, name: str, ttl: float | timedelta = 30.0, *, timeout: float | timedelta | None = None, value: Any = None
+    ) -> Lock:
+        """A lock that one caller in the whole mesh holds at a time: ``async with node.lock("deploy") as lease``.
+        Callers get it in the order in which they have asked. It needs voters, or an etcd cluster.
+
+        - ``ttl``: the lock is free this long after its holder has died. A holder that lives renews it.
+        - ``timeout``: how long to wait for the lock, or for a majority. 0 tries once. The default waits for the lock
+          without a limit, and for a majority 5 s.
+        - ``value``: what others see in ``holder()``, such as an address.
+
+        Acquiring it raises ``LockTimeout`` and ``NoQuorum``.
+        """
+        from mesh.consensus.recipes.lock import Lock
+
+        return Lock(self._consensus("lock"), "lock", name, ttl, timeout, value)
+
+    def leader(
+        self, name: str, ttl: float | timedelta = 10.0, *, timeout: float | timedelta | None = None, value: Any = None
+    ) -> Lock:
+        """Wait to become the one leader of ``name``: ``async with node.leader("scheduler") as term``.
+
+        The next caller takes over at once when the leader leaves the block or stops, and after ``ttl`` when it dies.
+        ``await node.leader(name).holder()`` returns who leads now. The arguments and errors are those of ``lock``, but
+        a lock of the same name is another thing.
+        """
+        from mesh.consensus.recipes.lock import Lock
+
+        return Lock(self._consensus("leader"), "leader", name, ttl, timeout, value)
+
+    def kv(self, name: str, *, values: Any = Any, timeout: float | timedelta = 5.0) -> KeyValues:
+        """The linearizable keys ``name``. They need voters, or an etcd cluster.
+
+        ``values``: the type of all values, such as a dataclass. The default is plain values. ``timeout``: how long
+        each call waits for a majority.
+        """
+        from mesh.consensus.recipes.keys import KeyValues
+
+        return KeyValues(self._consensus("kv"), name, values, timeout)

@@ -1,0 +1,3 @@
+"""Data that a few members store for all: the records of tasks, and blobs. The modules here are shared by both."""
+
+__all__: list[str] = []

@@ -1,0 +1,196 @@
+"""Chooses the keepers of a record among the online members, by rendezvous hashing.
+
+Source: Thaler and Ravishankar 1998, "Using name-based mappings to increase hit rates".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from hashlib import blake2b
+
+from mesh.base.callbacks import Callbacks
+from mesh.base.errors import MeshError, NoHandler
+from mesh.core.extension import Context, Peer
+from mesh.core.node import CoreNode
+from mesh.storage.blobs.wire import Names, encode
+from mesh.storage.errors import KeepersUnreachable
+from mesh.transport.identity import NodeId
+
+REMEMBERED_MAX = 10_000  # records whose keepers are cached, until a member joins or leaves
+UNSETTLED_S = 30.0  # how long copies may take to reach their keepers after members rejoined (guess)
+PROBE_S = 5.0  # for the answer to a probe, and before the next one
+
+
+def ranked(id: str, members: Iterable[tuple[NodeId, bool]], copies: int) -> list[NodeId]:
+    """Return at most ``copies`` keepers of ``id``, by rank. ``members`` are pairs of a node and whether it has a disk.
+
+    A member without a disk is chosen only if none has one. All nodes that know the same members get the same result.
+    When a member joins or leaves, only the records that it keeps change their keepers.
+    """
+    known = [*members]
+    able = [node for node, has_disk in known if has_disk] or [node for node, _ in known]
+    key = id.encode()
+    if len(able) > 1:
+        able.sort(key=lambda node: blake2b(key, digest_size=8, key=node).digest(), reverse=True)
+    return able[:copies]
+
+
+class Placement:
+    """The members as one node sees them. ``on_change`` is called when they may have changed.
+
+    Protocol version 1 covers a release without keepers, so each such member is probed with an empty request.
+    """
+
+    def __init__(self, node: CoreNode, context: Context) -> None:
+        self._node, self._context = node, context
+        self.on_change = Callbacks[Callable[[], object]]()
+        self._is_current = False
+        self._here: dict[NodeId, Peer] = {}
+        self._pool: dict[NodeId, Peer] = {}
+        self._joined_at: dict[NodeId, float] = {}  # when each new or restarted member came online
+        self._keepers: dict[tuple[str, int], list[NodeId]] = {}
+        self._probes: dict[tuple[NodeId, int], asyncio.Event] = {}  # by incarnation; set after the first attempt
+        self._too_old: set[NodeId] = set()
+        self.end = context.on_members(self._changed)
+
+    def _changed(self) -> None:
+        self._is_current = False
+        self.on_change()
+
+    def _refresh(self) -> None:
+        if self._is_current:
+            return
+        present = [
+            each for each in self._context.peers.values() if each.is_present and self._context.may_write(each.id)
+        ]
+        self._probe_all([each for each in present if each.version == 1])
+        here, now = {each.id: each for each in present if each.id not in self._too_old}, self._context.clock()
+        self._joined_at = {id: at for id, at in self._joined_at.items() if id in here}
+        for id, each in here.items():
+            if id not in self._here or self._here[id].incarnation != each.incarnation:
+                self._joined_at[id] = now
+        able = [each for each in here.values() if self._context.may_keep(each.id)]
+        able = [each for each in able if each.has_disk] or able
+        self._pool = {each.id: each for each in [each for each in able if each.status != "stopping"] or able}
+        self._here, self._keepers, self._is_current = here, {}, True
+
+    # -- members -----------------------------------------------------------------------------------------------------
+
+    @property
+    def here(self) -> list[NodeId]:
+        """The members that may hold copies, this node included. A suspect counts until it is known to be down."""
+        self._refresh()
+        return [*self._here]
+
+    @property
+    def pool(self) -> dict[NodeId, Peer]:
+        """The members whose copies count: those with a disk if any has, and of these those that stay if any does."""
+        self._refresh()
+        return self._pool
+
+    @property
+    def away(self) -> list[NodeId]:
+        """Offline members that may return with data that no online member has.
+
+        Some may be known only from this node's disk.
+
+        A member that left gracefully has handed its copies over, but not to members without a disk.
+        """
+        context, peers = self._context, self._context.peers
+        away = [each.id for each in peers.values() if each.state in ("suspect", "down")]
+        away += context.unheard()
+        if not any(each.has_disk for each in self.pool.values()):
+            away += [each.id for each in peers.values() if each.state == "left" and each.has_disk]
+        return [each for each in away if context.may_write(each) and not context.is_retired(each)]
+
+    def has_disk(self, member: NodeId) -> bool:
+        """Whether ``member``, online or not, has a disk."""
+        peer = self._context.peers.get(member)
+        return peer is None or peer.has_disk  # unheard members are away only if they have one
+
+    def require_members(self, id: str) -> None:
+        """Raise ``KeepersUnreachable`` if this node has no disk, is configured to join others, and has met none."""
+        context = self._context
+        if context.joins and len(context.root.peers) == 1 and not context.peers[context.id].has_disk:
+            raise KeepersUnreachable(id, [], "this node has no data directory, and reaches no other member")
+
+    @property
+    def is_leaving(self) -> bool:
+        """Whether this node stops, and other members take its copies."""
+        self._refresh()
+        me = self._context.id
+        return self._context.peers[me].status == "stopping" and me not in self._pool
+
+    def accepts(self, member: NodeId) -> bool:
+        """Whether ``member`` gets new copies. One with a full disk does only if all disks are full."""
+        pool = self.pool
+        return member in pool and (pool[member].status != "full" or all(it.status == "full" for it in pool.values()))
+
+    # -- records -----------------------------------------------------------------------------------------------------
+
+    def order(self, id: str) -> list[NodeId]:
+        """The pool, by its rank for ``id``."""
+        pool = self.pool
+        return ranked(id, [(each, True) for each in pool], len(pool))
+
+    def keepers(self, id: str, copies: int) -> list[NodeId]:
+        """Return the members that receive new copies of ``id``, by rank."""
+        self._refresh()
+        found = self._keepers.get((id, copies))
+        if found is None:
+            if len(self._keepers) >= REMEMBERED_MAX:
+                self._keepers = {}
+            found = self._keepers[id, copies] = [*filter(self.accepts, self.order(id))][:copies]
+        return found
+
+    def holders(self, id: str, copies: int) -> list[NodeId]:
+        """Return its keepers, and others that may have a better copy: each side of a partition had its own keepers."""
+        keepers = self.keepers(id, copies)
+        if not self._joined_at or len(keepers) == len(self._here):
+            return keepers
+        since = self._context.clock() - UNSETTLED_S
+        self._joined_at = {node: at for node, at in self._joined_at.items() if at > since}
+        sides: tuple[list[tuple[NodeId, bool]], ...] = [], []
+        for each in self._here.values():
+            sides[each.id in self._joined_at].append((each.id, each.has_disk))
+        others = ranked(id, sides[0], copies) + ranked(id, sides[1], copies)
+        return [*dict.fromkeys(keepers + others)]
+
+    # -- older members -----------------------------------------------------------------------------------------------
+
+    async def probed(self) -> None:
+        """Wait until each member of version 1 was probed once. This takes at most ``PROBE_S``."""
+        self._refresh()
+        for each in [*self._probes.values()]:
+            await each.wait()
+
+    def _probe_all(self, members: list[Peer]) -> None:
+        self._too_old &= {each.id for each in members}
+        before, self._probes = self._probes, {}
+        for key in [(each.id, each.incarnation) for each in members]:
+            self._probes[key] = before.get(key) or asyncio.Event()
+            if key not in before:
+                self._context.spawn(self._probe(key, self._probes[key]), "probe of an older member")
+
+    async def _probe(self, key: tuple[NodeId, int], asked: asyncio.Event) -> None:
+        member = key[0]
+        try:
+            while self._probes.get(key) is asked:
+                with suppress(MeshError):
+                    if await self._is_too_old(member) != (member in self._too_old):
+                        self._too_old ^= {member}
+                        self._changed()
+                    return
+                asked.set()
+                await asyncio.sleep(PROBE_S)
+        finally:
+            asked.set()
+
+    async def _is_too_old(self, member: NodeId) -> bool:
+        try:
+            await self._context.request(member, Names("records").ask, encode([]), timeout=PROBE_S)
+        except NoHandler:
+            return True
+        return False

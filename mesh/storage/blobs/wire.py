@@ -1,0 +1,208 @@
+"""The messages to keepers and their answers, and the format of records on disk.
+
+Bodies stay as the writer encoded them: a keeper hashes and stores them, and only a reader decodes them.
+
+Members of protocol version 1 read these messages too. They ignore fields that are appended to a message, and refuse a
+whole request that has a question of an unknown kind. Wall times are by the sender's clock, which it sends as ``now_ms``
+(0 from version 1); see ``log.local_until``.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, TypeAlias
+
+import msgspec
+from msgspec import Meta, Struct
+
+from mesh.storage.blobs.base import UNOWNED, Epoch
+
+
+class Names:
+    """The names of a shard's requests and of its store on disk.
+
+    ``ask`` carries questions, which are answered one by one. ``push`` makes a member send its copy to others. ``list``
+    streams all headers of a kind.
+    """
+
+    def __init__(self, shard: str) -> None:
+        self.ask, self.push, self.list = f"mesh/{shard}", f"mesh/{shard}/push", f"mesh/{shard}/list"
+        self.store = f"mesh.{shard}"
+
+
+Word: TypeAlias = Annotated[str, Meta(min_length=1, max_length=128)]
+Number: TypeAlias = Annotated[int, Meta(ge=0, lt=1 << 53)]
+Body: TypeAlias = Annotated[bytes, Meta(max_length=256 << 10)]
+Chain: TypeAlias = Annotated[bytes, Meta(max_length=16)]
+
+
+class Header(Struct, array_like=True, gc=False):
+    """A record without its entries.
+
+    ``epoch`` identifies the owner, and ``last`` is the epoch of the last entry. ``chain`` is a hash of all entries, so
+    equal chains mean equal logs. ``closed_ms`` is the wall time of closing, or 0 while the record is open. ``until_ms``
+    is when a closed record expires. ``size`` is the bytes of its entries. ``notes`` has the time and body of each note.
+
+    The ``epoch`` of a blob is that of its latest put. An open record with ``until_ms`` is a deleted blob's tombstone.
+    """
+
+    kind: Word
+    id: Word
+    copies: Number
+    epoch: Epoch = UNOWNED
+    last: Epoch = UNOWNED
+    seq: Number = 0
+    chain: Chain = b""
+    head: dict[str, Any] = {}
+    closed_ms: Number = 0
+    until_ms: Number = 0
+    size: Number = 0
+    notes: dict[str, tuple[Number, Body]] = {}
+
+
+class Line(Struct, array_like=True, frozen=True, gc=False):
+    """An entry, and the chain up to it."""
+
+    epoch: Epoch
+    body: Body
+    chain: Chain
+
+
+class Row(Struct, array_like=True, frozen=True, gc=False):
+    """A record on disk. ``lines``: all of its entries if they are small, else none."""
+
+    header: Header
+    lines: list[Line]
+
+
+class Create(Struct, array_like=True, frozen=True, tag=1, gc=False):
+    """Begin a record, unless it exists. ``size``: the bytes that a blob will take, which the keeper reserves."""
+
+    kind: Word
+    id: Word
+    copies: Number
+    body: Body
+    head: dict[str, Any]
+    size: Number = 0
+
+
+class Claim(Struct, array_like=True, frozen=True, tag=2, gc=False):
+    """Make ``epoch`` the owner. With ``is_read``, the answer includes the entries."""
+
+    id: Word
+    epoch: Epoch
+    is_read: bool = False
+
+
+class Append(Struct, array_like=True, frozen=True, tag=3, gc=False):
+    """Append entries after ``after``, where the chain was ``chain`` (empty if the writer does not know it).
+
+    ``closed_ms`` above 0 closes the record. ``is_first`` means that the writer did not claim its epoch, so it must not
+    take over from another owner.
+    """
+
+    id: Word
+    epoch: Epoch
+    after: Number
+    chain: Chain
+    bodies: list[Body]
+    head: dict[str, Any]
+    closed_ms: Number
+    until_ms: Number
+    is_first: bool = False
+
+
+class Note(Struct, array_like=True, frozen=True, tag=4, gc=False):
+    """Add a note, unless there is one of that name."""
+
+    id: Word
+    name: Word
+    body: Body
+    ms: Number
+
+
+class Read(Struct, array_like=True, frozen=True, tag=5, gc=False):
+    """Read the record with its entries after ``after``, or without entries if that is -1.
+
+    ``watch`` requests one ``Changed`` at the next change. ``is_single`` limits the answer to one entry.
+    """
+
+    id: Word
+    after: int
+    watch: bool = False
+    is_single: bool = False
+
+
+class Changed(Struct, array_like=True, frozen=True, tag=6, gc=False):
+    """A keeper notifies a watcher that the record changed. ``row`` is an encoded ``Row``, if it was closed."""
+
+    id: Word
+    row: bytes = b""
+
+
+class Extend(Struct, array_like=True, frozen=True, tag=7, gc=False):
+    """Part of another member's copy: ``lines`` follow on ``after``, where the chain was ``chain``. ``header`` is that
+    of the whole copy."""
+
+    header: Header
+    after: Number
+    chain: Chain
+    lines: list[Line]
+    now_ms: Number = 0
+
+
+class Version(Struct, array_like=True, frozen=True, gc=False):
+    """A summary of a copy, by which two keepers compare theirs."""
+
+    id: Word
+    closed_ms: Number
+    last: Epoch
+    seq: Number
+    chain: Chain
+    epoch: Epoch
+    notes: Number
+    until_ms: Number
+    size: Number = 0
+
+
+class Offer(Struct, array_like=True, frozen=True, tag=8, gc=False):
+    """Copies that the sender has. With ``is_hand_over``, the sender is stopping and these may be the last copies.
+
+    The answer lists indexes into ``versions``. ``wanted`` are the copies to send. ``expected`` are missing but not
+    wanted now, because another member is sending them or there is no free space. The latter are also in ``refused``.
+    """
+
+    versions: list[Version]
+    now_ms: Number = 0
+    is_hand_over: bool = False
+
+
+Question: TypeAlias = Create | Claim | Append | Note | Read | Changed | Extend | Offer
+
+DONE, MISSING, FENCED, BEHIND, CLOSED, DIFFERS, FULL = range(7)  # 7 is ``batcher.LATER``
+
+
+class Answer(Struct, array_like=True, frozen=True, gc=False):
+    """The result of a question, and the chain of the log at the entry that it concerns.
+
+    The record is included if it was requested, or if it differs from what the sender assumed. ``more`` means that
+    further entries follow. ``is_damaged`` means that the keeper's copy of a blob cannot be read in full.
+    """
+
+    code: int
+    chain: Chain = b""
+    header: Header | None = None
+    lines: list[Line] = []
+    more: bool = False
+    wanted: list[int] = []
+    expected: list[int] = []
+    refused: list[int] = []
+    is_damaged: bool = False
+    now_ms: Number = 0
+
+
+encode = msgspec.msgpack.Encoder().encode
+decode_questions = msgspec.msgpack.Decoder(list[Question]).decode
+decode_answers = msgspec.msgpack.Decoder(list[Answer]).decode
+decode_headers = msgspec.msgpack.Decoder(list[Header]).decode
+decode_row = msgspec.msgpack.Decoder(Row).decode
+decode_line = msgspec.msgpack.Decoder(Line).decode

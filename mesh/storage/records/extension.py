@@ -1,0 +1,92 @@
+"""The extension that keeps the records of tasks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from mesh.base.errors import Closed
+from mesh.core.extension import Context, Extension
+from mesh.core.metrics import EMPTY
+from mesh.messaging.content.received import Request
+
+if TYPE_CHECKING:
+    from mesh.storage.records.keeper import Keeper
+    from mesh.storage.records.records import Records
+
+ASK, LIST, STORE = "mesh/records/3", "mesh/records/3/list", "mesh.records.3"  # 3: the format that introduced them
+
+
+class RecordsExtension(Extension):
+    """Creates the records at first use, at the first request, or at the start if this node has stored some."""
+
+    def __init__(self) -> None:
+        self._records: Records | None = None
+        self.on_change: Callable[[str], object] = lambda key: None  # the copy under that key has changed here
+        self.on_keeper: Callable[[Keeper], object] = lambda keeper: None  # it was created, and has not run yet
+
+    def open(self, context: Context) -> None:
+        super().open(context)
+        context.serve(ASK, self._answer)
+        context.metrics.computed(
+            "counter",
+            "tasks_evicted_total",
+            "Finished tasks that this node has removed early.",
+            (),
+            lambda: {(): self._records.repair.retention.evicted if self._records else 0},
+        )
+        context.metrics.gauge(
+            "tasks_finished_bytes",
+            "Disk that finished tasks take on this node.",
+            lambda: self._records.keeper.store.index.size if self._records else 0,
+        )
+        context.metrics.queue(
+            "record_requests",
+            "bytes",
+            "Reads and writes of tasks for one keeper. At the limit they fail for that keeper.",
+            lambda: self._records.batcher.fill() if self._records else EMPTY,
+        )
+        context.metrics.queue(
+            "record_repair",
+            "items",
+            "Records of tasks that wait for a comparison with other keepers. At the limit those have to ask again.",
+            lambda: self._records.repair.fill() if self._records else EMPTY,
+        )
+
+    def start(self) -> None:
+        if not self.context.store(STORE).is_empty:
+            _ = self.records
+
+    @property
+    def records(self) -> Records:
+        """Raises ``Closed``."""
+        if self._records is None:
+            from mesh.storage.records.records import Records
+
+            context = self.context
+            old = context.store("mesh.records")
+            self._records = Records(context, lambda: not old.is_empty)
+            self._records.on_change.add(self.on_change)
+            self.on_keeper(self._records.keeper)
+        return self._records
+
+    async def _answer(self, request: Request[bytes]) -> bytes:
+        with suppress(Closed):
+            return await self.records.answer(request)
+        return b""  # this node stops, as the asker sees soon
+
+    @property
+    def has_data(self) -> bool:
+        return self._records is not None and not self.context.store(STORE).is_empty
+
+    async def hand_over(self, deadline: float) -> None:
+        if self._records is not None:
+            self.context.announce("stopping")
+            await self._records.repair.hand_over(deadline)
+
+    def close(self) -> None:
+        records, self._records = self._records, None
+        if records is not None:
+            records.close()
+        super().close()

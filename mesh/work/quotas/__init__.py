@@ -1,0 +1,3 @@
+"""Quotas: limits that all nodes enforce together, also during a partition."""
+
+__all__: list[str] = []

@@ -1,0 +1,142 @@
+"""Moves the rights of a node that stops to a member that stays.
+
+The stopping node sends ``INHERIT``. The heir fetches the rights with ``RELEASE``, and answers when they are on its
+disk. So the heir knows that rights are in flight. If it begins to stop meanwhile, it waits and passes them on.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING
+
+from mesh.base.errors import MeshError
+from mesh.core.extension import Context
+from mesh.state.space import Space
+from mesh.transport.identity import NodeId
+from mesh.work.quotas.extension import INHERIT, RELEASE, SPACE
+
+if TYPE_CHECKING:
+    from mesh.work.quotas.quota import Quota
+
+HAND_OVER_S = 5.0  # in all. Docker allows a stop 10 s
+HEIR_S = 2.0  # for one member to take the rights: three commits and two round trips
+HOLDS_S = 2.0  # guess: for running ``hold()`` blocks to end
+POLL_S = 0.01
+
+log = logging.getLogger("gossamer.agents")
+
+
+async def until(condition: Callable[[], object]) -> None:
+    """Return when ``condition()`` is true; the caller limits the time. A space has no event for its clock."""
+    while not condition():  # noqa: ASYNC110
+        await asyncio.sleep(POLL_S)
+
+
+def covers(space: Space, clock: Mapping[str, int]) -> bool:
+    """Whether this node has all writes up to ``clock``."""
+    own = space.clock
+    return all(own.get(actor, 0) >= seq for actor, seq in clock.items())
+
+
+class HandOver:
+    """Both ends of a hand-over, on one node. ``quotas`` lists all quotas of the mesh."""
+
+    def __init__(self, context: Context, quotas: Callable[[], list[Quota]]) -> None:
+        self._context, self._quotas = context, quotas
+        self._space = context.space(SPACE)
+        self._incoming = 0
+        self.has_begun = False
+
+    @contextmanager
+    def expecting_rights(self) -> Iterator[None]:
+        """Rights may arrive during this block, so a hand-over waits for its end."""
+        self._incoming += 1
+        try:
+            yield
+        finally:
+            self._incoming -= 1
+
+    async def run(self) -> None:
+        """Hand over all rights but those of ``hold()`` blocks that do not end in time."""
+        self.has_begun = True
+        self._context.announce("stopping")
+        self._settled()
+        holds_end, failed = self._context.clock() + HOLDS_S, set[NodeId]()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(HAND_OVER_S):
+                while (heir := self._choose_heir(failed)) is not None:
+                    quotas = self._settled()
+                    if any(each.movable for each in quotas):
+                        if not await self._offer(heir):
+                            failed.add(heir)
+                    elif (
+                        self._incoming
+                        or any(each.reclaimer.is_running for each in quotas)
+                        or (self._context.clock() < holds_end and any(each.ledger.counter.rights for each in quotas))
+                    ):
+                        await asyncio.sleep(POLL_S)
+                    else:
+                        break
+        self._report_losses()
+
+    def _report_losses(self) -> None:
+        """Without a disk, the rights that remain end with this node. That is no loss if the whole mesh ends with it."""
+        context = self._context
+        others = [peer for peer in context.peers.values() if peer.id != context.id]
+        lasting = [peer for peer in others if peer.has_disk or (peer.state != "left" and peer.status != "stopping")]
+        if context.peers[context.id].has_disk or not (lasting if others else context.joins):
+            return
+        for each in self._quotas():
+            if units := each.ledger.counter.rights:
+                text = "this node stops and has no disk, and no member has taken its %d units of the quota %r"
+                log.warning(text + ": they are lost. Give it a data directory", units, each.key)
+
+    def _settled(self) -> list[Quota]:
+        quotas = self._quotas()
+        for each in quotas:
+            each.settle()
+        return quotas
+
+    def _choose_heir(self, failed: set[NodeId]) -> NodeId | None:
+        """The member that is most likely to stay: one with a disk, and of those the one that has been alive longest.
+
+        Rights are safer on this node's disk than in the memory of a member, which loses them when it exits last.
+        """
+        peers = self._context.peers
+        me = peers[self._context.id]
+        others = (peer for peer in peers.values() if peer.id != me.id and (peer.has_disk or not me.has_disk))
+        able = [peer for peer in others if peer.is_present and peer.status == "" and peer.id not in failed]
+        able.sort(key=lambda peer: (peer.state != "alive", not peer.has_disk, peer.since, peer.id))
+        return able[0].id if able else None
+
+    async def _offer(self, heir: NodeId) -> bool:
+        """Whether ``heir`` took the rights. An older version has no handler for this."""
+        with suppress(MeshError):
+            return bool(await self._context.request(heir, INHERIT, None, timeout=HEIR_S))
+        return False
+
+    async def release(self, heir: str) -> dict[str, int]:
+        """Transfer what is movable to the actor ``heir``. Returns the clock that includes the transfers."""
+        for each in self._settled():
+            each.release(heir)
+        actor = self._space.actor
+        clock = {actor: self._space.clock.get(actor, 0)}
+        await self._space.flush()
+        return clock
+
+    async def inherit(self, sender: NodeId) -> None:
+        """Fetch the rights of ``sender``. Raises ``MeshError`` and ``TimeoutError``."""
+        self._settled()  # a quota that is first opened after they arrived would count them as used before the start
+        with self.expecting_rights():
+            async with asyncio.timeout(HEIR_S):
+                # A node that cannot write could not pass the rights on. Only a real write shows a full disk.
+                await self._context.store(SPACE).put("inherited_ms", self._context.now_ms())
+                clock = await self._context.request(sender, RELEASE, self._space.actor, timeout=HEIR_S)
+                if not clock:
+                    raise TimeoutError
+                await until(lambda: covers(self._space, clock))
+                self._settled()
+                await self._context.store(SPACE).update({})  # an empty commit: what arrived is on disk after it

@@ -1,0 +1,90 @@
+"""Limits how many tasks an agent runs at once on this node, together with its calls."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from math import inf
+
+from mesh.base.loggers import escaping_logger
+from mesh.work.agents.runner import Runner
+
+AT_ONCE = 64  # where the agent has no limit of its own (a guess: such tasks mostly wait for other programs)
+STUCK_S, WARN_AGAIN_S = 30.0, 3600.0  # a line that stands still is logged; rarely, since long steps look the same
+
+log = escaping_logger("gossamer.tasks")
+
+
+class Slots:
+    """The slots of one function of one agent. Tasks that were suspended continue before new ones begin.
+
+    ``on_free`` is called when there may be a slot for a new task.
+    """
+
+    def __init__(self, runner: Runner, name: str, limit: int | None, on_free: Callable[[], object]) -> None:
+        self._runner, self._name, self._limit, self._on_free = runner, name, limit, on_free
+        self._waiting: dict[Callable[[], object], None] = {}
+        self._timer: asyncio.TimerHandle | None = None  # runs while tasks wait, from the last slot that one got
+        self._warned_at = -inf
+
+    @property
+    def free(self) -> int:
+        """How many new tasks may begin now."""
+        return 0 if self._waiting else self._runner.free_slots(self._name, self._limit, AT_ONCE)
+
+    @property
+    def waiting(self) -> int:
+        """How many suspended tasks wait to continue."""
+        return len(self._waiting)
+
+    def take(self) -> None:
+        """Take a slot, also beyond the limit."""
+        self._runner.occupy(self._name)
+
+    def give(self) -> None:
+        """Give one back."""
+        self._runner.release(self._name)
+
+    def request(self, granted: Callable[[], object]) -> None:
+        """Call ``granted`` when a slot was taken for it, perhaps at once."""
+        self._waiting[granted] = None
+        self.offer()
+
+    def withdraw(self, granted: Callable[[], object]) -> None:
+        """Undo ``request``."""
+        self._waiting.pop(granted, None)
+        if not self._waiting:
+            self._stop_timer()
+
+    def offer(self) -> None:
+        """Slots may have become free."""
+        while self._waiting and self._runner.free_slots(self._name, self._limit, AT_ONCE) > 0:
+            granted = next(iter(self._waiting))
+            del self._waiting[granted]
+            self._stop_timer()
+            self.take()
+            granted()
+        if not self._waiting:
+            self._on_free()
+        elif self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(STUCK_S, self._on_stuck)
+
+    def _stop_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _on_stuck(self) -> None:
+        loop = asyncio.get_running_loop()
+        self._timer = loop.call_later(STUCK_S, self._on_stuck)
+        if self._runner.is_available and loop.time() >= self._warned_at + WARN_AGAIN_S:
+            self._warned_at = loop.time()
+            log.warning(
+                "tasks %r (%d) are ready to continue, and the agent %r has had no slot for them for %g s. If one holds "
+                "a lock or semaphore that the running tasks wait for, this is a deadlock: release it before a sleep, a "
+                "question, or a wait for a task or quota, or use `quota.hold(wait=…)` in its place",
+                self._name,
+                len(self._waiting),
+                self._runner.agent.name,
+                STUCK_S,
+            )
