@@ -54,15 +54,21 @@ class Document(Intake, Objects):
     @property
     def value(self) -> dict[str, Value]:
         """All values by key, as plain Python objects."""
+        if self.on_access is not None:
+            self.on_access()
         return self._root.value(self.actors)  # type: ignore[no-any-return]
 
     def get(self, key: str, default: Any = None) -> Any:
         """Return the plain value of ``key``, or ``default`` if there is none. The other keys are not read."""
+        if self.on_access is not None:
+            self.on_access()
         store = self._root.shown(key)
         return default if store is None else store.value(self.actors)
 
     def live_keys(self) -> list[str]:
         """Return the keys that have a value."""
+        if self.on_access is not None:
+            self.on_access()
         return self._root.live_keys()
 
     @property

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from itertools import pairwise
 from typing import Any, Final
 
@@ -17,12 +18,14 @@ from crdt.types.map import MapStore
 class Tree:
     """Typed objects in maps and lists, which are made on the way to what is written. See ``Document``.
 
-    Internal: ``actors``, ``shown_path``, ``find``, ``target``, ``holders``, ``settle``.
+    Internal: ``actors``, ``on_access``, ``shown_path``, ``find``, ``target``, ``holders``, ``settle``.
     """
 
     def __init__(self) -> None:
         self.actors: Final = ActorTable()
         self._root = Root(self.actors)
+        # Runs before a call reads or changes a value, so that it can end a transaction that is not the caller's.
+        self.on_access: Callable[[], None] | None = None
 
     def shown_path(self, path: tuple[Step, ...]) -> tuple[str | int, ...]:
         """``path`` with indices, as they are now, for elements."""
@@ -37,11 +40,15 @@ class Tree:
 
     def find(self, path: tuple[Step, ...], store: type[Store]) -> Any:
         """The object of that type at ``path``, live or not, or ``None``."""
+        if self.on_access is not None:
+            self.on_access()
         return self._root.child(path[0], store) if len(path) == 1 else find(self._root, path, store)
 
     def target(self, path: Path | tuple[Step, ...], store: type[Store]) -> Any:
         """``find`` for writing: raises ``TypeClash`` if something of another type is live on the way, ``ObjectRemoved``
         if an element on the way is not there."""
+        if self.on_access is not None:
+            self.on_access()
         parent: Any = self._root
         if type(path) is str:
             slot = parent.children.get(path)

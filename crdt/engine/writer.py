@@ -105,6 +105,8 @@ class Writer(Tree):
     def write(self, op: Op, checked: bool = False, found: Any = None) -> None:
         """For handles: perform one local operation. Raises before anything changes. ``checked``: the handle has just
         asked ``target`` for its place, and ``found`` that, if it is there."""
+        if self.on_access is not None:
+            self.on_access()
         transaction = self._transaction
         if transaction is not None:
             transaction.write(op)
@@ -167,6 +169,8 @@ class Writer(Tree):
 
     def together(self) -> AbstractContextManager[None]:
         """For handles: what is written inside is kept whole or not at all, also as a part of an open transaction."""
+        if self.on_access is not None:
+            self.on_access()
         return Transaction(self) if self._transaction is None else self._transaction.part()
 
     def spelled(self, path: Iterable[Step]) -> tuple[WireStep, ...]:
@@ -320,5 +324,7 @@ class Writer(Tree):
         return 0 if index is None else self._clock[index]
 
     def _settled(self) -> None:
+        if self.on_access is not None:
+            self.on_access()
         if self._transaction is not None:
             raise TransactionOpen("a transaction is open: nothing is read out of it, taken in or begun meanwhile")

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
+from typing import Any
+
 from mesh.base.errors import AnotherLoop, AnotherThread
 from mesh.transport.base import Env
 from mesh.transport.errors import Forked
@@ -19,3 +22,11 @@ def check_home(env: Env, what: str) -> None:
             raise Forked
         case where:
             raise AnotherLoop(what, is_closed=where == "closed loop")
+
+
+def running_task() -> asyncio.Task[Any] | None:
+    """None in a callback, and outside of an event loop."""
+    try:
+        return asyncio.current_task()
+    except RuntimeError:
+        return None

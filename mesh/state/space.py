@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from datetime import timedelta
 from types import TracebackType
 from typing import Any, Protocol
@@ -12,6 +13,7 @@ from crdt.core.value import check_key
 from gossamer.moved import Renamed
 from mesh.base.durations import to_seconds
 from mesh.base.errors import TransactionSpansAwait
+from mesh.base.own_loop import running_task
 from mesh.state.members.quorum import Level
 from mesh.state.replica.rejected_writes import LostWrite, forget, writes
 from mesh.state.replica.replica import Replica
@@ -30,11 +32,13 @@ class Replication(Protocol):
 class Transaction:
     """The context manager that ``space.transaction()`` returns. Its writes become one change, or are all undone."""
 
-    __slots__ = ("_has_turned", "_inner", "_replica", "_timer")
+    __slots__ = ("_has_turned", "_inner", "_is_aborted", "_owner", "_replica", "_timer")
 
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._has_turned = False
+        self._is_aborted = False
+        self._owner: asyncio.Task[Any] | None = None
         self._timer: Timer | None = None
         self._inner: Any = None
 
@@ -42,24 +46,48 @@ class Transaction:
         replica = self._replica
         self._inner = replica.doc.transaction()
         self._inner.__enter__()
+        self._owner = running_task()
         replica.writer.open_transaction = self
+        replica.doc.on_access = self._on_access
         env = replica.services.env
         self._timer = env.call_at(env.mono(), self._turn)  # rings only if the loop gets a turn before the end
 
     def _turn(self) -> None:
         self._has_turned = True
 
+    def _on_access(self) -> None:
+        """Abort if another task uses the space, which it can only while the owner awaits.
+
+        That task's writes would otherwise be undone with ours, even after it has confirmed them. A read counts too,
+        since a write is computed from what it reads: the removal of a key that we have removed would write nothing.
+        """
+        if running_task() is self._owner or self._replica.services.env.elsewhere():
+            return
+        if self._owner is not None and getattr(self._owner.get_coro(), "cr_running", False):
+            return  # the block has started an eager task, whose first step is a part of it
+        self._is_aborted = True
+        self._has_turned = True
+        self._replica.writer.aborted.add(self._owner)
+        self._end(TransactionSpansAwait)
+
     def __exit__(
         self, kind: type[BaseException] | None, raised: BaseException | None, trace: TracebackType | None
     ) -> None:
+        if self._is_aborted:
+            self._is_aborted = False
+            self._replica.writer.aborted.discard(self._owner)
+        else:
+            self._end(TransactionSpansAwait if self._has_turned else kind)
+        if self._has_turned and kind is None:
+            raise TransactionSpansAwait(self._replica.title)
+
+    def _end(self, error: type[BaseException] | None) -> None:
+        """Commit, or roll back if there is an ``error``."""
         if self._timer is not None:
             self._timer.cancel()
+        self._replica.doc.on_access = None
         try:
-            if self._has_turned and raised is None:
-                raised = TransactionSpansAwait(self._replica.title)
-                self._inner.__exit__(type(raised), raised, None)
-                raise raised
-            self._inner.__exit__(kind, raised, trace)
+            self._inner.__exit__(error)
         finally:
             self._replica.writer.end_transaction(self._has_turned)
 
@@ -144,7 +172,8 @@ class Space(Objects):
         """Return a context manager whose writes become one change.
 
         An exception in the block undoes all its writes. So does an ``await`` during which other code ran: the block
-        then raises ``TransactionSpansAwait`` at its end.
+        then raises ``TransactionSpansAwait`` at its end, or at its next write. A transaction belongs to the task that
+        opened it: other tasks never see its writes before its end, and their own writes stay.
         """
         self._replica.writer.check_home()
         return Transaction(self._replica)

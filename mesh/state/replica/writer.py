@@ -11,8 +11,16 @@ from typing import TYPE_CHECKING
 
 from crdt import Change, LogClosed
 from crdt.engine.writer import CAUSES_FEW
-from mesh.base.errors import AccessDenied, BacklogFull, Closed, MeshError, SpaceDropped, SpaceReadOnly
-from mesh.base.own_loop import check_home
+from mesh.base.errors import (
+    AccessDenied,
+    BacklogFull,
+    Closed,
+    MeshError,
+    SpaceDropped,
+    SpaceReadOnly,
+    TransactionSpansAwait,
+)
+from mesh.base.own_loop import check_home, running_task
 from mesh.protocol.effects import Head, Held
 from mesh.state.base import records
 from mesh.state.disk.journal import nothing
@@ -44,7 +52,8 @@ class Writer:
 
     __slots__ = (  # and a dict, where injected faults take the place of methods
         "__dict__", "_bundling", "_deferred", "_flushes", "_kept", "_key", "_over", "_replica", "_sealer", "_services",
-        "_state", "is_closed", "is_stopping", "is_suspended", "on_transaction_end", "open_transaction", "undone",
+        "_state", "aborted", "is_closed", "is_stopping", "is_suspended", "on_transaction_end", "open_transaction",
+        "undone",
     )  # fmt: skip
 
     def __init__(self, replica: Replica) -> None:
@@ -62,6 +71,7 @@ class Writer:
         self.is_suspended = False  # the program has closed the space, which this node still holds
         self._over: SpaceDropped | Closed | None = None
         self.open_transaction: object | None = None
+        self.aborted: set[object] = set()  # tasks that are still inside the block of an aborted transaction
         self.on_transaction_end: Callable[[], None] = nothing
 
     @property
@@ -98,6 +108,8 @@ class Writer:
         journal = self._services.journal
         if self._services.env.elsewhere():
             self.check_home()
+        if self.aborted and running_task() in self.aborted:
+            raise TransactionSpansAwait(self._replica.title)
         if self.is_suspended and not self._state.is_tended:
             raise closed(self._replica.title)
         if self.is_stopping and not self._state.is_tended:
