@@ -13,9 +13,11 @@ from mesh.base.urls.errors import AdapterError
 from mesh.core.extension import Context
 from mesh.integrations.archive.collector import Collector
 from mesh.integrations.archive.hand_over import HandOver
-from mesh.integrations.archive.history import Question, Reply, newest
+from mesh.integrations.archive.history import Question, Reply, newest, read_pages
+from mesh.integrations.archive.interface import ArchiveQuery, ArchiveRow
 from mesh.integrations.archive.local import LocalArchive
 from mesh.integrations.archive.losses import Losses
+from mesh.integrations.archive.visibility import visible
 from mesh.integrations.archive.wire import FILE
 
 if TYPE_CHECKING:
@@ -86,18 +88,29 @@ class Archiver:
             return fault
         return None
 
-    async def answer(self, question: Question) -> Reply:
-        """What this node and its database have. Raises ``StorageFault``."""
-        silent = () if await self._flush() is None else (self._context.node.name,)
-        query, database = question.query, self.database
-        rows = await self.local.find(query)
-        if database is not None and not (question.asked and question.asked == self.shared_database):
+    async def answer(self, question: Question, hidden: frozenset[str]) -> Reply:
+        """What this node and its database have outside of the ``hidden`` namespaces. Raises ``StorageFault``."""
+        silent = [] if await self._flush() is None else [self._context.node.name]
+        is_read_by_asker = question.asked and question.asked == self.shared_database
+        database = None if is_read_by_asker else self.database
+
+        async def find(query: ArchiveQuery) -> list[ArchiveRow]:
+            rows = await self.local.find(query)
+            if database is None or str(database.url) in silent:
+                return rows
             try:
                 async with asyncio.timeout(DATABASE_S):
-                    rows = query.select(newest(rows + await database.find(query)))
+                    return query.select(newest(rows + await database.find(query)))
             except (AdapterError, TimeoutError):
-                return Reply(True, rows, (*silent, str(database.url)))
-        return Reply(True, rows, silent)
+                silent.append(str(database.url))
+                return rows
+
+        if hidden:
+            # The asker takes a short page for the last one, so further rows replace the hidden ones.
+            rows = [*await read_pages(question.query, find, lambda page: visible(page, hidden, find))]
+        else:
+            rows = await find(question.query)
+        return Reply(True, rows, tuple(silent))
 
     async def hand_over(self, deadline: float) -> None:
         """Write all that waits. What the database does not get goes to members that stay."""

@@ -162,17 +162,20 @@ class ArchiveExtension(Extension):
 
     # -- requests of members -----------------------------------------------------------------------------------------
 
-    async def _reply(self, question: Question) -> Reply:
+    async def _reply(self, question: Question, hidden: frozenset[str] = frozenset()) -> Reply:
         from mesh.integrations.archive.history import Reply
 
-        return await self.archiver.answer(question) if self._is_on else Reply(has_archive=False)
+        return await self.archiver.answer(question, hidden) if self._is_on else Reply(has_archive=False)
 
     async def _on_find(self, request: Request[bytes]) -> AsyncIterator[bytes]:
         from msgspec import msgpack
 
         from mesh.integrations.archive.history import Question
+        from mesh.integrations.archive.visibility import hidden_from
 
-        for chunk in chunks(msgpack.encode(await self._reply(msgpack.decode(request.body, type=Question)))):
+        question = msgpack.decode(request.body, type=Question)
+        reply = await self._reply(question, hidden_from(self.context, request.sender))
+        for chunk in chunks(msgpack.encode(reply)):
             yield chunk
 
     async def _on_known(self, request: Request[list[str]]) -> dict[str, list[int]]:
@@ -193,10 +196,10 @@ class ArchiveExtension(Extension):
 
     async def _on_fetch(self, request: Request[list[str]]) -> AsyncIterator[bytes]:
         if self._is_on:
-            async for chunk in self.archiver.transfer.send(request.body):
+            async for chunk in self.archiver.transfer.send(request.sender, request.body):
                 yield chunk
 
     async def _on_operations(self, request: Request[str]) -> int:
-        from mesh.integrations.archive.mirror import operations_of
+        from mesh.integrations.archive.mirror import may_know, operations_of
 
-        return operations_of(self.context, request.body)
+        return operations_of(self.context, request.body) if may_know(self.context, request.sender, request.body) else 0

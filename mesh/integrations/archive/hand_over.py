@@ -18,8 +18,9 @@ from msgspec.structs import replace
 from mesh.base.errors import MeshError
 from mesh.core.extension import Context, Peer
 from mesh.integrations.archive.collector import Collector
-from mesh.integrations.archive.items import HOLDER_BYTES, Item, encode, holders_of
+from mesh.integrations.archive.items import HOLDER_BYTES, Item, encode, holders_of, row_of
 from mesh.integrations.archive.local import STATEMENT_IDS, LocalArchive
+from mesh.integrations.archive.visibility import hidden_from, namespace_of
 from mesh.integrations.archive.wire import FETCH, OFFER, STAYS, chunks, messages
 from mesh.transport.identity import NodeId
 
@@ -60,7 +61,8 @@ class HandOver:
             log.warning("no member took this node's archive, so a part of the history stays on its disk")
 
     async def _staying(self, failed: set[NodeId]) -> list[NodeId]:
-        """The best heirs come first: those with a disk, and among them those that a scale-down removes last."""
+        """The best heirs come first: those with a disk, among them those that may see the most, and then those that a
+        scale-down removes last."""
         context = self._context
 
         async def stays(peer: Peer) -> bool:
@@ -70,7 +72,7 @@ class HandOver:
 
         peers = [each for each in context.peers.values() if each.is_present and not each.status]
         peers = [each for each in peers if each.id != context.id and each.id not in failed]
-        peers.sort(key=lambda each: (not each.has_disk, len(each.name), each.name))
+        peers.sort(key=lambda each: (not each.has_disk, len(hidden_from(context, each.id)), len(each.name), each.name))
         return [each.id for each, does in zip(peers, await asyncio.gather(*map(stays, peers)), strict=True) if does]
 
     async def _offer_all(self, staying: list[NodeId]) -> set[NodeId]:
@@ -107,11 +109,13 @@ class HandOver:
                     items = msgspec.msgpack.decode(batch, type=list[Item])
                     await self._collector.put([replace(each, holders=offer.holders) for each in items])
 
-    async def send(self, row_ids: list[str]) -> AsyncIterator[bytes]:
-        """Answer a ``FETCH``."""
+    async def send(self, asker: NodeId, row_ids: list[str]) -> AsyncIterator[bytes]:
+        """Answer a ``FETCH``, without the items that ``asker`` may not see."""
         left = dict.fromkeys(row_ids[:STATEMENT_IDS])
         while left and (items := await self._local.get([*left])):
             for each in items:
                 del left[each.row_id]
+            if hidden := hidden_from(self._context, asker):
+                items = [item for item in items if namespace_of(row_of(item)) not in hidden]
             for chunk in chunks(encode(items)):
                 yield chunk

@@ -18,6 +18,7 @@ from mesh.base.errors import AnswerLost, MeshError
 from mesh.core.extension import Context
 from mesh.integrations.archive.interface import TIME_MS_MAX, ArchiveQuery, ArchiveRow, valid_time
 from mesh.integrations.archive.items import encode
+from mesh.integrations.archive.visibility import Find, hidden_from, visible
 from mesh.integrations.archive.wire import FIND, KNOWN, messages
 from mesh.storage.records.extension import RecordsExtension
 from mesh.transport.identity import NodeId
@@ -104,10 +105,10 @@ def newest(rows: list[ArchiveRow]) -> list[ArchiveRow]:
 
 async def read_pages(
     query: ArchiveQuery,
-    find: Callable[[ArchiveQuery], Awaitable[list[ArchiveRow]]],
+    find: Find,
     current: Callable[[list[ArchiveRow]], Awaitable[list[ArchiveRow]]] | None = None,
 ) -> ArchiveList:
-    """The answer to a query with any limit. ``current`` removes outdated rows from a page."""
+    """The answer to a query with any limit. ``current`` removes outdated or hidden rows from a page."""
     rows, before, size = list[ArchiveRow](), query.before, EVENTS_PAGE if query.kind == "event" else PAGE
     while len(rows) <= query.limit:
         page = await find(asked := replace(query, before=before, limit=min(size, query.limit + 1 - len(rows))))
@@ -132,7 +133,7 @@ class Search:
         context = self._context
         await context.wait_for_mesh()
         self._members = [id for id, each in context.peers.items() if each.is_present]
-        found = await read_pages(query, self._find, self._current)
+        found = await read_pages(query, self._find, self._shown)
         members = RecordsExtension.of(context.node).records.members
         away = (members.name(each) for each in members.away() if NodeId(each) not in self._members)
         found.silent, found.archives = tuple(self._silent | dict.fromkeys(away)), len(self._members)
@@ -163,6 +164,11 @@ class Search:
     async def _read(self, member: NodeId, question: bytes) -> Reply:
         async with aclosing(messages(self._context.node.stream(member, FIND, question))) as replies:
             return msgspec.msgpack.decode(await anext(replies, b""), type=Reply)
+
+    async def _shown(self, page: list[ArchiveRow]) -> list[ArchiveRow]:
+        """Members send what this node may see. A client or a visitor of the page may see less."""
+        hidden = hidden_from(self._context) | hidden_from(self._context, self._context.id)
+        return await self._current(await visible(page, hidden, self._find))
 
     async def _current(self, page: list[ArchiveRow]) -> list[ArchiveRow]:
         """A failed task can be retried and end again. A former keeper then still has the failure."""

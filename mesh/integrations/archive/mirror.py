@@ -21,6 +21,7 @@ from mesh.integrations.archive.database import PUT_ROWS, Database
 from mesh.integrations.archive.errors import RowRefused
 from mesh.integrations.archive.interface import Archive, ArchiveQuery, ArchiveRow, valid_time
 from mesh.integrations.archive.items import encode
+from mesh.integrations.archive.visibility import hidden_from, namespace_of_space
 from mesh.integrations.archive.wire import OPERATIONS
 from mesh.transport.identity import NodeId
 
@@ -40,6 +41,11 @@ log = logging.getLogger("gossamer.archive")
 def operations_of(context: Context, name: str) -> int:
     """How many operations this node has of a space."""
     return sum(context.node.space(name).clock.values()) if context.has_space(name) else 0
+
+
+def may_know(context: Context, member: NodeId, name: str) -> bool:
+    """Whether ``member`` may learn that a space exists. The name of a private one is private too."""
+    return namespace_of_space(name) not in hidden_from(context, member)
 
 
 class Mirror:
@@ -96,6 +102,7 @@ class Mirror:
             return 0
 
         others = [id for id, each in context.peers.items() if each.is_present and id != context.id]
+        others = [member for member in others if may_know(context, member, self._name)]
         most, deadline = max(await asyncio.gather(*map(ask, others)), default=0), context.clock() + CATCH_UP_S
         while operations_of(context, self._name) < most and context.clock() < deadline:  # noqa: ASYNC110 - no event
             await asyncio.sleep(WRITE_EVERY_S)
