@@ -42,11 +42,7 @@ test-services: $(VENV)/.adapters
 	$(BIN)/python -m pytest -m 'services and not soak' -rfEs tests/deploy tests/mesh/adapters tests/mesh/consensus $(TESTS)
 
 soak: $(VENV)/.adapters
-	GOSSAMER_PATIENCE=1 GOSSAMER_KILLS=100 GOSSAMER_TASKS=10000 $(BIN)/python -m pytest -m 'services or not services' \
-	  tests/deploy tests/mesh/adapters tests/mesh/trust tests/mesh/audit tests/mesh/state/test_partial.py \
-	  tests/lan tests/mesh/messaging tests/mesh/tasks tests/mesh/gateway tests/mesh/web tests/crdt tests/fuzz \
-	  tests/mesh/protocol/test_laws.py tests/sim/test_scenarios.py \
-	  tests/sim/test_size.py tests/mesh/test_fifty_processes.py
+	GOSSAMER_PATIENCE=1 GOSSAMER_KILLS=100 GOSSAMER_TASKS=10000 $(BIN)/python -m pytest -m 'services or not services' $(TESTS)
 
 fuzz: $(STAMP)
 	$(BIN)/python -m tests.fuzz --seconds $${FUZZ_SECONDS:-600}

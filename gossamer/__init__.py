@@ -629,16 +629,19 @@ else:
         if name == "__version__":
             return import_module("importlib.metadata").version("gossamer")
         if name[:1].isupper() or name == "__all__" or name in _HOMES:
+            import_module("gossamer.shadowing").require_ours("mesh", "crdt")
             import mesh
 
-            if not hasattr(mesh, "_HOMES"):
-                raise ImportError(f"{mesh.__file__} hides gossamer's package 'mesh': give your file another name")
             if name == "__all__":
                 return sorted({*_NAMES, *mesh.__all__})
             if name in _HOMES:
-                module, _, name = _HOMES[name].rpartition(".")
-                return getattr(import_module(module), name)
-            if (found := getattr(mesh, name, None)) is not None:
+                module, _, attribute = _HOMES[name].rpartition(".")
+                found = getattr(import_module(module), attribute)
+            else:
+                found = getattr(mesh, name, None)
+            if found is not None:
+                if name in _NAMES:  # an old name is not kept, since each use of it warns
+                    globals()[name] = found
                 return found
         raise AttributeError(f"module 'gossamer' has no attribute {name!r}")
 

@@ -4,6 +4,10 @@
 outside of the mesh. To offer such an agent to all members, use ``Node.import_a2a``.
 """
 
+from gossamer.shadowing import require_ours
+
+require_ours("mesh", "crdt")
+
 try:
     from mesh.base.http.admission import Limits
     from mesh.base.http.callers import Caller, Callers, Tokens

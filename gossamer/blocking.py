@@ -10,6 +10,9 @@ else:
 
     def __getattr__(name):
         import gossamer
+        from gossamer.shadowing import require_ours
+
+        require_ours("mesh", "crdt")
         from mesh.core.blocking import blocking_class, is_loop_bound
 
         cls = getattr(gossamer, name.removeprefix("Blocking"), None) if name.startswith("Blocking") else None

@@ -4,6 +4,10 @@ Start with ``Document``. Copies of a document that have applied the same changes
 changes arrived. Everything is in memory, and nothing uses the network.
 """
 
+from gossamer.shadowing import require_ours
+
+require_ours("crdt")
+
 from crdt import (
     CHANGE_BYTES_MAX,
     DEPTH_MAX,

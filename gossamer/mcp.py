@@ -4,6 +4,10 @@
 members, use ``Node.import_mcp``.
 """
 
+from gossamer.shadowing import require_ours
+
+require_ours("mesh", "crdt")
+
 try:
     from mesh.base.http.admission import Limits
     from mesh.base.http.callers import Caller, Callers, Tokens

@@ -77,6 +77,15 @@ class _Finder:
 
 sys.meta_path.append(_Finder())
 
+
+def alias_transport(package: str) -> None:
+    """If ``package`` is being imported as ``transport``, give it the modules of ``mesh.transport``."""
+    if package == "transport":
+        sys.modules[package].__path__ = []  # Python then finds no module in it, and asks the finder
+        for name in sys.modules[package].__all__:
+            import_module(f"transport.{name}")
+
+
 T = TypeVar("T")
 
 

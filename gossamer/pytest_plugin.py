@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 if TYPE_CHECKING:
-    from sim.world import World
+    from gossamer.sim import World
 
 REPLAY = pytest.StashKey[dict[str, list[str]]]()  # by test
 SEED_MAX = (1 << 64) - 1
@@ -71,7 +71,7 @@ def world(request: pytest.FixtureRequest, gossamer_seed: int) -> Iterator[World[
 
     The fixtures of a ``@scenario`` get the world of its story, with its nodes.
     """
-    from sim.world import World
+    from gossamer.sim import World
 
     if (told := getattr(request.function, "scenario", None)) is None:
         with World(gossamer_seed) as made:

@@ -7,6 +7,10 @@ replayed from its seed. ``schedules`` needs the package ``hypothesis``.
 from importlib.util import find_spec
 from typing import TYPE_CHECKING
 
+from gossamer.shadowing import require_ours
+
+require_ours("sim", "mesh", "crdt")
+
 from mesh.base.messages import LinkMessage
 from sim import (
     Deadlock,

@@ -19,7 +19,8 @@ ROOT = Path(__file__).parent.parent
 def test_what_shows_lines_is_on_the_list_and_nothing_else_is() -> None:
     shows = {
         path.stem
-        for path in (ROOT / "gossamer/bench").glob("*.py")
+        for folder in ("bench", "gossamer/bench")
+        for path in (ROOT / folder).glob("*.py")
         if "from gossamer.bench.table import Line, show" in path.read_text()
     }
     assert shows == set(BENCHES)

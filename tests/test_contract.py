@@ -33,8 +33,8 @@ from mesh import (
     Space,
     TopicMessage,
     UnknownMember,
-    errors,
 )
+from mesh.base import errors
 from mesh.protocol import facts
 from sim import World, check_clocks, converged
 from tests.lan.lan import free_ports

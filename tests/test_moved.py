@@ -1,4 +1,4 @@
-"""Modules that moved into folders keep the names under which programs of 0.1 import them."""
+"""Modules that have moved keep the names under which programs import them, and under which records name errors."""
 
 import importlib
 import subprocess
@@ -6,13 +6,22 @@ import sys
 import warnings
 from pathlib import Path
 
+import msgspec
 import pytest
+
+from gossamer.moved import present_path
+from gossamer.old_paths import OLD_PATHS
+from mesh.work.tasks.failures import describe, rebuild
+
+ROOT = Path(__file__).parent.parent
 
 
 @pytest.mark.parametrize(
     ("old", "new"),
     [
         ("sim.nemesis", "sim.chaos.nemesis"),
+        ("mesh.gateway.http.admission", "mesh.base.http.admission"),
+        ("mesh.gateway.backends.base", "mesh.integrations.gateway.backends.base"),
         ("crdt.causal", "crdt.core.causal"),
         ("mesh.state.quorum", "mesh.state.members.quorum"),
         ("mesh.messaging.once", "mesh.messaging.calls.idempotency"),
@@ -35,6 +44,22 @@ def test_a_name_that_never_was_is_still_an_error():
 @pytest.mark.slow
 def test_every_module_of_0_1_can_be_imported():
     """Each in turn, in a process of its own: tests may have imported them before."""
-    names = (Path(__file__).parent / "released/0.1.0/modules.txt").read_text().split()
+    names = (Path(__file__).parent / "released/0.1/modules.txt").read_text().split()
     program = "import importlib, sys; [importlib.import_module(name) for name in sys.argv[1:]]"
     subprocess.run([sys.executable, "-W", "ignore", "-c", program, *names], check=True)
+
+
+def test_each_old_path_leads_to_a_module():
+    places = [ROOT.joinpath(*new.split(".")) for new in OLD_PATHS.values()]
+    assert [place for place in places if not place.is_dir() and not place.with_suffix(".py").exists()] == []
+
+
+def test_errors_are_recorded_under_their_released_names():
+    for released in (ROOT / "tests/released/0.3/errors.txt").read_text().split():
+        module, _, name = released.rpartition(".")
+        cls = getattr(importlib.import_module(present_path(module)), name)
+        error = cls.__new__(cls)
+        error.args = ("text",)
+        record = describe(error)
+        assert msgspec.msgpack.decode(record.details)[0][0] == [module, name]
+        assert isinstance(rebuild(record), cls)

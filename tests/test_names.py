@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests.test_docs import environment
 
 PROGRAM = """
@@ -35,13 +37,22 @@ def test_a_node_runs_beside_files_with_common_names(tmp_path: Path) -> None:
     assert done.stdout == "1\n", done.stderr
 
 
-def test_a_file_that_hides_the_mesh_is_named(tmp_path: Path) -> None:
-    (tmp_path / "mesh.py").write_text("")
-    done = subprocess.run(
-        [sys.executable, "-c", "from gossamer import Node"], cwd=tmp_path, env=environment(), capture_output=True,
-        text=True, check=False,
-    )  # fmt: skip
-    assert "mesh.py hides gossamer's package 'mesh': give your file another name" in done.stderr
+@pytest.mark.parametrize("own", ["{}.py", "{}/__init__.py"])
+@pytest.mark.parametrize("package", ["mesh", "crdt", "sim"])
+def test_each_public_module_says_which_file_to_rename(package: str, own: str, tmp_path: Path) -> None:
+    path = tmp_path / own.format(package)
+    path.parent.mkdir(exist_ok=True)
+    path.write_text("")
+    lines = ["import gossamer.sim"]
+    if package != "sim":
+        lines += ["from gossamer import Node", "from gossamer.blocking import BlockingSpace"]
+        lines += [f"import gossamer.{module}" for module in ("a2a", "mcp", "__main__")]
+    if package == "crdt":
+        lines += ["import gossamer.crdt"]
+    program = "".join(f"try: {line}\nexcept ImportError as error: print(error)\n" for line in lines)
+    printed = subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path, env=environment(), text=True)
+    name = own.format(package).partition("/")[0]
+    assert printed.count(f"{name} hides gossamer's package {package!r}: rename it") == len(lines), printed
 
 
 def test_programs_for_the_former_name_get_the_same_modules() -> None:

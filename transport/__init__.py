@@ -9,14 +9,9 @@ It is imported as ``mesh.transport``, since a program may have a ``transport.py`
 there, and the wheel has the modules. Programs for 0.1 can still import ``transport``: it gives the same modules.
 """
 
-import importlib
-
-import gossamer.moved  # noqa: F401
+from gossamer.moved import alias_transport
 
 __all__ = ["base", "codec", "dialer", "errors", "frame", "handshake", "identity", "keyfile", "lanes", "link", "memory",
            "mesh_keys", "opening"]  # fmt: skip
 
-if __name__ == "transport":
-    __path__ = []  # Python then finds no module here, and ``gossamer.moved`` gives it those of ``mesh.transport``
-    for _name in __all__:
-        importlib.import_module(f"transport.{_name}")
+alias_transport(__name__)

@@ -23,7 +23,7 @@ BENCHES = {
     "messages": "a million messages, latency, questions; Zenoh, ZeroMQ, NATS",
     "agents": "a call by capability, beside node.request and Ray",
     "tasks": "tasks through three processes, beside Ray, DBOS and Temporal",
-    "task_release": "short and three-step tasks, beside the release 457a18f",
+    "task_release": "short and three-step tasks, beside the previous release",
     "consensus": "linearizable puts, and a killed leader, beside etcd",
     "gateways": "processor time of an A2A call, beside a2a-sdk's own server",
     "bridges": "100,000 records into batched calls, beside the brokers' clients",
@@ -39,6 +39,7 @@ BENCHES = {
     "size": "frames and bytes among 10, 100 and 1,000 simulated nodes",
     "sim": "the simulator's speed, beside a heap and the stock loop",
 }
+IN_CHECKOUT = ("task_release", "bridges")  # in its folder ``bench``
 
 REFERENCES = {  # module: distribution
     "uvloop": "uvloop", "zenoh": "eclipse-zenoh", "zmq": "pyzmq", "nats": "nats-py", "pycrdt": "pycrdt", "loro": "loro",
@@ -58,7 +59,11 @@ def run(names: Sequence[str], *, as_json: bool = False) -> int:
     worst = 0
     for name in names:
         print(f"\n== bench.{name}: {BENCHES[name]}", file=notes, flush=True)
-        command = [sys.executable, "-m", f"gossamer.bench.{name}", *(["--json"] if as_json else [])]
+        if name in IN_CHECKOUT and not (HOME / "bench" / f"{name}.py").exists():
+            print("not run: it needs a checkout of gossamer; run `make bench` there", file=notes)
+            continue
+        package = "bench" if name in IN_CHECKOUT else "gossamer.bench"
+        command = [sys.executable, "-m", f"{package}.{name}", *(["--json"] if as_json else [])]
         worst = max(worst, abs(subprocess.run(command, cwd=HOME, check=False).returncode))
     return min(worst, 1)
 

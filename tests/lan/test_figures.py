@@ -20,7 +20,11 @@ FIRM = ("memory", "missing", "copies")
 @pytest.mark.parametrize("bench", ["letters", "relay"])
 def test_a_bench_meets_what_does_not_depend_on_the_machine(bench: str) -> None:
     ran = subprocess.run(
-        [sys.executable, "-m", "bench", bench, "--json"], cwd=ROOT, stdout=subprocess.PIPE, text=True, check=True
+        [sys.executable, "-m", "gossamer.bench", bench, "--json"],
+        cwd=ROOT,
+        stdout=subprocess.PIPE,
+        text=True,
+        check=True,
     )
     lines = [json.loads(line) for line in ran.stdout.splitlines()]
     held = {line["what"]: line["verdict"] for line in lines if any(word in line["what"] for word in FIRM)}

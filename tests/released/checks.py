@@ -22,7 +22,7 @@ import pytest
 HERE = Path(__file__).resolve().parent
 RELEASES = sorted(each.parent for each in HERE.glob("*/api.json"))
 LIMIT_S = 240  # only what hangs takes that long
-SLOW = {f"457a18f-{each}" for each in ("commands.sh", "test_press.py", "mcp_clients.py", "crew.py", "tasks-later")}
+SLOW = {f"0.2-{each}" for each in ("commands.sh", "test_press.py", "mcp_clients.py", "crew.py", "tasks-later")}
 EXTRAS = ("a2a", "mcp")  # each is also the name of its SDK's module, and begins the names of what needs it
 
 
@@ -34,7 +34,7 @@ def expected(folder: str) -> list[Any]:
             release, name, output, id=f"{release.name}-{name}",
             marks=[
                 *(pytest.mark.skip(f"needs the extra {each}") for each in missing if name.startswith(each)),
-                *[pytest.mark.slow] * (f"{release.name}-{name}" in SLOW),
+                *[pytest.mark.slow] * (f"{release.name}-{name}" in SLOW or release.name == "0.3"),
             ],
         )
         for release in RELEASES
@@ -44,7 +44,7 @@ def expected(folder: str) -> list[Any]:
 
 def run(*command: Any, cwd: Path) -> str:
     """What it prints. Fails the test if it fails."""
-    environment = {name: value for name, value in os.environ.items() if not name.startswith("GOSSAMER_")}
+    environment = {name: value for name, value in os.environ.items() if not name.startswith(("GOSSAMER_", "OTEL_"))}
     environment |= {"PYTHON": sys.executable, "XDG_STATE_HOME": str(cwd)}
     environment |= {"NO_PROXY": "127.0.0.1", "no_proxy": "127.0.0.1"}
     environment["PATH"] = f"{sysconfig.get_path('scripts')}:{environment['PATH']}"  # where our ``gossamer`` is

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from gossamer.bench.plain_clients import PlainClient, PlainKafka, PlainRabbit, PlainRedis
+from bench.plain_clients import PlainClient, PlainKafka, PlainRabbit, PlainRedis
 from mesh.base.urls.url import Url
 from mesh.integrations.brokers.broker import Broker, Record
 from mesh.integrations.brokers.ends import DRIVERS

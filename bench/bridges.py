@@ -4,7 +4,7 @@ Both acknowledge each batch after their function has got it. The function takes 
 in their JSON. The route's agent is in another process, as it is with ``gossamer bridge``. A turn lasts from its first
 batch to its last one.
 
-``python -m gossamer.bench.bridges [redis] [kafka] [rabbitmq] [--json]``. It starts the servers as the tests do, so it
+``python -m bench.bridges [redis] [kafka] [rabbitmq] [--json]``. It starts the servers as the tests do, so it
 needs a checkout and ``.ci/install-services``. Kafka is the mock cluster of its client, or ``GOSSAMER_TEST_KAFKA``.
 """
 
@@ -22,7 +22,7 @@ from math import ceil
 from statistics import median
 from typing import Any
 
-from gossamer.bench.plain_clients import BATCH, GROUP, PlainClient, PlainKafka, PlainRabbit, PlainRedis
+from bench.plain_clients import BATCH, GROUP, PlainClient, PlainKafka, PlainRabbit, PlainRedis
 from gossamer.bench.table import Line, show
 from mesh import Agent, Node
 
@@ -137,7 +137,7 @@ async def compare(node: Node, title: str, plain: PlainClient) -> list[Line]:
 async def measure(kinds: list[str], services: Any) -> tuple[list[Line], list[str]]:
     lines, notes = list[Line](), list[str]()
     async with new_node("route") as node:
-        command = sys.executable, "-m", "gossamer.bench.bridges", "serve", node.addresses[0]
+        command = sys.executable, "-m", "bench.bridges", "serve", node.addresses[0]
         other = await asyncio.create_subprocess_exec(*command, stdin=asyncio.subprocess.PIPE)
         try:
             async with asyncio.timeout(TURN_S):

@@ -1,7 +1,7 @@
 """Tasks beside an earlier release, in turns: the rate of short ones, and the time of one with three steps.
 
 Each turn starts three processes, each with a node, a disk and an agent; the first one submits. They run this file with
-one of the two source trees on their path. ``python -m gossamer.bench.task_release [COMMIT] [--json]``, in a checkout.
+one of the two source trees on their path. ``python -m bench.task_release [COMMIT] [--json]``, in a checkout.
 """
 
 from __future__ import annotations
@@ -22,11 +22,12 @@ from typing import Any
 from gossamer.bench.table import Line, show
 from mesh import Agent, Node, TaskContext
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[1]
 COMMON: dict[str, Any] = {"secret": "bench-" + "0" * 26, "listen": "127.0.0.1:0", "discovery": False}
-RELEASE, TURNS = "457a18f", 5
+RELEASE = "682b1f9"  # the commit of 0.3
+TURNS = 5
 SHORT, IN_FLIGHT, STEPPED = 3000, 300, 200
-RATE_MIN, SPEED_MIN = 0.75, 0.77  # times the release's; 0.77 is 1.3 times its time
+SPEED_MIN = 0.9  # times that of the release; turns differ by about a tenth
 
 
 def worker() -> Agent:
@@ -110,7 +111,7 @@ def main(release: str = RELEASE) -> None:
             *([*turn(ROOT), *turn(Path(tree))] for _ in range(TURNS)), strict=True
         )
     lines = [
-        Line("short tasks", rates, "/s", beside={release: median(their_rates)}, times={release: RATE_MIN}),
+        Line("short tasks", rates, "/s", beside={release: median(their_rates)}, times={release: SPEED_MIN}),
         Line("a task of three steps", times, "ms", beside={release: median(their_times)}, times={release: SPEED_MIN}),
     ]
     notes = [f"medians of {TURNS} turns: {SHORT:,} short tasks, {IN_FLIGHT} at a time; {STEPPED} others, one at a time"]

@@ -1,0 +1,60 @@
+"""The wheel and the sdist, built as pip builds them."""
+
+import shutil
+import subprocess
+import sys
+import tarfile
+from collections import Counter
+from pathlib import Path
+from zipfile import ZipFile
+
+import pytest
+
+pytest.importorskip("hatchling")
+pytestmark = pytest.mark.slow
+
+ROOT = Path(__file__).resolve().parent.parent
+PROGRAM = """
+import transport.errors, transport.websocket, gossamer, mesh.transport.websocket
+from gossamer.sim import World
+assert transport.errors.Misuse is gossamer.Misuse and transport.websocket is mesh.transport.websocket
+with World() as world:
+    world.spawn(1)
+print(transport.__file__, transport.errors.__file__, sep="\\n")
+"""
+
+
+def build(target, source, folder):
+    subprocess.run([sys.executable, "-m", "hatchling", "build", "-t", target, "-d", folder], cwd=source, check=True)
+    (built,) = folder.iterdir()
+    return built
+
+
+def files_of(wheel):
+    with ZipFile(wheel) as packed:
+        return {name: packed.read(name) for name in packed.namelist() if not name.endswith("/RECORD")}
+
+
+def test_the_wheel_has_each_file_once_and_needs_no_link(tmp_path):
+    wheel = build("wheel", ROOT, tmp_path / "wheel")
+    files = files_of(wheel)
+    copies = Counter(files.values())
+    assert [name for name, content in files.items() if content and copies[content] > 1] == []
+    assert {name.split("/")[0] for name in files if "dist-info" not in name} == {
+        "crdt",
+        "gossamer",
+        "mesh",
+        "sim",
+        "transport",
+    }
+
+    with tarfile.open(build("sdist", ROOT, tmp_path / "sdist")) as packed:
+        packed.extractall(tmp_path / "source", filter="data")
+    (source,) = (tmp_path / "source").iterdir()
+    (source / "mesh/transport").write_text("../transport")  # the link, as git writes it on Windows
+    assert files_of(build("wheel", source, tmp_path / "again")) == files
+
+    shutil.unpack_archive(wheel, tmp_path / "installed", "zip")
+    for tree in (tmp_path / "installed", source):
+        places = subprocess.check_output([sys.executable, "-c", PROGRAM], cwd=tree, text=True).splitlines()
+        assert [Path(place).is_relative_to(tree) for place in places] == [True, True]
