@@ -48,6 +48,7 @@ class _End(Struct, frozen=True, gc=False):
     """What is read of the head of a record."""
 
     name: str = ""
+    namespace: str = ""
     state: str = ""
     at_ms: int = 0
     ended_ms: int | None = None
@@ -197,6 +198,8 @@ class Collector:
         header = row.header
         if (end := _end_of(row)) is None:
             return None
+        if not self._context.may_see(end.namespace, self._context.id):
+            return None  # it is from before its namespace became private, and this keeper is outside
         if journal is None:
             journal = Journal([each.body for each in row.lines if each.kind is ENTRY])
         keepers = header.config.keepers
