@@ -1,0 +1,38 @@
+"""Exponential back-off with jitter, for everything that is tried again after a pause."""
+
+from __future__ import annotations
+
+from random import Random
+
+# A pause is shortened by up to this fraction, so that nodes that failed together do not retry together. It is never
+# lengthened, so the limit holds.
+JITTER = 0.25
+DOUBLINGS_MAX = 60  # beyond every limit, and far from an overflow
+
+
+def pause_after(failures: int, first_s: float, max_s: float, rng: Random) -> float:
+    """The pause after that many failures in a row: about ``first_s`` after one, and doubled up to ``max_s``."""
+    doublings = min(max(failures - 1, 0), DOUBLINGS_MAX)
+    ceiling_s = min(first_s * 2.0**doublings, max_s)
+    return ceiling_s * (1 - JITTER * rng.random())
+
+
+class Backoff:
+    """The same for a caller that does not count the failures itself: ``await asyncio.sleep(backoff.next_s())``."""
+
+    __slots__ = ("_failures", "_first_s", "_max_s", "_rng")
+
+    def __init__(self, first_s: float, max_s: float, rng: Random) -> None:
+        self._first_s = first_s
+        self._max_s = max_s
+        self._rng = rng
+        self._failures = 0
+
+    def next_s(self) -> float:
+        """Count a failure, and return the pause before the next try."""
+        self._failures += 1
+        return pause_after(self._failures, self._first_s, self._max_s, self._rng)
+
+    def reset(self) -> None:
+        """After a success: the next pause is the first one again."""
+        self._failures = 0
