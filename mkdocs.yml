@@ -95,6 +95,7 @@ nav:
       - Traces: traces.md
       - Logs: logs.md
       - Events and hooks: observing.md
+      - Extensions: extensions.md
       - A cluster on a LAN: lan-cluster.md
       - Invitations: invitations.md
       - Roles and grants: rights.md

@@ -76,6 +76,8 @@ __all__ = [
     "Env",
     "EventLoopBlocked",
     "Expired",
+    "Extension",
+    "ExtensionContext",
     "Fact",
     "Fatal",
     "Flag",
@@ -112,6 +114,7 @@ __all__ = [
     "LostWrite",
     "MajorityOverridden",
     "Map",
+    "MayHaveHappened",
     "MayNotListen",
     "Member",
     "MemberDown",
@@ -149,6 +152,7 @@ __all__ = [
     "NotAwaited",
     "NotConfirmed",
     "NotHandedOver",
+    "NotPermitted",
     "NotPrivate",
     "NotReached",
     "NotSupported",
@@ -161,6 +165,7 @@ __all__ = [
     "PartitionConfig",
     "PartitionHealed",
     "PartitionSuspected",
+    "Peer",
     "PeerMisbehaved",
     "PeerRefused",
     "PendingLetter",
@@ -233,6 +238,7 @@ __all__ = [
     "TasksFull",
     "Text",
     "TimelineEntry",
+    "Timer",
     "TooFewCopies",
     "TooManySpaces",
     "TookTooLong",
@@ -242,6 +248,7 @@ __all__ = [
     "Transaction",
     "TransactionOpen",
     "TransactionSpansAwait",
+    "TryAgain",
     "Turn",
     "TypeClash",
     "Uncertain",
@@ -253,6 +260,7 @@ __all__ = [
     "UnknownRecord",
     "UnknownTask",
     "Url",
+    "UsageError",
     "ValueRefused",
     "VersionMismatch",
     "Voter",
@@ -283,6 +291,7 @@ if TYPE_CHECKING:
         TransactionOpen,
         TypeClash,
     )
+    from gossamer.root import MayHaveHappened, NotPermitted, TryAgain, UsageError
     from mesh.agent_types import Agent
     from mesh.audit.events import AuditLogAltered
     from mesh.base.archive_config import ArchiveConfig
@@ -354,6 +363,8 @@ if TYPE_CHECKING:
     from mesh.consensus.recipes.watch import KeyChange, KeyWatch
     from mesh.control.client.errors import MeshUnreachable
     from mesh.core.config import NodeConfig
+    from mesh.core.extension import Context as ExtensionContext
+    from mesh.core.extension import Extension, Peer
     from mesh.core.membership import Member
     from mesh.core.node import CoreNode
     from mesh.integrations.archive.drivers import register_archive
@@ -451,7 +462,7 @@ if TYPE_CHECKING:
     )
     from mesh.storage.records.errors import NoQuorum
     from mesh.storage.records.events import MajorityOverridden, TaskDuplicated, TasksEvicted
-    from mesh.transport.base import Announcement, Discovery, Env, Hint
+    from mesh.transport.base import Announcement, Discovery, Env, Hint, Timer
     from mesh.transport.config import DialerConfig
     from mesh.transport.errors import Misuse
     from mesh.transport.identity import NodeId, Origin
@@ -619,6 +630,14 @@ else:
         "Discovery": "mesh.transport.base.Discovery",
         "Hint": "mesh.transport.base.Hint",
         "Announcement": "mesh.transport.base.Announcement",
+        "TryAgain": "gossamer.root.TryAgain",
+        "MayHaveHappened": "gossamer.root.MayHaveHappened",
+        "NotPermitted": "gossamer.root.NotPermitted",
+        "UsageError": "gossamer.root.UsageError",
+        "Extension": "mesh.core.extension.Extension",
+        "ExtensionContext": "mesh.core.extension.Context",
+        "Peer": "mesh.core.extension.Peer",
+        "Timer": "mesh.transport.base.Timer",
         "register_type": "mesh.base.values.registration.register_type",
     }
     _NAMES = globals().pop("__all__")  # ``import *`` asks ``__getattr__``, which adds the old names of events

@@ -1,11 +1,11 @@
 """The roots of all errors. They lie below every package of ours: ``crdt`` and ``transport`` do not know each other, and
-still one ``except`` gets what either of them raises. Programs import them from ``mesh``."""
+still one ``except`` gets what either of them raises. Programs import them from ``gossamer``."""
 
 from __future__ import annotations
 
 from typing import Any
 
-__all__ = ["MeshError", "ValueRefused"]
+__all__ = ["MayHaveHappened", "MeshError", "NotPermitted", "TryAgain", "UsageError", "ValueRefused"]
 
 
 class MeshError(Exception):
@@ -24,7 +24,29 @@ def _blank(cls: type[MeshError]) -> MeshError:
     return cls.__new__(cls)
 
 
-class ValueRefused(MeshError, ValueError):
+class TryAgain(MeshError):
+    """The cause is temporary: members are out of reach or busy, or a queue is full. Repeat the call after a pause.
+
+    ``may_take_effect``: a write may have reached a member before contact was lost. Then repeat the call only if that is
+    harmless, as it is for a read, or with a ``key``.
+    """
+
+    may_take_effect: bool = False
+
+
+class MayHaveHappened(MeshError):
+    """The outcome is unknown. Check the effect before you repeat the call, unless it is idempotent."""
+
+
+class NotPermitted(MeshError):
+    """A right or a credential is missing. Repeating does not help until an administrator has given it."""
+
+
+class UsageError(MeshError):
+    """The call is wrong as it is written. Repeating does not help: change the program or its configuration."""
+
+
+class ValueRefused(UsageError, ValueError):
     """A value that can be neither sent nor held in a space: wrong type, too large, too deep, NaN, over 64 bits.
 
     Nothing was sent or written. ``rule`` says which limit or type it was.

@@ -25,13 +25,7 @@ from crdt.types.register import Register
 from crdt.types.text import Text
 from datetime import datetime
 from datetime import timedelta
-from mesh.integrations.archive.history import ArchiveList
-from mesh.integrations.brokers.broker import Broker
-from mesh.integrations.brokers.flow import RouteCounts
 from mesh.agent_types import Agent
-from mesh.work.agents.conversation import Conversation
-from mesh.work.agents.pools import Pool
-from mesh.work.agents.records import AgentRecord
 from mesh.consensus.group.status import Voter
 from mesh.consensus.group.status import VoterGroup
 from mesh.consensus.recipes.keys import KeyEntry
@@ -43,11 +37,12 @@ from mesh.core.membership import Member
 from mesh.core.messenger import Answer
 from mesh.core.messenger import MessageHandlerT
 from mesh.core.messenger import RequestHandlerT
+from mesh.integrations.archive.history import ArchiveList
+from mesh.integrations.brokers.broker import Broker
+from mesh.integrations.brokers.flow import RouteCounts
 from mesh.integrations.gateway.backends.base import Backend
 from mesh.integrations.gateway.backends.base import Message
 from mesh.integrations.gateway.backends.base import Reply
-from mesh.storage.blobs.blobs import BlobRef
-from mesh.storage.blobs.blobs import Data
 from mesh.messaging.calls.hooks import Hook
 from mesh.messaging.content.part import Part
 from mesh.messaging.content.trace import Cause
@@ -59,8 +54,16 @@ from mesh.messaging.topics.subscription import TopicMessage
 from mesh.node import A
 from mesh.node import Node
 from mesh.protocol.facts import Fact
+from mesh.shared_methods import T
 from mesh.state.members.quorum import Level
 from mesh.state.replica.rejected_writes import LostWrite
+from mesh.storage.blobs.blobs import BlobRef
+from mesh.storage.blobs.blobs import Data
+from mesh.transport.identity import NodeId
+from mesh.trust.principal import Principal
+from mesh.work.agents.conversation import Conversation
+from mesh.work.agents.pools import Pool
+from mesh.work.agents.records import AgentRecord
 from mesh.work.tasks.context import P
 from mesh.work.tasks.context import T as T__
 from mesh.work.tasks.entries import Priority
@@ -72,9 +75,6 @@ from mesh.work.tasks.status import Status
 from mesh.work.tasks.status import TaskEvent
 from mesh.work.tasks.step_options import P as P_
 from mesh.work.tasks.step_options import T as T___
-from mesh.transport.identity import NodeId
-from mesh.trust.principal import Principal
-from mesh.shared_methods import T
 from os import PathLike
 from pathlib import Path
 from ssl import SSLContext

@@ -22,6 +22,7 @@ from mesh.base.durations import to_seconds
 from mesh.consensus.extension import ConsensusExtension
 from mesh.control.extension import ClientsExtension
 from mesh.core.config import NodeConfig
+from mesh.core.extension import Extension
 from mesh.core.holders_extension import HoldersExtension
 from mesh.core.node import DEFAULT_MESH, CoreNode
 from mesh.integrations.archive.extension import ArchiveExtension
@@ -95,6 +96,7 @@ class Node(CoreNode, Work):
       world. False turns that off, and True turns it on for any node.
     - ``archive_calls``: also archive the calls that this node's agents answer; "bodies" with arguments and results.
     - ``mirror``: the names of spaces whose keys are copied to the archive, one row for each.
+    - ``extensions``: your own subclasses of ``Extension``. ``MyExtension.of(node)`` returns this node's instance.
 
     Raises ``ValueError`` for arguments that contradict each other. Starting it raises ``StorageFault``
     (``StorageInUse`` if another node uses ``data``, ``UnknownDataFormat`` if a newer version wrote it),
@@ -141,6 +143,7 @@ class Node(CoreNode, Work):
         archive_calls: bool | Literal["bodies"] = False,
         mirror: str | Iterable[str] = (),
         invite: str | None = None,
+        extensions: Iterable[type[Extension]] = (),
     ) -> None:
         addresses, registries = read_join(bootstrap)
         super().__init__(
@@ -158,6 +161,13 @@ class Node(CoreNode, Work):
             invite=invite,
         )
         ArchiveExtension.of(self).configure(archive, data=self._data, mirror=mirror, calls=archive_calls)
+        for extension in extensions:
+            if not (isinstance(extension, type) and issubclass(extension, Extension)):
+                raise TypeError(
+                    f"extensions takes subclasses of Extension, not {extension!r:.80}: "
+                    "write extensions=[MyExtension], since each node creates its own instance"
+                )
+            extension.of(self)
         self._advertised = read_advertised(advertise or ())
         if registries:
             from mesh.integrations.registries.extension import RegistriesExtension

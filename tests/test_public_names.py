@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import dataclasses
+import re
 import subprocess
 import sys
 from importlib import import_module
@@ -85,3 +86,23 @@ def test_examples_import_public_names_only() -> None:
         if module.partition(".")[0] in PACKAGES and module not in MODULES
     ]
     assert not wrong
+
+
+def test_the_reference_begins_with_forty_public_names() -> None:
+    table = (ROOT / "docs/reference/api.md").read_text(encoding="utf-8").split("\n## ")[1]
+    names = set(re.findall(r"`(\w+)`", table))
+    assert len(names) == 40
+    assert names <= {path.rpartition(".")[2] for path in exported()}
+
+
+def test_errors_have_the_remedy_that_the_reference_gives() -> None:
+    page = (ROOT / "docs/reference/errors.md").read_text(encoding="utf-8")
+    rows = [
+        [getattr(gossamer, name) for name in re.findall(r"`(\w+)`", row)] for row in re.findall(r"^\| `.*", page, re.M)
+    ]
+    assert len(rows) == 4
+    for base, *examples in rows:
+        assert all(issubclass(error, base) for error in examples)
+    classes = {thing for thing in exported().values() if isinstance(thing, type)}
+    with_two = [cls for cls in classes if sum(issubclass(cls, row[0]) for row in rows) > 1]
+    assert with_two == [gossamer.OutcomeUnknown]  # it was released as a NoQuorum

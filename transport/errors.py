@@ -25,7 +25,7 @@ class LinkDown(TransportError):
     """The connection failed. Retrying is safe."""
 
 
-class Misuse(TransportError):
+class Misuse(TransportError, root.UsageError):
     """The API was called incorrectly. This is a bug in the caller, and should not be caught."""
 
 

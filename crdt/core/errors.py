@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from gossamer.root import MeshError, ValueRefused
+from gossamer.root import MeshError, UsageError, ValueRefused
 
 if TYPE_CHECKING:
     from crdt.core.event import Event
@@ -41,7 +41,7 @@ class InvalidValue(CrdtError, ValueRefused):
         return f"{where}: {self.rule}" if self.path else self.rule
 
 
-class TypeClash(CrdtError, TypeError):
+class TypeClash(CrdtError, UsageError, TypeError):
     """``path`` holds a value of the types ``found``, not ``wanted``. Delete it first, or use another key."""
 
     def __init__(self, path: tuple[str | int, ...], wanted: str, found: Sequence[str]) -> None:
@@ -71,7 +71,7 @@ class BoundExceeded(CrdtError):
         self.path, self.wanted, self.rights, self.holders = path, wanted, rights, dict(holders)
 
 
-class ChangeTooLarge(CrdtError):
+class ChangeTooLarge(CrdtError, UsageError):
     """A change of ``size`` bytes exceeds ``size_max``, the limit of a frame. It was undone. Split the transaction."""
 
     def __init__(self, size: int, size_max: int) -> None:
@@ -79,7 +79,7 @@ class ChangeTooLarge(CrdtError):
         self.size, self.size_max = size, size_max
 
 
-class TransactionOpen(CrdtError):
+class TransactionOpen(CrdtError, UsageError):
     """The call is not possible inside a transaction.
 
     Transactions do not nest, and changes and snapshots cannot be exported or applied while one is open.

@@ -39,6 +39,7 @@ PAGES = {
     "tasks": ("Tasks", "TaskContext"),
     "client": ("Client", "Client"),
     "blobs": ("Blobs", "Blobs"),
+    "extensions": ("Extensions", "Extension"),
     "events": ("Events", "Fact"),
     "sim": ("gossamer.sim", "World"),
     "crdt": ("gossamer.crdt", "Document"),
@@ -53,7 +54,10 @@ PAGE_OF_PACKAGE = {
     "agents": "agents",
     "gateway": "agents",
     "tasks": "tasks",
-    "keepers": "blobs",
+    "blobs": "blobs",
+    "quotas": "agents",
+    "values": "messages",
+    "extension": "extensions",
     "client": "client",
     "reasons": "events",
 }
@@ -137,6 +141,7 @@ def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
     }
     if (generate := generators.get(page.file.src_uri)) is None:
         return markdown
+    markdown = re.sub(r"^\|.*", lambda row: _linked(row[0]), markdown, flags=re.M)
     markdown, count = PLACEHOLDER.subn(lambda _: "\n\n".join(generate()), markdown)
     if count != 1:
         raise LookupError(f"{page.file.src_uri} needs one line that matches {PLACEHOLDER.pattern}")
@@ -144,6 +149,12 @@ def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
 
 
 # -- names -------------------------------------------------------------------------------------------------------------
+
+
+def _linked(text: str) -> str:
+    """``text`` with a link at each public name. Of two namesakes, that of ``gossamer`` is meant."""
+    links = {public.name: public.link for public in reversed(public_names())}
+    return re.sub(r"(?<!\[)`(\w+)`", lambda found: links.get(found[1], found[0]), text)
 
 
 def _index() -> Iterator[str]:

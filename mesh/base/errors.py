@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from gossamer.root import MeshError, ValueRefused
+from gossamer.root import MayHaveHappened, MeshError, NotPermitted, TryAgain, UsageError, ValueRefused
 from mesh.transport.base import StorageFault, StorageInUse
 from mesh.transport.identity import NodeId
 
@@ -41,7 +41,7 @@ class SpaceReadOnly(MeshError):
         self.space, self.reason, self.first, self.last = space, reason, first, last
 
 
-class SpaceRestoring(SpaceReadOnly):
+class SpaceRestoring(SpaceReadOnly, TryAgain):
     """Writes of this node in ``space`` were undone, and the space is being read from disk again, which takes a moment
     for a large one. Nothing was written. ``await space.flush()``, then write again."""
 
@@ -54,7 +54,7 @@ class SpaceRestoring(SpaceReadOnly):
         self.space, self.reason, self.first, self.last = space, "it is being read from disk again", 0, 0
 
 
-class BacklogFull(MeshError):
+class BacklogFull(TryAgain):
     """``pending`` bytes already wait for the disk. Nothing was written. ``await space.flush()``, then write again."""
 
     def __init__(self, space: str, pending: int, pending_max: int) -> None:
@@ -65,7 +65,7 @@ class BacklogFull(MeshError):
         self.space, self.pending, self.pending_max = space, pending, pending_max
 
 
-class TransactionSpansAwait(MeshError):
+class TransactionSpansAwait(UsageError):
     """A transaction of ``space`` was open during an ``await``, so other code could run. All its writes were undone."""
 
     def __init__(self, space: str) -> None:
@@ -87,7 +87,7 @@ class TooManySpaces(MeshError):
         self.space, self.spaces_max = space, spaces_max
 
 
-class AccessDenied(MeshError):
+class AccessDenied(NotPermitted):
     """``caller`` lacks the right to ``action``. Nothing was changed. ``remedy`` names the missing grant or role."""
 
     def __init__(self, caller: str, action: str, remedy: str) -> None:
@@ -107,7 +107,7 @@ class SpaceDropped(MeshError):
         self.space = space
 
 
-class SpaceNotReady(MeshError, TimeoutError):
+class SpaceNotReady(TryAgain, TimeoutError):
     """``space`` was not fetched in time. It can be used, but may lack values. ``missing``: the holders that it waits
     for. The node continues to fetch it."""
 
@@ -120,7 +120,7 @@ class SpaceNotReady(MeshError, TimeoutError):
         self.space, self.missing = space, tuple(missing)
 
 
-class NotHandedOver(MeshError, TimeoutError):
+class NotHandedOver(MayHaveHappened, TimeoutError):
     """The keepers of ``space`` did not confirm in time that they have all of this node's copy. ``missing``: those that
     did not. The node keeps its copy until they have; without a disk, only while it runs."""
 
@@ -135,7 +135,7 @@ class NotHandedOver(MeshError, TimeoutError):
         self.space, self.missing = space, tuple(missing)
 
 
-class NotConfirmed(MeshError, TimeoutError):
+class NotConfirmed(MayHaveHappened, TimeoutError):
     """Too few members confirmed in time that the writes are on their disk. The writes stay on this node, and are
     still being sent to the others, unless the message says that this node was revoked.
 
@@ -163,7 +163,7 @@ class NotConfirmed(MeshError, TimeoutError):
         self.having, self.missing = tuple(having), tuple(missing)
 
 
-class WritesUndone(MeshError):
+class WritesUndone(NotPermitted):
     """Writes of this node to ``space`` were undone, because its right ended before they reached the mesh."""
 
     def __init__(self, space: str) -> None:
@@ -184,7 +184,7 @@ class Closed(MeshError):
         self.what = what
 
 
-class AnotherThread(MeshError):
+class AnotherThread(UsageError):
     """``what`` was called from a thread other than the node's. Nothing was done."""
 
     def __init__(self, what: str) -> None:
@@ -196,7 +196,7 @@ class AnotherThread(MeshError):
         self.what = what
 
 
-class DataOfAnotherMesh(MeshError):
+class DataOfAnotherMesh(UsageError):
     """The data directory ``data`` belongs to the mesh ``owner`` ("": its name is unknown), not to ``mesh``. Nothing was
     changed. The secret of a mesh may change, but not its name."""
 
@@ -209,7 +209,7 @@ class DataOfAnotherMesh(MeshError):
         self.data, self.owner, self.mesh = data, owner, mesh
 
 
-class NotAdmitted(MeshError):
+class NotAdmitted(NotPermitted):
     """A mesh by invitation does not admit this node, so it did not start. ``reason`` is "not-invited", "expired",
     "revoked", "invitation-used", "bad-certificate", "lower-role" or "wrong-mesh"."""
 
@@ -236,7 +236,7 @@ class UnknownDataFormat(StorageFault):
         self.path, self.found, self.supported = path, found, supported
 
 
-class AnotherLoop(MeshError):
+class AnotherLoop(UsageError):
     """``what`` was called on an event loop other than the one on which the node was started. Nothing was done.
 
     ``is_closed``: the node's own loop was closed while the node was running. In that case ``node.stop()`` releases the
@@ -265,18 +265,18 @@ class CannotListen(MeshError, OSError):
     """The address to listen at is in use, or does not belong to this host. The node did not start."""
 
 
-class MayNotListen(CannotListen, PermissionError):
+class MayNotListen(CannotListen, NotPermitted, PermissionError):
     """This user has no permission to listen at the address, such as a port below 1024. The node did not start."""
 
 
-class MembersMissing(MeshError, TimeoutError):
+class MembersMissing(TryAgain, TimeoutError):
     """Too few members were alive in time. Wait again, or continue with those that are."""
 
 
 # -- messages --------------------------------------------------------------------------------------------------------
 
 
-class AmbiguousName(MeshError):
+class AmbiguousName(UsageError):
     """Several members have the name ``name``. Nothing was sent. Use the id of one."""
 
     def __init__(self, name: str, nodes: Sequence[NodeId]) -> None:
@@ -304,7 +304,7 @@ class MemberGone(UnknownMember):
         self.name, self.reason = name, reason
 
 
-class ChainTooLong(MeshError):
+class ChainTooLong(UsageError):
     """The request already passed through the handlers of ``nodes``, each calling the next. Nothing was sent. Look for
     handlers that call each other in a loop."""
 
@@ -316,7 +316,7 @@ class ChainTooLong(MeshError):
         self.nodes = tuple(nodes)
 
 
-class NotReached(MeshError):
+class NotReached(TryAgain):
     """``node`` is known, but cannot be reached now. Nothing was sent. Retrying is safe."""
 
     def __init__(self, node: NodeId, reason: str) -> None:
@@ -324,7 +324,7 @@ class NotReached(MeshError):
         self.node, self.reason = node, reason
 
 
-class RequestTimeout(MeshError, TimeoutError):
+class RequestTimeout(MayHaveHappened, TimeoutError):
     """``node`` did not reply to ``request`` within ``timeout_s``. Its handler may or may not have run."""
 
     def __init__(self, node: NodeId, request: str, timeout_s: float) -> None:
@@ -350,7 +350,7 @@ class NoHandler(MeshError):
         self.node, self.request, self.instead = node, request, instead
 
 
-class AnswerLost(MeshError):
+class AnswerLost(MayHaveHappened):
     """The link to ``node`` closed before it replied to ``request``. Its handler may or may not have run."""
 
     def __init__(self, node: NodeId, request: str) -> None:
@@ -361,7 +361,7 @@ class AnswerLost(MeshError):
         self.node, self.request = node, request
 
 
-class Busy(MeshError):
+class Busy(TryAgain):
     """``node`` is running its maximum number of handlers. The handler of ``request`` did not run. Retrying is safe."""
 
     def __init__(self, node: NodeId, request: str) -> None:
@@ -369,7 +369,7 @@ class Busy(MeshError):
         self.node, self.request = node, request
 
 
-class BodyInvalid(MeshError):
+class BodyInvalid(UsageError):
     """The handler of ``request`` at ``node`` did not run: the body has the wrong type; ``error`` names the field."""
 
     def __init__(self, node: NodeId, request: str, error: str) -> None:
@@ -377,7 +377,7 @@ class BodyInvalid(MeshError):
         self.node, self.request, self.error = node, request, error
 
 
-class Expired(MeshError, TimeoutError):
+class Expired(TryAgain, TimeoutError):
     """The link to ``node`` was busy for ``ttl_s``, the message's time to live. Nothing was sent."""
 
     def __init__(self, node: NodeId, ttl_s: float) -> None:
@@ -387,7 +387,7 @@ class Expired(MeshError, TimeoutError):
         self.node, self.ttl_s = node, ttl_s
 
 
-class OutboxFull(MeshError):
+class OutboxFull(TryAgain):
     """``pending`` bytes of durable messages already wait for ``to``; the limit is ``pending_max`` at present. This
     message was not stored. Messages to other members still are."""
 
@@ -411,7 +411,7 @@ class NoSuchLetter(MeshError):
         self.letter_id = letter_id
 
 
-class PublishFull(MeshError):
+class PublishFull(TryAgain):
     """``pending`` bytes already wait to be published. This message was not published."""
 
     def __init__(self, pending: int, pending_max: int) -> None:

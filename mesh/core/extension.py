@@ -1,6 +1,6 @@
 """The interface between a node and its features: ``Extension`` is a feature, and ``Context`` is what it may use.
 
-``docs/contributing.md`` has an example.
+``docs/extensions.md`` has an example.
 """
 
 from __future__ import annotations
@@ -86,17 +86,17 @@ class Extension:
     If ``drain``, ``hand_over`` or ``close`` raises, the node logs that and goes on. It cancels the first two if they
     run far beyond their time.
 
-    Nodes import all their extensions when they start, so an extension imports its heavy parts when they are first used.
+    Subclass it, and pass the class to ``Node(extensions=[…])``. The node creates it without arguments.
 
-    ``control``: the modules whose ``ControlRequest`` classes the node answers for commands and clients.
+    Internal: ``control``, ``control_of``, ``within``.
     """
 
-    control: ClassVar[tuple[str, ...]] = ()
+    control: ClassVar[tuple[str, ...]] = ()  # the modules whose ``ControlRequest`` classes the node answers
     _context: Context | None = None
 
     @classmethod
     def of(cls, node: CoreNode) -> Self:
-        """This extension of ``node``. One that ``Node._EXTENSIONS`` does not list is created and opened now."""
+        """This extension of ``node``. One that it does not have yet is created, and opened if the node runs."""
         return node._extension(cls)
 
     def within(self, namespace: str) -> Self:
@@ -149,8 +149,16 @@ class Context:
     """Clocks, tasks, random numbers, storage, requests, events, metrics and members of one run of a node, real or
     simulated. ``node`` is for what an extension does in the program's name, such as the call of an agent.
 
-    ``discovers``: the node searches the LAN. ``joins``: it was given addresses of other nodes, or a way to find them.
-    ``remembers``: it has such addresses on its disk.
+    ``id`` and ``config`` are those of the node. ``spawn(coroutine, name)`` runs a task until the node stops.
+    ``metrics.counter(name, description)`` and ``metrics.gauge(name, description, read)`` declare metrics.
+
+    Internal: ``accept_clients``, ``admission``, ``allows``, ``announce``, ``began``, ``can_write``, ``entered``,
+    ``extension``, ``guard``, ``has_audience``, ``has_space``, ``hint``, ``identity``, ``is_joining``, ``is_linked``,
+    ``is_new``, ``is_private``, ``is_retired``, ``is_revoked``, ``joins``, ``listen``, ``may_keep``, ``may_see``,
+    ``may_write``, ``member``, ``mesh``, ``namespace``, ``on_rights``, ``principal``, ``private``, ``query``,
+    ``require``, ``require_clearance``, ``require_open``, ``require_still_inside``, ``rights_changed``, ``root``,
+    ``search``, ``sees_less_than_caller``, ``send``, ``spans``, ``table``, ``title``, ``trust``, ``unheard``,
+    ``voters``, ``wait_for_mesh``, ``within``.
     """
 
     namespace: str | None = None  # the private one that it serves: see ``mesh/work/private/context.py``
@@ -159,6 +167,8 @@ class Context:
         self, node: CoreNode, runtime: Runtime, config: NodeConfig, exits: AsyncExitStack, *,
         discovers: bool, joins: bool, remembers: bool,
     ) -> None:  # fmt: skip
+        # ``discovers``: the node searches the LAN. ``joins``: it was given addresses of other nodes, or a way to find
+        # them. ``remembers``: it has such addresses on its disk.
         self._exits = exits
         self._runtime, self._env = runtime, runtime.env
         self.node, self.config, self.metrics = node, config, Metrics()

@@ -267,7 +267,7 @@ class CoreNode(SharedState, Messenger, Membership):
         )
         extensions = [*self._extensions.values()]
         for each in extensions:
-            each.open(self._context)
+            _open(each, self._context)
         for each in extensions:
             each.start()
         runtime.early = None
@@ -339,7 +339,7 @@ class CoreNode(SharedState, Messenger, Membership):
             found = kind()
             if self._context is not None:
                 try:
-                    found.open(self._context)
+                    _open(found, self._context)
                     found.start()
                 except BaseException:
                     _close(found)
@@ -525,8 +525,14 @@ def _has_data(extension: Extension) -> bool:
         return True
 
 
+def _open(extension: Extension, context: Context) -> None:
+    Extension.open(extension, context)  # its ``context`` works also if it does not call ``super().open``
+    extension.open(context)
+
+
 def _close(extension: Extension) -> None:
     try:
         extension.close()
     except Exception:
         log.exception("%s.close failed; the node stops all the same", type(extension).__name__)
+    Extension.close(extension)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from gossamer.root import MeshError
+from gossamer.root import MeshError, UsageError
 
 __all__ = ["AdapterError", "InvalidUrl", "MissingExtra"]
 
@@ -18,9 +18,9 @@ class AdapterError(MeshError):
         self.reason, self.remedy = reason, remedy
 
 
-class InvalidUrl(AdapterError, ValueError):
+class InvalidUrl(AdapterError, UsageError, ValueError):
     """The URL of a server is malformed, or has a scheme or an option that no driver knows."""
 
 
-class MissingExtra(AdapterError, ImportError):
+class MissingExtra(AdapterError, UsageError, ImportError):
     """The client library of a driver is not installed. ``remedy`` has the ``pip install`` command."""

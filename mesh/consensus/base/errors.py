@@ -18,6 +18,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
+from gossamer.root import MayHaveHappened, NotPermitted, TryAgain
 from mesh.base.errors import MeshError
 from mesh.storage.records.errors import NoQuorum
 from mesh.transport.identity import NodeId
@@ -34,7 +35,7 @@ __all__ = [
 ]
 
 
-class OutcomeUnknown(NoQuorum):
+class OutcomeUnknown(NoQuorum, MayHaveHappened):
     """A write was sent, and no majority has confirmed it in time. It may have taken effect, or may do so later.
 
     Read the key to find out, or repeat the write with ``if_version``.
@@ -109,12 +110,12 @@ class ConsensusFull(MeshError):
         super().__init__(f"{why}. Nothing was written. {remedy}")
 
 
-class ConsensusRefused(MeshError):
+class ConsensusRefused(NotPermitted):
     """The request was refused for a reason that waiting does not fix, such as a wrong password. Nothing changed. The
     text has the cause and the remedy."""
 
 
-class LockTimeout(MeshError, TimeoutError):
+class LockTimeout(TryAgain, TimeoutError):
     """``holder`` still held the lock or leadership ``name`` after ``timeout_s``. The caller has left the queue."""
 
     def __init__(self, name: str, holder: str, timeout_s: float) -> None:

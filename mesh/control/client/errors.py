@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from mesh.base.errors import MeshError
+from gossamer.root import TryAgain
 
 __all__ = ["MeshUnreachable"]
 
 
-class MeshUnreachable(MeshError, ConnectionError):
+class MeshUnreachable(TryAgain, ConnectionError):
     """A client found no member that admits it. The text names each address that it tried, and what came of that.
 
     ``may_take_effect``: a member had received the request before its connection ended.

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 
+from gossamer.root import TryAgain, UsageError
 from mesh.base.errors import MeshError
 from mesh.transport.identity import NodeId
 
 __all__ = ["NoProvider", "ProvidersBusy", "QuotaExceeded", "UnexpectedResult"]
 
 
-class NoProvider(MeshError):
+class NoProvider(TryAgain):
     """No known agent offers ``capability`` in ``namespace``, or none is named ``agent``. Nothing was sent."""
 
     def __init__(self, capability: str, namespace: str, agent: str | None = None) -> None:
@@ -21,7 +22,7 @@ class NoProvider(MeshError):
         self.capability, self.namespace = capability, namespace
 
 
-class ProvidersBusy(MeshError):
+class ProvidersBusy(TryAgain):
     """Agents offer ``capability``, but none accepts a call now; ``reasons`` has a sentence for each. No handler ran."""
 
     def __init__(self, capability: str, reasons: Sequence[str]) -> None:
@@ -31,7 +32,7 @@ class ProvidersBusy(MeshError):
         self.capability, self.reasons = capability, tuple(reasons)
 
 
-class UnexpectedResult(MeshError, TypeError):
+class UnexpectedResult(UsageError, TypeError):
     """A call or a task has completed, but its result does not have the type that was asked for.
 
     ``value`` is the result as plain values.
@@ -45,7 +46,7 @@ class UnexpectedResult(MeshError, TypeError):
         self.value = value
 
 
-class QuotaExceeded(MeshError):
+class QuotaExceeded(TryAgain):
     """``wanted`` units of the quota ``name`` were requested, but this node has only ``free``. No unit was used.
 
     ``holders``: the units that other nodes hold, the largest holder first. They were asked, and had no free units or

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from gossamer.root import MayHaveHappened, TryAgain, UsageError
 from mesh.base.errors import MeshError
 from mesh.transport.errors import ValueRefused
 
@@ -15,7 +16,7 @@ class Fatal(Exception):
     """Raise this in a task or one of its steps if a retry is pointless. The task then fails."""
 
 
-class Uncertain(MeshError, Fatal):
+class Uncertain(MayHaveHappened, Fatal):
     """The ``once`` step named ``step`` started, but has no recorded outcome. It may or may not have had its effect.
 
     It is not run again. Catch this error and check the effect, or use ``gossamer task resolve`` after the task has
@@ -31,14 +32,14 @@ class Uncertain(MeshError, Fatal):
         self.step = step
 
 
-class NameInUse(MeshError, Fatal, ValueError):
+class NameInUse(UsageError, Fatal, ValueError):
     """Two operations in one run of a task have the same name.
 
     This fails the task, since a retry from a checkpoint would take the first one's outcome for the second one's.
     """
 
 
-class NotAwaited(MeshError, Fatal, TypeError):
+class NotAwaited(UsageError, Fatal, TypeError):
     """An async task called a method of its context without ``await``, so the call did nothing."""
 
     def __init__(self, what: str) -> None:
@@ -55,12 +56,12 @@ class UnfitValue(ValueRefused, Fatal, TypeError):
         super().__init__(why, f"{what} cannot be recorded")
 
 
-class TookTooLong(MeshError, TimeoutError):
+class TookTooLong(MayHaveHappened, TimeoutError):
     """An attempt or a try of a step ran longer than ``timeout``, or an attempt showed no progress for ``stalled``
     seconds."""
 
 
-class NotUncertain(MeshError):
+class NotUncertain(UsageError):
     """``step`` of ``task`` is not an uncertain or failed ``once``. ``steps`` lists those that are. Nothing changed."""
 
     def __init__(self, task: str, step: str, steps: Sequence[str]) -> None:
@@ -69,7 +70,7 @@ class NotUncertain(MeshError):
         self.task, self.step, self.steps = task, step, tuple(steps)
 
 
-class TooFewCopies(MeshError):
+class TooFewCopies(MayHaveHappened):
     """A checkpoint of ``task`` is stored on only ``copies`` members instead of ``wanted``. It remains stored there."""
 
     def __init__(self, task: str, copies: int, wanted: int) -> None:
@@ -127,7 +128,7 @@ class TaskOver(MeshError):
         self.task, self.state, self.do = task, state, do
 
 
-class KeyTaken(MeshError):
+class KeyTaken(UsageError):
     """``task`` was already submitted under ``key``, with other arguments or another agent. Nothing was submitted."""
 
     def __init__(self, key: str, task: str, other: str = "other arguments") -> None:
@@ -135,7 +136,7 @@ class KeyTaken(MeshError):
         self.key, self.task = key, task
 
 
-class TasksFull(MeshError):
+class TasksFull(TryAgain):
     """``namespace`` has reached its limit: ``pending`` tasks are waiting for an agent, or for their start time.
     Nothing was submitted."""
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Protocol, TypeAlias, TypeVar
 
-from mesh.base.errors import MeshError
+from gossamer.root import TryAgain, UsageError
 from mesh.integrations.gateway.base.values import to_json
 from mesh.messaging.content.part import Part
 
@@ -17,7 +17,7 @@ T = TypeVar("T")
 CONTEXTS_MAX = 1000  # conversations that a backend tracks; beyond it, the least recently used one is dropped
 
 
-class NoEndpoint(MeshError):
+class NoEndpoint(TryAgain):
     """No agent is registered as ``name``, or it does not answer. Nothing was sent."""
 
     def __init__(self, name: str, why: str = "") -> None:
@@ -25,14 +25,14 @@ class NoEndpoint(MeshError):
         self.name, self.why = name, why
 
 
-class NotAMessage(MeshError, TypeError):
+class NotAMessage(UsageError, TypeError):
     """The value is not a string, a ``Part``, a dict, or a list of those. Nothing was sent."""
 
     def __init__(self, value: object) -> None:
         super().__init__(f"a message is text, a Part, a dict of data, or a list of those, not {type(value).__name__}")
 
 
-class NotSupported(MeshError, ValueError):
+class NotSupported(UsageError, ValueError):
     """The agent does not support ``option``. Nothing was sent."""
 
     def __init__(self, option: str, supported: Sequence[str]) -> None:
