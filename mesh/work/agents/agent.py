@@ -112,7 +112,8 @@ class Agent:
             node = HERE.get()
         except LookupError:
             raise RuntimeError("agent.node is known inside the agent's own functions, while they run") from None
-        # In earlier releases it did not block, so a plain function passed its coroutines to the event loop.
+        # In 0.2 a plain function passed `agent.node.request(…)` to the loop; since 0.3 the same expression blocks and
+        # gives the result. Both kinds of program work in 0.3, and only the calling code shows which one is meant.
         return live_object(node) if "run_coroutine_threadsafe" in sys._getframe(1).f_code.co_names else node
 
     def on(self, name: str, *, timeout: float | timedelta = TIMEOUT_S) -> Callable[[F], F]:

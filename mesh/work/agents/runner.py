@@ -11,8 +11,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from mesh.base.error_texts import message_of
-from mesh.base.errors import AnotherThread, MeshError
+from mesh.base.errors import MeshError
 from mesh.base.loggers import escaping_logger
 from mesh.base.values.plain import plain
 from mesh.core import function_threads as threads
@@ -23,6 +22,7 @@ from mesh.messaging.content.spans import ACTIVE
 from mesh.transport.identity import NodeId
 from mesh.work.agents.agent import Agent, Function, Loop, Work
 from mesh.work.agents.call import Answered, Call, NotRun, Observers
+from mesh.work.agents.hooks import Hooks, name_of
 from mesh.work.agents.large_values import as_message, fetch_arguments, send_result
 from mesh.work.agents.metrics import CallMetrics
 from mesh.work.agents.open_calls import OpenCalls
@@ -36,8 +36,6 @@ from mesh.work.agents.wire import FULL, INVALID, OK, SENT, Answer, Ask, as_body,
 READY_EVERY_S = 5.0  # how often an agent is asked whether it is ready
 LOOP_WAIT_MAX_S = 60.0  # the longest delay before a failing loop runs again
 START_WAIT_S = 5.0  # calls wait at most this long for a plain `on_start` function or first check; a guess
-
-_NO_LOOP = ("no running event loop", "There is no current event loop")  # how asyncio's errors in a thread begin
 
 log = escaping_logger("gossamer.agents")
 
@@ -71,7 +69,7 @@ class Runner:
         self._started = asyncio.Event()  # the plain `on_start` functions and the first plain checks have run
         if all(map(threads.is_async, (*agent.starts, *agent.checks))):
             self._started.set()
-        self._needs_loop: list[Work] = []  # plain functions that failed in a thread, and run on the loop instead
+        self._hooks = Hooks(agent)
 
     def entry(self) -> Entry:
         """Return the agent's entry for the directory."""
@@ -322,9 +320,9 @@ class Runner:
     async def _once(self, work: Work) -> bool:
         """Run ``work``, and return whether it succeeded. An exception is logged."""
         try:
-            await self._call(work)
+            await self._hooks.call(work)
         except Exception:
-            log.exception("%s of the agent %r failed", _name(work), self.agent.name)
+            log.exception("%s of the agent %r failed", name_of(work), self.agent.name)
             return False
         return True
 
@@ -355,32 +353,10 @@ class Runner:
 
     async def _is_ready(self, check: Callable[[], Any]) -> bool:
         try:
-            return await self._call(check) is not False
+            return await self._hooks.call(check) is not False
         except Exception:
-            log.exception("%s of the agent %r failed: it gets no calls", _name(check), self.agent.name)
+            log.exception("%s of the agent %r failed: it gets no calls", name_of(check), self.agent.name)
             return False
-
-    async def _call(self, work: Callable[[], Any]) -> Any:
-        """Run a warm-up, start, loop or check. A plain one runs in a thread, where ``agent.node`` blocks.
-
-        Earlier releases ran plain ones on the loop. One that depends on that fails in a thread, and moves back.
-        """
-        if threads.is_async(work):
-            return await threads.call(work, (), {})
-        if work not in self._needs_loop:
-            try:
-                return await threads.call(work, (), {})
-            except (AnotherThread, RuntimeError) as error:
-                if not isinstance(error, AnotherThread) and not message_of(error).startswith(_NO_LOOP):
-                    raise
-            self._needs_loop.append(work)
-            log.warning(
-                "%s of the agent %r needs the event loop, so it starts again there and blocks the node while it runs: "
-                "make it `async def`",
-                _name(work),
-                self.agent.name,
-            )
-        return await threads.call(_on_loop, (work,), {})
 
 
 def _is_external(request: Request[Any]) -> bool:
@@ -388,12 +364,3 @@ def _is_external(request: Request[Any]) -> bool:
         return msgspec.convert(request.body, Ask).is_external
     except msgspec.ValidationError:
         return False
-
-
-async def _on_loop(work: Callable[[], Any]) -> Any:
-    result = work()
-    return await result if isinstance(result, Awaitable) else result
-
-
-def _name(work: Callable[..., Any]) -> str:
-    return getattr(work, "__name__", repr(work))
