@@ -101,6 +101,11 @@ class Tokens:
         return tokens
 
 
+def token_file_of(callers: Callers) -> TokenFile | None:
+    """Return the file from which these callers are read, if there is one."""
+    return callers._file if isinstance(callers, Tokens) else None
+
+
 def bearer_token(headers: Mapping[str, str]) -> str:
     """Return the bearer token of a request, or ""."""
     kind, _, token = headers.get("authorization", "").partition(" ")

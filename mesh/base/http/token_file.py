@@ -29,6 +29,7 @@ class Content:
     open_line: Holders = field(default_factory=dict)
     problems: list[str] = field(default_factory=list)
     is_whole: bool = False
+    former_names: dict[str, str] = field(default_factory=dict)  # of tokens without a name: that of release 0.2
 
 
 def parse(raw: bytes) -> Content:
@@ -50,6 +51,8 @@ def parse(raw: bytes) -> Content:
             content.problems.append(f"line {number}: {problem}")
             continue
         token, name, namespace = (*words, *(name_of(words[0]), "default")[len(words) - 1 :])
+        if len(words) == 1:
+            content.former_names[name] = f"caller-{number}"
         earlier, holder = first.setdefault(token, (number, (name, namespace)))
         if holder != (name, namespace):
             content.problems.append(
@@ -60,6 +63,9 @@ def parse(raw: bytes) -> Content:
     for token in unclear:
         content.holders.pop(token, None)
         content.open_line.pop(token, None)
+    # A token that was given such a name has taken over its tasks.
+    taken = {name for _, (name, _) in first.values()}
+    content.former_names = {name: former for name, former in content.former_names.items() if former not in taken}
     content.is_whole = has_end and not content.problems
     return content
 
@@ -92,6 +98,7 @@ class TokenFile:
         if self._content.problems:
             raise ValueError(f"{path}, {self._content.problems[0]}")
         self._holders = self._content.holders | self._content.open_line
+        self.former_names = self._content.former_names
         self._is_followed = path.is_file()  # a pipe can be read only once
         self._version: tuple[int, ...] = ()
         self._seen_at, self._is_settled = 0.0, False

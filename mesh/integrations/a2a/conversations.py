@@ -1,7 +1,7 @@
 """Stores the state of conversations, so that the next turn may come through any gateway.
 
 A client may use one context for several agents, and each has its own value there. The first one is stored under the id
-of the conversation, where gateways of release 457a18f read and write it, and the others under ``ID/AGENT``.
+of the conversation, where gateways of release 0.2 read and write it, and the others under ``ID/AGENT``.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from google.protobuf.timestamp_pb2 import Timestamp
 from mesh.base.errors import MeshError
 from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
+from mesh.integrations.a2a.request_info import RequestInfo
 from mesh.integrations.a2a.task_origins import SPACE
 from mesh.integrations.gateway.base.mesh_access import CALL_S, NodeAccess, Offer
 from mesh.work.agents.conversation import Conversation
@@ -42,6 +43,17 @@ class Conversations:
         self._space = context.space(SPACE)
         self._count = 0  # of values that were written
         self._locks = WeakValueDictionary[tuple[str, str], asyncio.Lock]()  # bounded by the open requests
+
+    def id_of(self, info: RequestInfo, context_id: str) -> str:
+        """Return the id of a caller's conversation. One that it began under its former name keeps its id."""
+        id = info.name_for("talk", context_id)
+        former_id = info.former_name_for("talk", context_id)
+        if former_id is None or self._space.get(KEY + id) is not None:
+            return id
+        stored = self._space.get(KEY + former_id)
+        # Release 0.2 stored no caller. A later value may be that of a caller who has the former name now.
+        is_own = isinstance(stored, dict) and stored.get("caller") in (None, _caller_of(info.access))
+        return former_id if is_own else id
 
     @asynccontextmanager
     async def turn(self, id: str, offer: Offer, access: NodeAccess) -> AsyncIterator[Conversation]:
@@ -67,7 +79,7 @@ class Conversations:
                     "the function has run, but what it saved was dropped, since another message has changed this "
                     "conversation meanwhile. Send the message again, and wait for each reply before you send the next"
                 )
-            caller = f"{access.scope.namespace}/{access.scope.caller}"
+            caller = _caller_of(access)
             await self._keep(key, {"saved": conversation.saved, "agent": agent, "skill": offer.name, "caller": caller})
 
     @asynccontextmanager
@@ -121,10 +133,14 @@ class Conversations:
                     self._space.delete(each)
 
 
+def _caller_of(access: NodeAccess) -> str:
+    return f"{access.scope.namespace}/{access.scope.caller}"
+
+
 def excess(held: Mapping[str, Mapping[str, Any]]) -> dict[str, list[str]]:
     """Return the keys to remove, by caller, so that nine tenths of the limit are left.
 
-    Each is the oldest of the caller that has the most. Values of release 457a18f count as those of one caller.
+    Each is the oldest of the caller that has the most. Values of release 0.2 count as those of one caller.
     """
     counts, ranked = Counter[str](), list[tuple[int, str, str]]()
     for key in sorted(held, key=lambda each: (held[each].get("at", 0), each), reverse=True):

@@ -22,11 +22,12 @@ from starlette.applications import Starlette
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Mount, Route
 
-from mesh.base.http.callers import Caller
+from mesh.base.http.callers import Caller, token_file_of
 from mesh.base.http.proxies import public_url
 from mesh.base.http.request_checks import CALLER, App
 from mesh.core.node import CoreNode
 from mesh.integrations.a2a.cards import card, interfaces, signed
+from mesh.integrations.a2a.former_names import FormerNames
 from mesh.integrations.a2a.handler import Handler
 from mesh.integrations.a2a.push import Push
 from mesh.integrations.a2a.push_targets import PushTargets
@@ -37,6 +38,7 @@ from mesh.integrations.gateway.base.mesh_access import Offer
 from mesh.integrations.gateway.http.endpoint import Endpoint, callers_of
 from mesh.integrations.gateway.http.server import beside
 from mesh.transport.address import read_address
+from mesh.work.agents.extension import AgentsExtension
 
 CARDS = (AGENT_CARD_WELL_KNOWN_PATH, "/.well-known/agent.json")  # some clients of 0.3 still ask for the second
 CARD_S = 60  # how long clients may cache a card
@@ -80,7 +82,9 @@ class A2AGateway(Endpoint):
         targets = PushTargets(self._node)
         tasks = Tasks(self._node)
         self._handler = handler = Handler(self._node, tasks, targets, self._outbound, self._extended_card)
-        contexts = ContextBuilder(self._node, is_known=self.is_known)
+        self._former_names = FormerNames(AgentsExtension.of(self._node).context, token_file_of(self._admission.callers))
+        await self._former_names.record()
+        contexts = ContextBuilder(self._node, self._former_names, is_known=self.is_known)
         routes = [
             *(Route(each, self._card, methods=["GET"]) for each in CARDS),
             *map(_watched, create_jsonrpc_routes(handler, "/", contexts, enable_v0_3_compat=True)),
@@ -102,7 +106,9 @@ class A2AGateway(Endpoint):
         self._handler.stopping.begin()
 
     def _grpc_info(self, caller: Caller) -> RequestInfo:
-        return RequestInfo(self._node, caller, self.is_known, str(self._proxies.fixed or self.url), Target())
+        base = str(self._proxies.fixed or self.url)
+        former_name = self._former_names.of(caller.name)
+        return RequestInfo(self._node, caller, self.is_known, base, Target(), former_name=former_name)
 
     def _explain(self, path: str, status: int, text: str) -> Any:
         """Return a refusal in the format that the SDK's clients expect."""

@@ -163,7 +163,8 @@ class Handler(RequestHandler):
         inside = AgentsExtension.of(self._node).context.within(info.access.scope.namespace)
         if inside.namespace not in self._conversations:
             self._conversations[inside.namespace] = Conversations(inside)
-        return self._conversations[inside.namespace].turn(info.name_for("talk", context_id), offer, info.access)
+        conversations = self._conversations[inside.namespace]
+        return conversations.turn(conversations.id_of(info, context_id), offer, info.access)
 
     async def _send(
         self, offer: Offer | None, params: Any, context: Any

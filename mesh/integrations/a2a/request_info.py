@@ -19,6 +19,7 @@ from mesh.base.http.callers import ANYONE, Caller
 from mesh.base.http.proxies import public_url
 from mesh.base.http.request_checks import CALLER
 from mesh.core.node import CoreNode
+from mesh.integrations.a2a.former_names import FormerNames
 from mesh.integrations.a2a.parts import doubtful_in, parts_of
 from mesh.integrations.a2a.raw import ENVELOPE, MESSAGE, envelope_of
 from mesh.integrations.a2a.sdk_repairs import check_request
@@ -57,6 +58,7 @@ class RequestInfo:
     """The caller and the target of one request. ``base`` is the gateway's public URL.
 
     ``is_known`` is whether callers must authenticate. ``is_legacy``: the client speaks A2A 0.3.
+    ``former_name``: see ``FormerNames``.
     """
 
     node: CoreNode
@@ -65,10 +67,13 @@ class RequestInfo:
     base: str
     target: Target
     is_legacy: bool = False
+    former_name: str | None = None
 
     @property
     def access(self) -> NodeAccess:
-        return NodeAccess.for_caller(self.node, self.caller, is_known=self.is_known, agent=self.target.agent)
+        return NodeAccess.for_caller(
+            self.node, self.caller, is_known=self.is_known, agent=self.target.agent, former_name=self.former_name
+        )
 
     async def offers(self) -> dict[str, Offer]:
         """Return the skills that are available at this URL, by name."""
@@ -79,6 +84,12 @@ class RequestInfo:
         text = "\0".join((self.caller.namespace, self.caller.name, self.target.agent, *parts))
         is_namesake = self.is_known == (self.caller.name == ANYONE)  # of a caller at the other kind of gateway
         return blake2b(text.encode(), digest_size=16, person=b"namesake" if is_namesake else b"").hexdigest()
+
+    def former_name_for(self, *parts: str) -> str | None:
+        """Return the id that release 0.2 made of ``parts``, if that is another one."""
+        if self.former_name is None:
+            return None
+        return replace(self, caller=Caller(self.former_name, self.caller.namespace)).name_for(*parts)
 
     def context(self, headers: dict[str, str], extensions: Iterable[str]) -> Any:
         """Return the SDK's context of this request."""
@@ -111,8 +122,10 @@ def version_of(request: Any) -> str:
 class ContextBuilder(ServerCallContextBuilder):
     """Builds the SDK's context of an HTTP request."""
 
-    def __init__(self, node: CoreNode, *, is_known: bool) -> None:
-        self._node, self._is_known = node, is_known
+    def __init__(self, node: CoreNode, former_names: FormerNames, *, is_known: bool) -> None:
+        self._node = node
+        self._former_names = former_names
+        self._is_known = is_known
 
     def build(self, request: Any) -> Any:
         scope, headers, version = request.scope, dict(request.headers), version_of(request)
@@ -122,7 +135,9 @@ class ContextBuilder(ServerCallContextBuilder):
         if version:
             headers[VERSION_HEADER.lower()] = version  # the SDK looks only there
         is_legacy = version != VERSION
-        info = RequestInfo(self._node, scope[CALLER], self._is_known, public_url(scope), scope[TARGET], is_legacy)
+        caller = scope[CALLER]
+        former_name = self._former_names.of(caller.name)
+        info = RequestInfo(self._node, caller, self._is_known, public_url(scope), scope[TARGET], is_legacy, former_name)
         return info.context(headers, request.headers.getlist(HTTP_EXTENSION_HEADER))
 
 

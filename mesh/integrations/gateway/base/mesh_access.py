@@ -153,10 +153,12 @@ class NodeAccess:
         self._node, self.scope = node, Scope(namespace, agent=agent)
 
     @classmethod
-    def for_caller(cls, node: CoreNode, caller: Identity, *, is_known: bool, agent: str = "") -> NodeAccess:
+    def for_caller(
+        cls, node: CoreNode, caller: Identity, *, is_known: bool, agent: str = "", former_name: str | None = None
+    ) -> NodeAccess:
         """The access of a gateway's client. ``is_known``: the gateway authenticates its clients."""
         access = cls(node)
-        access.scope = Scope(caller.namespace, caller.name, is_known, agent)
+        access.scope = Scope(caller.namespace, caller.name, is_known, agent, former_name)
         return access
 
     @property
@@ -286,11 +288,13 @@ class NodeAccess:
     async def task(self, id: str) -> TaskHandle:
         """Return a task with its current status. Raises ``UnknownTask``, also if this caller may not see it."""
         task = await FirmHandle.of(self._engine.task(id[: ID_CHARS_MAX + 1]))
-        submitted = task.known.task
-        is_own = self.scope.may_see(submitted.namespace, submitted.agent, origin_in(submitted.about))
-        if not is_own or not self._may_read(submitted.namespace):
+        if not self._may_see(task) or not self._may_read(task.known.task.namespace):
             raise UnknownTask(id)
         return task
+
+    def _may_see(self, task: TaskHandle) -> bool:
+        submitted = task.known.task
+        return self.scope.may_see(submitted.namespace, submitted.agent, origin_in(submitted.about))
 
     async def task_ids(self) -> list[str]:
         """Return the ids of the tasks that may be this caller's. ``task`` decides that for each.

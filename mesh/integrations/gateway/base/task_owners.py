@@ -15,7 +15,7 @@ class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
 
     ``context`` is the id of its A2A conversation, and ``message`` the one that started it, as protobuf. ``agent`` is
     the agent that the caller addressed, or "" for any. ``is_anonymous``: its gateway admits everyone; a gateway of
-    release 457a18f does not record that. ``result`` is the schema of the task's result, which is needed also when no
+    release 0.2 does not record that. ``result`` is the schema of the task's result, which is needed also when no
     agent offers the task any more.
     """
 
@@ -39,12 +39,14 @@ class Scope(msgspec.Struct, frozen=True):
     """Who asks, and for which agent ("" for any).
 
     ``caller`` is None for a member of the mesh. ``is_known`` is false at a gateway that admits everyone.
+    ``former_name`` is what release 0.2 called this caller, if that differs.
     """
 
     namespace: str = "default"
     caller: str | None = None
     is_known: bool = True
     agent: str = ""
+    former_name: str | None = None
 
     @property
     def by(self) -> str:
@@ -63,4 +65,7 @@ class Scope(msgspec.Struct, frozen=True):
             return False
         if origin is None or self.caller is None:
             return self.sees_members
-        return origin.caller == self.caller and origin.is_anonymous in (None, not self.is_known)
+        if origin.is_anonymous is None:
+            # Release 0.2 has stored it. In a later record, the former name is that of another caller.
+            return origin.caller in (self.caller, self.former_name)
+        return origin.caller == self.caller and origin.is_anonymous != self.is_known
