@@ -47,12 +47,11 @@ class SharedState:
     def spaces(self) -> list[str]:
         """The names of all spaces that this node has, including those created by other members.
 
-        The mesh's own spaces are left out: their names begin with "mesh.". So are those of a private namespace that
-        this node is not in.
+        The mesh's own spaces are left out. So are those of a private namespace that this node is not in.
         """
         runtime = self._running("node.spaces()")
         names = runtime.spaces.names
-        return [each for each in names if not each.startswith(OWN_SPACES) and _is_listed(runtime, each)]
+        return [name for name in names if name not in runtime.spaces.own and _is_listed(runtime, name)]
 
     def rejected_writes(self, space: str = "main") -> list[LostWrite]:
         """Like ``Space.rejected_writes``, also for a private space that this node may no longer open."""

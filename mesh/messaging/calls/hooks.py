@@ -10,6 +10,7 @@ from dataclasses import dataclass, replace
 from types import TracebackType
 from typing import Any, Literal, TypeAlias
 
+from mesh.base import own_names
 from mesh.base.callbacks import Callback, Callbacks
 from mesh.messaging.content.metadata import Context, Trace
 from mesh.messaging.content.received import Message, Request
@@ -17,7 +18,7 @@ from mesh.messaging.content.spans import Sending, Span, Spans
 from mesh.messaging.content.trace import Cause, handler_span, sender_span
 from mesh.transport.identity import NodeId
 
-OWN = "mesh/"  # the names of the requests of extensions begin with this, and hooks do not see them
+OWN = "mesh/"  # the names of the requests of extensions begin with this
 CALLED_OFF = (asyncio.CancelledError, GeneratorExit)  # by the program, or because nobody waits for it any more
 
 Kind: TypeAlias = Literal["send", "request", "stream", "publish", "broadcast"]
@@ -54,6 +55,12 @@ class Hooks(Callbacks[Hook]):
     """The hooks of one node. While it runs, ``spans`` records a span around them."""
 
     spans: Spans | None = None
+    own = own_names.REQUESTS  # the requests of extensions, which hooks do not see
+
+    def hide(self, name: str) -> None:
+        """Count the requests of this name as those of an extension."""
+        if name not in self.own:
+            self.own |= {name}
 
     def calling(
         self,
@@ -65,7 +72,7 @@ class Hooks(Callbacks[Hook]):
         variables: Variables | None = None,
     ) -> AbstractContextManager[bytes]:
         """Around a call; gives what travels beside it. ``variables`` as in ``Around``."""
-        if kind != "publish" and name.startswith(OWN):
+        if kind != "publish" and name in self.own:
             return nullcontext(context.about)
         span = None if self.spans is None else sender_span(self.spans, kind, name, peer, context, cause)
         if not self._each:
@@ -74,7 +81,7 @@ class Hooks(Callbacks[Hook]):
 
     def handling(self, kind: Kind, name: str, what: Message[Any] | Request[Any]) -> AbstractContextManager[Span | None]:
         """Around a handler's run; gives its span."""
-        if name.startswith(OWN):
+        if name in self.own:
             return _NOTHING
         span = None if self.spans is None else handler_span(self.spans, name, what)
         if not self._each:

@@ -11,7 +11,7 @@ from typing import Any
 
 from mesh.base.callbacks import write
 from mesh.base.errors import AccessDenied
-from mesh.messaging.calls.hooks import OWN, Hooks
+from mesh.messaging.calls.hooks import Hooks
 from mesh.messaging.content.guard import Guard
 from mesh.messaging.content.handler import Handler
 from mesh.transport.identity import NodeId
@@ -47,7 +47,7 @@ class Registry:
         if former is None:
             return
         new, old = handler.call, former.call
-        if name.startswith(OWN):  # each start makes the parts of extensions anew
+        if name in self.hooks.own:  # each start makes the parts of extensions anew
             new, old = getattr(new, "__func__", new), getattr(old, "__func__", old)
         if not _is_again(new, old):
             write(

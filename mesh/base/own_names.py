@@ -1,0 +1,12 @@
+"""The spaces and requests of the mesh itself, which ``node.spaces()`` and ``node.instrument`` leave out.
+
+Their prefix does not identify them, since a program may use it too. A node learns a name when an extension uses it
+through its context. These are the names that it can meet before that.
+"""
+
+SPACES = frozenset(
+    f"mesh.{name}" for name in ("a2a", "agents", "audiences", "bridges", "providers", "quotas", "schedules", "voters")
+)
+REQUESTS = frozenset(
+    f"mesh/{name}" for name in ("archive/fetch", "archive/find", "call-arguments", "call-result", "drain", "load")
+)
