@@ -251,7 +251,8 @@ class Context:
 
     def space(self, name: str) -> Space:
         """Shared state that ``node.spaces()`` does not list. Its name begins with "mesh."."""
-        return self.node.space(self.title(_own(name, OWN_SPACES)))
+        self._runtime.spaces.own.add(_own(name, OWN_SPACES))
+        return self.node.space(self.title(name))
 
     def has_space(self, name: str) -> bool:
         """Whether this node has that space. ``space`` would create it."""
@@ -262,17 +263,21 @@ class Context:
         return name if self.namespace is None else f"{self.namespace}/{name}"
 
     def serve(self, name: str, handler: RequestHandler, *, timeout: float | None = None) -> None:
-        """Answer requests, as ``node.on`` does. The name begins with "mesh/", so ``node.instrument`` skips them. In a
+        """Answer requests, as ``node.on`` does. The name begins with "mesh/". ``node.instrument`` skips them. In a
         mesh by invitation the sender needs the role writer, unless ``OPEN_TO_READERS`` has the name."""
-        self.node.on(_own(name, OWN), timeout=timeout)(handler)
+        self.node.on(self._hidden(name), timeout=timeout)(handler)
 
     def request(self, to: NodeId, name: str, body: Any = None, *, timeout: float | None) -> Coroutine[Any, Any, Any]:
         """Ask what ``serve`` has registered on a member. Raises what ``node.request`` raises."""
-        return self.node.request(to, _own(name, OWN), body, timeout=timeout)
+        return self.node.request(to, self._hidden(name), body, timeout=timeout)
 
     def stream(self, to: NodeId, name: str, body: Any) -> AsyncGenerator[Any, None]:
         """The same for a handler that is an async generator."""
-        return self.node.stream(to, _own(name, OWN), body)
+        return self.node.stream(to, self._hidden(name), body)
+
+    def _hidden(self, name: str) -> str:
+        self.node._registry.hooks.hide(_own(name, OWN))
+        return name
 
     async def query(self, to: NodeId, name: str, body: Any = None, *, timeout: float) -> Any:
         """A ``request`` that changes nothing. A loss among relays is not reported, so without a link to the member it

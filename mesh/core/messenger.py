@@ -125,7 +125,7 @@ class Messenger:
         Returns a function that ends this.
 
         ``hook`` is most simply a ``@contextmanager``. It receives a ``CallInfo``. An exception in a hook is
-        logged, and does not affect the call. The mesh's own requests, whose names begin with "mesh/", are left out.
+        logged, and does not affect the call. The mesh's own requests are left out.
         """
         return self._registry.hooks.add(hook)
 

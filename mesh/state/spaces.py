@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Iterable, Sequence
 
+from mesh.base import own_names
 from mesh.base.dispatch import Handled
 from mesh.base.errors import Closed, SpaceDropped
 from mesh.base.messages import ConfirmAsk, Durable, DurableAsk, Have, LinkMessage, SnapshotPart
@@ -107,6 +108,7 @@ class Spaces:
             )  # fmt: skip
         self.reception = Reception(services, self._replicas, self._claim, self._is_elsewhere, self._authorization)
         self._verifier, self.receive = self.reception.verifier, self.reception.receive
+        self.own = set(own_names.SPACES)  # the spaces of extensions, which programs do not see
         self._transfers = Transfers(services, self._on_snapshot, self._authorization)
         self._batch = Batch(services.env, self.journal, self._seal_all)
         services.before_seal = self._batch.commit
@@ -288,7 +290,7 @@ class Spaces:
         with self._opened.dropping(name) as is_noticed:
             for stream in [stream for stream in self._replicas if self._is_over(stream)]:
                 self._end(stream, SpaceDropped(name))
-                if is_noticed and not name.startswith("mesh."):  # programs do not see the mesh's own spaces
+                if is_noticed and name not in self.own:
                     self._services.tell(SpaceRemoved(name))
             self._audience.partial -= {*filter(self._is_over, self._audience.partial)}
 

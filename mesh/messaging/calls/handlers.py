@@ -18,7 +18,6 @@ from mesh.base.errors import AccessDenied, Closed, MeshError
 from mesh.base.messages import Abandon, Reply, Send, StreamOpen
 from mesh.base.messages import Request as RequestMessage
 from mesh.messaging.calls.answers import Answers
-from mesh.messaging.calls.hooks import OWN
 from mesh.messaging.calls.idempotency import Slot
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.calls.stream_reader import ItemsOf
@@ -375,7 +374,8 @@ class Handlers:
             return None if limit >= budget and not context.key else Reply(number, FAILED, encode_value(str(late)))
         except Exception as wrong:  # noqa: BLE001 - a user's handler may raise anything; it is logged, and told
             cancel_if_stopping(wrong, self._out)
-            if isinstance(wrong, AccessDenied) and message.name.startswith(OWN):  # a program's may have done part of it
+            is_own = message.name in self._registry.hooks.own
+            if isinstance(wrong, AccessDenied) and is_own:  # a program's handler may have done part of its work
                 return Reply(number, DENIED, denial_body(wrong))
             fault = fault_of(wrong, f"the question {message.name!r} of {peer.short}", context, span)
             return Reply(number, fault.error, encode_value(fault.words))
