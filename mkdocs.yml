@@ -81,6 +81,7 @@ nav:
       - Clients: clients.md
       - Web apps: web-apps.md
       - Deploying a change: deploying.md
+      - Upgrading gossamer: upgrading.md
       - From Celery and Temporal: from-celery-and-temporal.md
       - Locks, leaders and keys: consensus.md
       - Voters: voters.md
