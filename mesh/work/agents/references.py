@@ -156,5 +156,11 @@ def _read(function: FunctionType, code: CodeType, found: References, with_async:
 def _has_while(instructions: list[dis.Instruction]) -> bool:
     """Whether the code jumps back to anything but the head of a ``for``."""
     heads = {step.offset for step in instructions if step.opname == "FOR_ITER"}
-    jumps = [step for step in instructions if "JUMP_BACKWARD" in step.opname and "NO_INTERRUPT" not in step.opname]
-    return any(jump.argval not in heads for jump in jumps)
+    for index, step in enumerate(instructions):
+        if "JUMP_BACKWARD" not in step.opname or "NO_INTERRUPT" in step.opname or step.argval in heads:
+            continue
+        # Python 3.12 puts the handlers of `try` and `with` last. Each ends with a short clean-up, and jumps back.
+        clean_up = instructions[max(0, index - 4) : index]
+        if sys.version_info[:2] != (3, 12) or all(earlier.opname != "POP_EXCEPT" for earlier in clean_up):
+            return True
+    return False
