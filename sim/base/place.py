@@ -61,4 +61,4 @@ def _is_theirs(file: str) -> bool:
 
 def is_of_library(file: str) -> bool:
     """Whether it belongs to Python, to an installed package or to us: not to the program under test."""
-    return file.startswith(_LIBRARY)
+    return file.startswith(_LIBRARY) or "site-packages" in file or "dist-packages" in file
