@@ -16,3 +16,11 @@ def require_ours(*packages: str) -> None:
             continue
         own = path.parent if is_folder else path
         raise ImportError(f"{own} hides gossamer's package {package!r}: rename it, for example to my_{own.name}")
+
+
+def hidden_in(folder: Path) -> list[Path]:
+    """The program's modules in ``folder`` that cannot be imported where installed packages come first."""
+    if folder.resolve() == Path(__file__).parents[1].resolve():
+        return []
+    names = ("crdt", "mesh", "sim", "transport")
+    return [path for name in names for path in (folder / f"{name}.py", folder / name) if path.exists()]

@@ -154,7 +154,11 @@ def imports(path: Path, *, for_types: bool = False) -> Iterator[tuple[int, str]]
     """Line and name of each import; those under ``if TYPE_CHECKING`` only if asked. The roots of all errors, and the
     old names of modules, lie below every package, so all may import them."""
     found = ((line, name) for line, name, only_types in read(path)[0] if for_types or not only_types)
-    return ((line, name) for line, name in found if not name.startswith(("gossamer.root", "gossamer.moved")))
+    return (
+        (line, name)
+        for line, name in found
+        if not name.startswith(("gossamer.root", "gossamer.moved", "gossamer.shadowing"))
+    )
 
 
 def uses(path: Path) -> list[tuple[int, str]]:

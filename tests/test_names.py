@@ -55,6 +55,16 @@ def test_each_public_module_says_which_file_to_rename(package: str, own: str, tm
     assert printed.count(f"{name} hides gossamer's package {package!r}: rename it") == len(lines), printed
 
 
+@pytest.mark.parametrize("line", ["from mesh import SIZE", "import mesh; mesh.SIZE", "import crdt.mine"])
+def test_gossamer_run_says_which_file_to_rename(line: str, tmp_path: Path) -> None:
+    (tmp_path / "mesh.py").write_text("SIZE = 3")
+    (tmp_path / "crdt").mkdir()
+    (tmp_path / "app.py").write_text(line)
+    command = [sys.executable, "-P", "-m", "gossamer", "run", "app.py", "--no-discovery", "--data", "data"]
+    done = subprocess.run(command, cwd=tmp_path, env=environment(), capture_output=True, text=True, check=False)
+    assert done.stderr.count("rename it") == 1, done.stderr
+
+
 def test_programs_for_the_former_name_get_the_same_modules() -> None:
     import mesh.transport.errors
     import mesh.transport.identity

@@ -11,6 +11,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING
 
+from gossamer.shadowing import hidden_in
 from mesh.cli.process.crew_settings import AGENT_VARIABLE, AgentSettings
 from mesh.control.errors import ControlError
 
@@ -28,13 +29,26 @@ def agents_in(target: Path) -> tuple[Agent, ...]:
     from mesh import Agent
 
     path = file_of(target, Path())
-    module = _import_installed(target) if path is None else _load(path.resolve())
+    try:
+        module = _import_installed(target) if path is None else _load(path.resolve())
+    except (AttributeError, ImportError) as error:
+        _name_hidden_module(error, {Path.cwd(), (path or target).resolve().parent})
+        raise
     found = tuple(dict.fromkeys(each for each in vars(module).values() if isinstance(each, Agent)))
     if not found:
         raise ControlError(f"{target} defines no agent", 'write in it: agent = Agent("name")')
     if (settings := os.environ.get(AGENT_VARIABLE)) is not None:
         _configure(target, found, AgentSettings.decode(settings))
     return found
+
+
+def _name_hidden_module(error: AttributeError | ImportError, folders: set[Path]) -> None:
+    """Add the remedy to ``error`` if the program has meant a module of its own, and got gossamer's."""
+    module = error.name if isinstance(error, ImportError) else getattr(error.obj, "__name__", None)
+    for folder in sorted(folders):
+        for own in hidden_in(folder):
+            if own.stem == str(module).partition(".")[0]:
+                error.add_note(f"gossamer's package {own.stem!r} hides {own}: rename it, for example to my_{own.name}")
 
 
 def file_of(target: Path, folder: Path) -> Path | None:
