@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 from copy import copy
-from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self
+from typing import Any, NamedTuple, Protocol, Self
 
 import msgspec
 
 from mesh.integrations.gateway.base.mesh_access import MeshAccess, NodeAccess
 from mesh.integrations.gateway.base.shown_questions import note_question, was_shown
 from mesh.integrations.gateway.base.values import with_parts
-
-if TYPE_CHECKING:
-    from mesh.work.tasks.handle import TaskHandle
 
 
 class Question(NamedTuple):
@@ -55,14 +52,6 @@ class NodeToolAccess(NodeAccess):
         narrowed = copy(self)
         narrowed.scope = msgspec.structs.replace(self.scope, agent=agent)
         return narrowed
-
-    def _may_see(self, task: TaskHandle) -> bool:
-        # The MCP gateway of 0.2 submitted tasks in the name of its node, and recorded no caller. It gave the random id
-        # to that caller alone, and MCP lists no tasks, so knowing the id is the only proof that there is.
-        submitted = task.known.task
-        if task.known.is_migrated and submitted.about is None and submitted.by == self._node.name:
-            return submitted.namespace == self.scope.namespace
-        return super()._may_see(task)
 
     async def info(self, id: str) -> TaskInfo:
         status = (await self.task(id)).known

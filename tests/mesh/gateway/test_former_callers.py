@@ -11,15 +11,8 @@ import pytest
 pytest.importorskip("a2a", reason="needs gossamer[a2a]")
 pytest.importorskip("mcp", reason="needs gossamer[mcp]")
 
-from mesh import UnknownTask
-from mesh.base.http.callers import Caller
 from mesh.integrations.a2a.gateway import A2AGateway
-from mesh.integrations.gateway.base.mesh_access import NodeAccess
 from mesh.integrations.gateway.http.outbound import Outbound
-from mesh.integrations.mcp.tool_access import NodeToolAccess
-from mesh.work.tasks.entries import Migrated
-from mesh.work.tasks.extension import TasksExtension
-from mesh.work.tasks.firm_handle import FirmHandle
 from tests.mesh.gateway.agents import ANY
 from tests.mesh.gateway.test_callers import OTHER, OWNER, Client, Mesh, is_unknown
 
@@ -75,31 +68,3 @@ async def test_a_token_without_a_name_continues_its_conversations(tmp_path: Path
         assert await note(owner, "b", "old") == "sales: a b"
         assert await note(owner, "c", "old") == "sales: a b c"
         assert await note(owner, "b", "namesake") == "sales: b"
-
-
-async def test_over_mcp_the_id_opens_a_task_that_the_gateway_of_0_2_has_submitted(monkeypatch) -> None:
-    read = FirmHandle.of
-
-    async def read_as_imported(task):
-        handle = await read(task)
-        handle.known.apply(Migrated())
-        return handle
-
-    async def sees(id: str, access: type[NodeAccess] = NodeToolAccess, namespace: str = "default") -> bool:
-        try:
-            await access.for_caller(mesh.node, Caller("ada", namespace), is_known=True).task(id)
-        except UnknownTask:
-            return False
-        return True
-
-    async with Mesh() as mesh:
-        of_gateway = (await mesh.node.submit("plan", "tea")).id
-        of_member = (await TasksExtension.of(mesh.node).engine.submit("plan", "tea", by="laptop")).id
-        of_a2a_caller = await stored_task(mesh, "bob")
-        assert not await sees(of_gateway)
-        monkeypatch.setattr(FirmHandle, "of", read_as_imported)
-        assert await sees(of_gateway)
-        assert not await sees(of_gateway, namespace="elsewhere")
-        assert not await sees(of_gateway, access=NodeAccess)  # A2A would list it for every caller
-        assert not await sees(of_member)
-        assert not await sees(of_a2a_caller)
