@@ -220,6 +220,7 @@ OLD_PATHS = {
     "mesh.protocol.tellers": "mesh.protocol.frame_sources",
     "mesh.reader": "mesh.base.reader",
     "mesh.records": "mesh.storage.records",
+    "mesh.records.twins": "mesh.storage.records.duplicates",
     "mesh.remote": "mesh.control.client",
     "mesh.runtime": "mesh.core.runtime",
     "mesh.serving": "mesh.core.serving",

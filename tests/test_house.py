@@ -375,6 +375,7 @@ PLAIN_ENGLISH = (
     "mesh/base/values/*",
     "mesh/storage/blobs/*",
     "mesh/observe/tracing/*",
+    "mesh/storage/records/*",
     "mesh/consensus/raft/*",
 )  # add a folder once it passes
 UNUSUAL_WORDS = {  # and what to write instead

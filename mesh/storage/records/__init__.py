@@ -1,7 +1,20 @@
-"""Records: small replicated logs, one for each task, each held by up to three members that it names (its *keepers*).
+"""Records: small replicated logs, one for each task.
 
-A write counts when a majority of the keepers has it. ``log`` has the rules and why they are safe, ``keeper`` applies
-them on one node, ``reader`` and ``writer`` use them from any node, and ``repair`` keeps the copies complete.
+A write counts when a majority of the record's keepers has it. Begin with ``log``, which has the rules and why they are
+safe. ``keeper`` applies them on one node, and ``reader`` and ``writer`` use them from any node. ``records`` creates and
+finds records. ``reconciler`` brings a copy up to date, and ``repair`` replaces keepers.
+
+keeper       A member that stores a copy of the record and votes: an acceptor in Paxos. A record names up to three.
+coordinator  The first keeper that can vote. It begins changes of the keepers. Nodes may disagree on which one it is.
+id, key      The id names the task, and can be used again. The key adds a creation stamp, and names one record.
+line         An entry of the log.
+header       The state of one copy, without its lines.
+head         A summary of the task, which the last writer has put into the header.
+provisional  Written without the promise of a majority. All other lines are *regular*.
+sealed       Ended for good, and kept until it expires. All other records are *open*.
+unverified   Not yet compared with the other keepers. Such a copy does not vote: see ``keeper``.
+doubted      Possibly left over from a record that has continued without this copy: see ``log.is_doubted``.
+present      Alive or only suspected, in this node's view. A present member that can write is *able*.
 """
 
 __all__: list[str] = []

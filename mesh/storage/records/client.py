@@ -5,42 +5,43 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable
 from functools import partial
-from itertools import islice
-from typing import TypeAlias
 
 from mesh.base.errors import Closed, MeshError, NotReached, UnknownMember
 from mesh.storage.batcher import Batcher
-from mesh.storage.records.log import copies_in, is_majority
+from mesh.storage.records.log import Answers, best_of, copies_in, is_majority
 from mesh.storage.records.members import Members
-from mesh.storage.records.wire import Answer, Code, Question, Read, encode
+from mesh.storage.records.wire import Answer, Code, Question, Read, encode, id_of
 from mesh.transport.identity import NodeId
 
-PATIENCE_S = 0.25  # once enough have answered, the others get this long (guess: a busy disk takes 50 ms)
-
-Answers: TypeAlias = dict[bytes, Answer]
+GRACE_S = 0.25  # once enough have answered, the others get this long (guess: a busy disk takes 50 ms)
 
 NOT_SENT = Answer(Code.REFUSED)
 
 
 class Client:
-    """Sends questions to present members only. No call raises what a request raises: that member has no answer."""
+    """Sends questions to present members only. If a request fails, its member has no answer, and nothing is raised."""
 
     def __init__(self, batcher: Batcher[Question, Answer], members: Members) -> None:
-        self._batcher, self.members = batcher, members
+        self._batcher = batcher
+        self.members = members
         self.is_closed = False
 
     def send(self, member: bytes, question: Question, raw: bytes = b"") -> None:
-        """Ask one member if it is present, and ignore its answer."""
-        if (node := self._present(member)) is not None:
+        """Ask one member, and ignore its answer. ``raw`` is the encoded question, if the caller has it."""
+        node = self._node_if_present(member)
+        if node is not None:
             self._batcher.send(node, question, raw)
 
-    def _present(self, member: bytes) -> NodeId | None:
+    def _node_if_present(self, member: bytes) -> NodeId | None:
         peer = self.members.peer(member)
-        return None if self.is_closed or peer is None or not peer.is_present else peer.id
+        if self.is_closed or peer is None or not peer.is_present:
+            return None
+        return peer.id
 
     async def ask(self, member: bytes, question: Question) -> Answer | None:
-        """The answer of one member. Raises ``Closed``."""
-        return (await self.poll((member,), question)).get(member)
+        """Return the answer of one member, if it gives one. Raises ``Closed``."""
+        answers = await self.poll((member,), question)
+        return answers.get(member)
 
     async def poll(
         self,
@@ -48,16 +49,21 @@ class Client:
         question: Question,
         enough: Callable[[Answers], object] | None = None,
         *,
-        patient: bool = False,
+        with_grace: bool = False,
     ) -> Answers:
-        """The answers of all ``members`` that give one, or only those so far once they are ``enough``.
+        """Return the answers of ``members`` when all requests have ended, or as soon as the answers are ``enough``.
 
-        ``patient``: then wait ``PATIENCE_S`` more, unless the others have been late for longer already. A member to
-        which nothing was sent counts as ``REFUSED``. Raises ``Closed``.
+        ``with_grace`` gives the remaining members ``GRACE_S`` more. Raises ``Closed``.
         """
-        raw, poll = encode(question), _Poll(enough, self._is_late if patient else None)
-        asked = [(member, node) for member in members if (node := self._present(member)) is not None]
-        poll.open = [member for member, _ in asked]
+        raw = encode(question)
+        poll = _Poll(enough, self._is_late if with_grace else None)
+        asked = []
+        for member in members:
+            node = self._node_if_present(member)
+            if node is not None:
+                asked.append((member, node))
+                poll.pending.append(member)
+        # A send can fail at once. That would end the poll if the other members were not pending yet.
         for member, node in asked:
             self._batcher.send(node, question, raw, partial(poll.on_answer, member))
         if asked:
@@ -67,58 +73,72 @@ class Client:
         return poll.answers
 
     async def survey(self, key: str, members: Iterable[bytes], *, from_all: bool = False) -> Answers:
-        """The header of a record at ``members``, and at the keepers that the best of their copies names. If that is no
-        majority, the record may have moved, so the members that would keep a new one are asked too.
+        """Read the header of a record from ``members``, and follow it to its current keepers. Raises ``Closed``.
 
-        ``from_all``: wait for all that are present, not only for a majority and a moment more.
+        ``from_all`` waits for all that are present, and not only for a majority and ``GRACE_S``.
         """
         answers: Answers = {}
-        asked = set[bytes]()
+        asked: set[bytes] = set()
 
         def is_enough(new: Answers) -> bool:
-            copies = copies_in(answers | new)
-            return any(each.is_sealed or is_majority(each.config, copies) for each in islice(copies.values(), 1))
+            return _is_conclusive(answers | new)
 
-        while members := [each for each in dict.fromkeys(members) if each not in asked]:
-            asked.update(members)
-            answers |= await self.poll(members, Read(key), None if from_all else is_enough, patient=True)
-            best = next(iter(copies_in(answers).values()), None)
+        while True:
+            unasked = [member for member in dict.fromkeys(members) if member not in asked]
+            if not unasked:
+                return answers
+            asked.update(unasked)
+            answers |= await self.poll(unasked, Read(key), None if from_all else is_enough, with_grace=True)
+            best = best_of(copies_in(answers))
             members = () if best is None else best.config.members
-            if asked.issuperset(members) and (not is_enough({}) or (from_all and len(members) == 1)):
-                members = self.members.place(key.partition("/")[0])
-        return answers
+            if asked.issuperset(members):
+                # A single keeper is its own majority, so no other keeper would show that its copy is outdated.
+                is_unchecked = from_all and len(members) == 1
+                if is_unchecked or not _is_conclusive(answers):
+                    # The record may have moved. Replacements are chosen in the same order as the keepers of a new one.
+                    members = self.members.place(id_of(key))
 
     def _is_late(self, member: bytes) -> bool:
-        return self._batcher.lag_s(NodeId(member)) > PATIENCE_S
+        return self._batcher.lag_s(NodeId(member)) > GRACE_S
+
+
+def _is_conclusive(answers: Answers) -> bool:
+    """Whether the best copy in ``answers`` must have every committed line."""
+    copies = copies_in(answers)
+    best = best_of(copies)
+    return best is not None and (best.is_sealed or is_majority(best.config, copies))
 
 
 class _Poll:
-    """One question under way to several members."""
+    """One question under way to several members. Without ``is_late`` it has no grace period."""
 
-    __slots__ = ("_enough", "_is_late", "_timer", "answers", "done", "open")
+    __slots__ = ("_enough", "_is_late", "_timer", "answers", "done", "pending")
 
     def __init__(self, enough: Callable[[Answers], object] | None, is_late: Callable[[bytes], bool] | None) -> None:
-        self._enough, self._is_late = enough, is_late
+        self._enough = enough
+        self._is_late = is_late
         self._timer: asyncio.TimerHandle | None = None
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self.open: list[bytes] = []
+        self.pending: list[bytes] = []
         self.answers: Answers = {}
 
     def on_answer(self, member: bytes, outcome: Answer | MeshError) -> None:
         if self.done.done():
             return
-        self.open.remove(member)
+        self.pending.remove(member)
         if isinstance(outcome, Answer):
             self.answers[member] = outcome
         elif isinstance(outcome, NotReached | UnknownMember):
+            # This member has stored nothing for certain. After another error it may have, so it gets no answer.
             self.answers[member] = NOT_SENT
-        if not self.open:
+        if not self.pending:
             self._end()
         elif self._timer is None and self._enough is not None and self._enough(self.answers):
-            if self._is_late is None or all(map(self._is_late, self.open)):
+            # A member that is late already gets no grace, or one frozen keeper would delay every poll.
+            if self._is_late is None or all(map(self._is_late, self.pending)):
                 self._end()
             else:
-                self._timer = self.done.get_loop().call_later(PATIENCE_S, self._end)
+                self._timer = self.done.get_loop().call_later(GRACE_S, self._end)
 
     def _end(self) -> None:
         if self._timer is not None:

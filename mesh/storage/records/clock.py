@@ -8,39 +8,51 @@ from contextlib import suppress
 from mesh.base.errors import Closed
 from mesh.core.extension import Context
 from mesh.storage.records.client import Client
+from mesh.storage.records.log import Answers
 from mesh.storage.records.wire import Code, Time
 from mesh.transport.identity import NodeId
 
-VOTERS = 5
+CLOCKS = 5  # that are compared, this node's included
 FRESH_S = 2.0  # the others' clocks are asked again after this long
 AGREED_MS = 1000  # this node's clock counts as right within this distance from the median
 
 
 class SharedClock:
-    """For times that one node writes and another acts on: the ends of timers, ``ttl``, schedules."""
+    """Gives the times that one node writes and another acts on: the ends of timers, ``ttl`` and schedules.
+
+    A wall clock is kept as its *offset* in milliseconds from this node's monotonic clock, which does not jump.
+    """
 
     def __init__(self, context: Context, client: Client) -> None:
-        self._context, self._client = context, client
-        self._offsets: list[int] = []  # of the others' wall clocks from this node's monotonic one, in ms
-        self._agreed: int | None = None  # the offset that a majority of the clocks last showed
-        self._own_then = 0  # and that of this node's wall clock then
-        self._checked: int | None = None  # the same at the last ``check``
+        self._context = context
+        self._client = client
+        self._offsets: list[int] = []  # of the other members
+        self._agreed_offset: int | None = None  # the last median that was beyond dispute
+        self._own_offset_when_agreed = 0
+        self._own_offset_when_checked: int | None = None
         self._asked_at: float | None = None
-        self._asked: object = None  # the members then
+        self._peers_when_asked: object = None
         self._asking = asyncio.Lock()
 
     def check(self) -> None:
-        """Compare this node's clock with the others' at the start and after it has jumped, so that its error is known
-        when the node is alone."""
-        own = self._context.now_ms() - round(self._context.clock() * 1000)
-        is_known = self._checked is not None and abs(own - self._checked) <= AGREED_MS
-        if not is_known and len(self._client.members.present()) > 2:
-            self._checked = own
+        """Compare this node's clock with the others, at the start and after it has jumped.
+
+        This cannot wait until the time is needed, since the node may be alone by then.
+        """
+        own_offset = self._context.now_ms() - self._monotonic_ms()
+        checked = self._own_offset_when_checked
+        is_checked = checked is not None and _agree(own_offset, checked)
+        # It takes three clocks to find out which one is wrong.
+        if not is_checked and len(self._client.members.present()) > 2:
+            self._own_offset_when_checked = own_offset
             self._context.spawn(self._compare(), "clock")
 
     async def _compare(self) -> None:
         with suppress(Closed):
             await self.now_ms()
+
+    def _monotonic_ms(self) -> int:
+        return round(self._context.clock() * 1000)
 
     @property
     def is_confirmed(self) -> bool:
@@ -53,45 +65,72 @@ class SharedClock:
         return not self._asking.locked() and not self._is_stale()
 
     def _is_stale(self) -> bool:
-        context = self._context
-        return self._asked_at is None or context.clock() - self._asked_at > FRESH_S or self._asked is not context.peers
+        is_old = self._asked_at is None or self._context.clock() - self._asked_at > FRESH_S
+        return is_old or self._peers_when_asked is not self._context.peers
 
     async def now_ms(self, not_before: int | None = None) -> int:
-        """The time. It takes a round trip, at most every ``FRESH_S``. Raises ``Closed``.
+        """Return the time. That takes a round trip every ``FRESH_S``, and after members changed. Raises ``Closed``.
 
-        Two clocks cannot outvote each other. Then the one counts that is nearer to what a majority last showed. Without
-        that it is the earlier one that is not before ``not_before``, a time that is known to have passed, or else the
-        one nearer to this node's. A node that is alone corrects its clock by the error that it last had.
+        ``not_before`` is a time that is known to have passed. It helps to choose between clocks that disagree.
         """
-        context = self._context
         if not self.is_fresh:
             async with self._asking:
                 if self._is_stale():
                     await self._ask()
-        own, mono, agreed = context.now_ms(), round(context.clock() * 1000), self._agreed
-        times = sorted([own, *(mono + each for each in self._offsets)])
-        low, high = times[(len(times) - 1) // 2], times[len(times) // 2]
-        found = min(max(own, low), high)
+        own_ms = self._context.now_ms()
+        monotonic_ms = self._monotonic_ms()
+        earliest_offset = None if not_before is None else not_before - AGREED_MS - monotonic_ms
+        shared_ms = monotonic_ms + self._choose_offset(own_ms - monotonic_ms, earliest_offset)
+        # The others' times are off by the delay of their answers, so a sound local clock is the more exact one.
+        return own_ms if _agree(own_ms, shared_ms) else shared_ms
+
+    def _choose_offset(self, own: int, earliest: int | None) -> int:
+        """Return the offset of the clock to trust, and remember it if the clocks agree on it."""
+        agreed = self._agreed_offset
         if not self._offsets:
-            if agreed is not None and abs(own - mono - self._own_then) <= AGREED_MS:
-                found = mono + agreed
-        elif high - low <= AGREED_MS:
-            self._agreed, self._own_then = found - mono, own - mono
-        elif agreed is not None:
-            found = min(low, high, key=lambda each: abs(each - mono - agreed))
-        elif not_before is not None and high >= not_before - AGREED_MS:
-            found = low if low >= not_before - AGREED_MS else high
-        return own if abs(own - found) <= AGREED_MS else found
+            # A node that is alone still has the error that it last had, unless its clock was set since.
+            if agreed is not None and _agree(own, self._own_offset_when_agreed):
+                return agreed
+            return own
+        offsets = sorted([own, *self._offsets])
+        low_median = offsets[(len(offsets) - 1) // 2]
+        high_median = offsets[len(offsets) // 2]
+        nearest_to_own = min(max(own, low_median), high_median)
+        if _agree(low_median, high_median):
+            self._agreed_offset = nearest_to_own
+            self._own_offset_when_agreed = own
+            return nearest_to_own
+        # Two halves cannot outvote each other, so earlier knowledge decides.
+        if agreed is not None:
+            return min(low_median, high_median, key=lambda offset: abs(offset - agreed))
+        # Of two possible times the earlier one is safer: a timer that has fired too soon cannot be taken back.
+        if earliest is not None and high_median >= earliest:
+            return low_median if low_median >= earliest else high_median
+        return nearest_to_own
 
     async def _ask(self) -> None:
-        members, began, self._asked = self._client.members, self._context.clock(), self._context.peers
-        others = [NodeId(each) for each in members.present() if each != members.me]
-        others.sort(key=lambda each: (not self._context.is_linked(each), each))  # else all would dial the same four
-        voters = [*map(bytes, others[: VOTERS - 1])]
-        answers = await self._client.poll(voters, Time(), lambda got: 2 * len(got) >= len(voters), patient=True)
-        self._asked_at = self._context.clock()
-        if self._asked_at - began > FRESH_S:  # the answers may be old, as after a freeze
-            self._asked_at, self._offsets = None, []
+        members = self._client.members
+        began = self._context.clock()
+        self._peers_when_asked = self._context.peers
+        others = [NodeId(member) for member in members.present() if member != members.me]
+        # Neighbours come first, or all nodes would dial the same four.
+        others.sort(key=lambda node: (not self._context.is_linked(node), node))
+        asked = [bytes(node) for node in others[: CLOCKS - 1]]
+
+        def is_majority_with_own(answers: Answers) -> bool:
+            return 2 * len(answers) >= len(asked)
+
+        answers = await self._client.poll(asked, Time(), is_majority_with_own, with_grace=True)
+        now = self._context.clock()
+        if now - began > FRESH_S:
+            # The answers may be old, as after a freeze. All other clocks would then seem to be behind.
+            self._asked_at = None
+            self._offsets = []
             return
-        mono = round(self._asked_at * 1000)
-        self._offsets = [each.ms - mono for each in answers.values() if each.code is Code.DONE]
+        self._asked_at = now
+        monotonic_ms = round(now * 1000)
+        self._offsets = [answer.ms - monotonic_ms for answer in answers.values() if answer.code is Code.DONE]
+
+
+def _agree(one_ms: int, other_ms: int) -> bool:
+    return abs(one_ms - other_ms) <= AGREED_MS

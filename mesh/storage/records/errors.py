@@ -21,14 +21,16 @@ class NoQuorum(KeepersUnreachable):
     def __init__(
         self, record: str, missing: Mapping[NodeId, str], what: str, *, may_take_effect: bool, are_full: bool = False
     ) -> None:
-        """``missing``: a few words for each node, beginning with its name. ``are_full``: their disks."""
+        """``missing`` has the name of each node with the cause. ``are_full`` means that all their disks are full."""
         remedy = "Try again when they are back, or run `gossamer retire NAME` for a member that is lost for good"
         if are_full:
             remedy = "Free space on the disk, and try again"
         outcome = "It may still take effect" if may_take_effect else "Nothing changed"
         cause = ", ".join(missing.values()) or "they have just restarted, are slow, or are busy with other writers"
         MeshError.__init__(self, f"{what} needs a majority of the keepers of {record}: {cause}. {outcome}. {remedy}")
-        self.record, self.nodes, self.may_take_effect = record, tuple(missing), may_take_effect
+        self.record = record
+        self.nodes = tuple(missing)
+        self.may_take_effect = may_take_effect
         self.missing = tuple(missing.values())
 
 

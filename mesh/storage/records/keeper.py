@@ -1,7 +1,8 @@
 """One node's copies of records: answers questions about them, by the rules in ``log``.
 
-A copy is *unverified* until this node has compared it with the other keepers (``repair``): after a start, since the
-disk may be a restored backup that has forgotten its votes, and after it was fetched. An unverified copy does not vote.
+A copy is *unverified* until this node has compared it with the other keepers (``reconciler``), and does not vote.
+All open copies are unverified after a start, since the disk may be a restored backup that has forgotten its votes. So
+is a copy that was fetched anew, or that got other keepers by a fetch.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
+from typing import Protocol
 
 from msgspec.structs import replace
 
@@ -48,45 +50,61 @@ from mesh.storage.records.wire import (
     Time,
     Watch,
     Withdraw,
+    id_of,
 )
 from mesh.transport.identity import NodeId
 
 FOUND_MAX = 4  # headers in the answer to a ``Find``
-SKIPPED_PART_BYTES = 4 << 10  # what a part counts that is left out: it is still read from disk, so a page has few
+SKIPPED_PART_BYTES = 4 << 10  # a part that is left out is still read from disk, so it counts this much in a page
 DISKLESS_BYTES_MAX = 64 << 20  # the limit on a node that keeps its records in memory
 EVICTS_FROM = 0.5  # of its limit: a keeper that holds more may have evicted sealed records
 UNSYNCED = (Commit, Changed, Time, Stays)  # questions whose answers do not wait for the disk
-DONE, REFUSED, LATER = Answer(Code.DONE), Answer(Code.REFUSED), Answer(Code.LATER)
+
+DONE = Answer(Code.DONE)
+REFUSED = Answer(Code.REFUSED)
+LATER = Answer(Code.LATER)
 
 log = logging.getLogger("gossamer.records")
 
 
 def bytes_max_of(context: Context) -> int:
-    """How much the sealed records of this node may take."""
+    """Return how many bytes the sealed records of this node may take."""
     limit = context.config.state.finished_tasks_bytes_max
     return limit if context.peers[context.id].has_disk else min(limit, DISKLESS_BYTES_MAX)
 
 
+class Compare(Protocol):
+    """The signature of ``Repair.compare``."""
+
+    def __call__(self, key: str, members: Sequence[bytes] = (), is_new: bool = False) -> None: ...
+
+
 class Keeper:
-    """Answers questions in the order in which they come, and only when what they changed is on disk."""
+    """The acceptor of Paxos. It answers questions in the order in which they come."""
 
     def __init__(
         self, context: Context, store: Store, members: Members, watches: Watches, has_old: Callable[[], bool]
     ) -> None:
-        self._context, self._members, self._watches, self._has_old = context, members, watches, has_old
+        self._context = context
+        self._members = members
+        self._watches = watches
+        self._has_old = has_old
         self.store = RecordStore(store, self._on_written, self._on_fault)
         self.on_change: Callable[[str], object] = lambda key: None  # a copy changed on disk, or was removed
-        self.on_verified: Callable[[str], object] = lambda key: None  # or it was compared, and may still be unverified
-        self.on_behind: Callable[[str, Sequence[bytes], bool], object] = lambda key, members, is_new: None
-        self.on_wanted: Callable[[str], object] = lambda key: None  # this node will become a keeper of its copy
+        self.on_status: Callable[[str], object] = lambda key: None  # a copy was loaded, or may have been verified
+        self.on_behind: Compare = lambda key, members=(), is_new=False: None  # a copy is missing, or may lack lines
+        self.on_learner: Callable[[str], object] = lambda key: None  # this node will become a keeper of its copy
         self.on_twin: Callable[[str], object] = lambda id: None  # it has fetched a second record under one id
         self.unverified: set[str] = set()
         self.doubted: set[str] = set()  # see ``log.is_doubted``
-        self.damaged: dict[str, int] = {}  # a line of each of these cannot be read
-        self.fresh: set[str] = set()  # records whose first ballot this node may still grant
-        self.fault: StorageFault | None = None  # why the last commit failed, until one succeeds
-        self.is_leaving = False  # it has handed over what it could, and takes no more
-        self._turn = asyncio.Lock()
+        self.damaged: dict[str, int] = {}  # by key, the number of a line that cannot be read
+        # The records whose first ballot this node may still grant. A grant is not written to disk, so this set is not
+        # either: after a restart the ballot could be granted twice.
+        self.fresh: set[str] = set()
+        self.fault: StorageFault | None = None  # why the last write to disk failed, until one succeeds
+        self.has_handed_over = False  # it takes no more records, since they would stay on this node
+        # Reading a line may wait for the disk. No other change may come between a check and the write that it allows.
+        self._lock = asyncio.Lock()
         self.loaded = asyncio.Event()
 
     async def load(self) -> None:
@@ -94,38 +112,46 @@ class Keeper:
         await self.store.load()
         self.unverified.update(self.store.open)
         self.loaded.set()
-        for key in [*self.store.open]:
-            self.on_verified(key)
+        for key in list(self.store.open):
+            self.on_status(key)
 
     @asynccontextmanager
-    async def turn(self) -> AsyncIterator[None]:
-        """Change copies in this block, and leave it when that is on disk. Raises ``StorageFault``."""
-        async with self._turn:
+    async def changing(self) -> AsyncIterator[None]:
+        """Hold the lock for a block that changes copies, then wait until they are on disk. Raises ``StorageFault``."""
+        async with self._lock:
             if self.fault is not None:
                 raise self.fault
             yield
         await self.store.buffer.written()
 
     def may_continue(self, key: str) -> bool:
-        """Whether a task may go on from this copy, with a majority or after the wait of a minority."""
-        is_new = key in self.unverified and self._context.clock() - self._context.began < UNKNOWN_S
-        return not is_new and key not in self.doubted
+        """Whether a task may continue from this copy, with a majority or after the wait of a minority."""
+        # The task may have ended while this node was down. The wait has a limit, since a minority cannot verify a copy.
+        awaits_verification = key in self.unverified and self._context.clock() - self._context.began < UNKNOWN_S
+        return not awaits_verification and key not in self.doubted
 
     async def ask(self, questions: list[Question], asker: NodeId) -> list[Answer]:
-        """Their answers. Raises ``StorageFault`` if writing failed: it is then unknown what was stored."""
+        """Answer ``questions``. Raises ``StorageFault`` if writing failed: it is then unknown what was stored."""
         await self.loaded.wait()
-        answers, budget = [], PAGE_BYTES_MAX
-        async with self._turn:
-            for each in questions:
-                if isinstance(each, Read):
-                    answer = LATER if budget <= 0 and each.after >= 0 else await self.read(each, asker)
-                    budget -= sum([len(line.body) + LINE_OVERHEAD_BYTES for line in answer.lines])
+        answers = []
+        free_bytes = PAGE_BYTES_MAX
+        async with self._lock:
+            for question in questions:
+                if not isinstance(question, Read):
+                    answer = await self._answer(question, asker)
+                elif free_bytes <= 0 and question.after >= 0:
+                    answer = LATER
                 else:
-                    answer = await self._answer(each, asker)
+                    answer = await self.read(question, asker)
+                    for line in answer.lines:
+                        free_bytes -= len(line.body) + LINE_OVERHEAD_BYTES
                 answers.append(answer)
-        if all(isinstance(each, UNSYNCED) for each in questions):
-            self.store.buffer.flush()  # what is committed stays so, whether this disk learns it or not
+        if all(isinstance(question, UNSYNCED) for question in questions):
+            # What is committed stays so, whether this disk learns it or not.
+            self.store.buffer.flush()
         else:
+            # The asker counts on a promise or an accepted line, so it must survive a crash. The lock is free by now,
+            # so that the questions of many askers share one write.
             await self.store.buffer.written()
         return answers
 
@@ -137,119 +163,144 @@ class Keeper:
             case Time():
                 return Answer(Code.DONE, ms=self._context.now_ms())
             case Stays():
-                return REFUSED if self._members.is_stopping(self._members.me) else DONE
-            case Lacks() if question.is_refill and not self.store.index.is_counted:
-                return LATER
+                return REFUSED if self._is_stopping() else DONE
             case Lacks():
-                if self._members.is_stopping(self._members.me):
-                    return REFUSED
-                return Answer(Code.DONE, lacking=await self._lacking(question))
+                return await self._on_lacks(question)
             case Find():
-                return await self._find(question.id)
+                return await self._on_find(question.id)
             case _ if self.fault is not None:
+                # All of the remaining questions lead to a write.
                 return REFUSED
             case Create():
-                return await self._create(question)
+                return await self._on_create(question)
             case Offer():
-                return await self._take(question, asker)
+                return await self._on_offer(question, asker)
         assert not isinstance(question, Read)
         row = await self.store.row(question.key)
         if isinstance(question, Fetch):
-            if self.is_leaving or (question.is_new and self._members.is_stopping(self._members.me)):
-                return REFUSED
-            is_verified = row is not None and question.key not in self.unverified
-            if is_verified and question.is_new:
-                self.on_wanted(question.key)
-            else:
-                self.on_behind(question.key, question.members, question.is_new)
-            return Answer(Code.DONE if is_verified else Code.UNVERIFIED)
+            return self._on_fetch(row, question)
         if row is None:
             return Answer(Code.GONE if self.store.was_removed(question.key) else Code.MISSING)
         match question:
             case Append():
-                return await self._append(row, question)
+                return await self._on_append(row, question)
             case Commit():
-                return await self._commit(row, question)
+                return await self._on_commit(row, question)
             case Claim():
-                return self._promise(row, question.ballot)
+                return self._on_claim(row, question.ballot)
             case Note():
-                return self._note(row, question)
+                return self._on_note(row, question)
             case Withdraw():
                 self.store.remove(row)
                 return DONE
 
+    def _is_stopping(self) -> bool:
+        return self._members.is_stopping(self._members.me)
+
     # -- reading -----------------------------------------------------------------------------------------------------
 
     async def read(self, question: Read, asker: NodeId | None = None) -> Answer:
-        """The answer to a ``Read``, from memory: a reader on this node need not wait for its turn."""
+        """Answer a ``Read``. A reader on this node calls it directly, and waits neither for the lock nor for writes."""
         await self.loaded.wait()
-        key, after = question.key, question.after
+        key = question.key
         row = await self.store.row(key)
-        if row is None and key in self.store.unreadable:
-            return Answer(Code.DAMAGED)
         if row is None:
-            if self.store.was_removed(key):
-                return Answer(Code.GONE)
-            twins = await self.store.find(key.partition("/")[0])  # also one that has ended: its copy must not run too
-            return Answer(Code.OTHER if any(each.key != key for each in twins) else Code.MISSING)
+            return Answer(await self._why_absent(key))
         header = row.header
         if question.watch and asker is not None and not header.is_sealed:
             self._watches.add_remote(key, bytes(asker), question.watch)
         code = Code.UNVERIFIED if key in self.unverified else Code.DONE
-        keep_ms = header.until_ms and max(1, header.until_ms - self._context.now_ms())
-        if not 0 <= after <= header.seq:
+        keep_ms = self.keep_ms(header) if header.is_sealed else 0
+        if not 0 <= question.after <= header.seq:
             return Answer(code, header, ms=keep_ms)
-        term, lines, size = None, list[Line](), 0
+        last = min(question.last or header.seq, header.seq)
+        term = None
+        lines: list[Line] = []
+        page_bytes = 0
         try:
-            term = await self._term(row, after)
-            for seq in range(after + 1, min(question.last or header.seq, header.seq) + 1):
+            term = await self._term(row, question.after)
+            for seq in range(question.after + 1, last + 1):
                 line = await self._line(row, seq)
                 if line.kind is Kind.PART and not question.with_parts:
                     line = Line(line.term, Kind.PART)
-                    size += SKIPPED_PART_BYTES
-                size += len(line.body) + LINE_OVERHEAD_BYTES
-                if size > PAGE_BYTES_MAX:
+                    page_bytes += SKIPPED_PART_BYTES
+                page_bytes += len(line.body) + LINE_OVERHEAD_BYTES
+                if page_bytes > PAGE_BYTES_MAX:
                     break
                 lines.append(line)
         except StorageFault:
+            # The lines before a damaged one are still sent, since they may be the damaged ones on other keepers.
             if not lines:
                 return Answer(Code.DAMAGED, header)
         return Answer(code, header, term, lines, keep_ms)
 
-    async def _find(self, id: str) -> Answer:
-        store = self.store
-        found = (await store.find(id))[-FOUND_MAX:]
-        is_damaged = not found and any(each.startswith(f"{id}/") for each in store.unreadable)
-        voters = self._context.voters() if store.heirs else ()
-        heirs = tuple(each for each in store.heirs if each in voters) if store.heirs or store.was_used else None
-        return Answer(Code.DAMAGED if is_damaged else Code.DONE, found=found, has_old=self._has_old(), heirs=heirs)
+    def keep_ms(self, sealed: Header) -> int:
+        """Return for how long this node still keeps a sealed record. Nodes exchange durations, since clocks differ."""
+        # The receiver would take 0 for an open record.
+        return max(1, sealed.until_ms - self._context.now_ms())
+
+    async def _why_absent(self, key: str) -> Code:
+        # This comes first: ``was_removed`` has false positives, and ``GONE`` can make other keepers drop sound copies.
+        if key in self.store.unreadable:
+            return Code.DAMAGED
+        if self.store.was_removed(key):
+            return Code.GONE
+        # Sealed records count too. Otherwise the loser of a race for the id would run once the winner has ended.
+        same_id = await self.store.find(id_of(key))
+        return Code.OTHER if any(header.key != key for header in same_id) else Code.MISSING
+
+    async def _on_find(self, id: str) -> Answer:
+        found = await self.store.find(id)
+        # If a damaged record passed for none, its task could be submitted again.
+        is_damaged = not found and any(key.startswith(f"{id}/") for key in self.store.unreadable)
+        code = Code.DAMAGED if is_damaged else Code.DONE
+        return Answer(code, found=found[-FOUND_MAX:], has_old=self._has_old(), successors=self._successors())
+
+    def _successors(self) -> tuple[bytes, ...] | None:
+        """Return the members that may have the only copies of what this node handed over when it stopped."""
+        if self.store.successors:
+            # A member that no longer counts, such as a retired one, would be waited for without end.
+            voters = self._context.voters()
+            return tuple(member for member in self.store.successors if member in voters)
+        # An empty tuple vouches that nothing is missing. A node that never kept a record cannot know that.
+        return () if self.store.was_used else None
 
     async def _line(self, row: Row, seq: int) -> Line:
+        """Return one line. If it is damaged, begin its repair and raise ``StorageFault``."""
         try:
             return await self.store.line(row, seq)
         except StorageFault as fault:
-            if self.damaged.get(row.header.key) != seq:
+            key = row.header.key
+            if self.damaged.get(key) != seq:
                 log.warning("%s; it is fetched from another keeper", fault)
-            self.damaged[row.header.key] = seq
-            self.on_behind(row.header.key, (), False)
+            self.damaged[key] = seq
+            self.on_behind(key)
             raise
 
     async def _term(self, row: Row, seq: int) -> Term:
         if seq == row.header.seq:
             return row.header.term
-        return (await self._line(row, seq)).term if seq else CREATED
+        if seq == 0:
+            return CREATED
+        line = await self._line(row, seq)
+        return line.term
 
     # -- writing -----------------------------------------------------------------------------------------------------
 
-    async def _create(self, new: Create) -> Answer:
+    async def _on_create(self, new: Create) -> Answer:
+        # A question can arrive twice. It must not reset the copy, or make the first ballot available again.
         if await self.store.row(new.key) is not None:
             return DONE
-        if self.is_leaving:
+        if self.has_handed_over:
             return REFUSED
+        # A late repeat would run a task again that has ended and was forgotten. A first attempt is not checked, since
+        # ``was_removed`` has false positives.
         if new.is_repeat and self.store.was_removed(new.key):
             return Answer(Code.GONE)
         header = Header(new.key, new.config)
         if new.is_unique:
+            # A keeper votes for one record under an id, so that only one can get a majority of these keepers. This one
+            # may still lose, so its writer gets no first ballot, and has to claim.
             if await self.store.find(header.id):
                 return Answer(Code.OTHER)
         elif new.config.keepers[0] == self._members.me:
@@ -257,95 +308,135 @@ class Keeper:
         self.store.put(None, extended(header, new.lines, new.head), new.lines)
         return DONE
 
-    def _promise(self, row: Row, ballot: int) -> Answer:
+    def _on_claim(self, row: Row, ballot: int) -> Answer:
         header = row.header
+        # An equal ballot is refused too. Two writers can pick the same one, and only one may get a majority for it.
         if header.is_sealed or ballot <= header.promised:
             return Answer(Code.FENCED, header)
+        # The writer relies on this copy to have every line that this keeper has accepted. A backup may lack some.
         if header.key in self.unverified:
             return Answer(Code.UNVERIFIED, header)
-        return Answer(Code.DONE, self.store.put(row, replace(header, promised=ballot)).header)
+        row = self.store.put(row, replace(header, promised=ballot))
+        return Answer(Code.DONE, row.header)
 
-    async def _append(self, row: Row, new: Append) -> Answer:
-        key = new.key
-        code = refusal(row.header, new, is_verified=key not in self.unverified)
-        if code is None and new.lines[0].term[2] and not self.may_continue(key):
-            code = Code.UNVERIFIED
-        if code is None and await self.extend(row, new.after, new.after_term, new.lines, new.head) is None:
-            self.on_behind(key, (), False)
-            code = Code.BEHIND
-        return DONE if code is None else Answer(code)
+    async def _on_append(self, row: Row, new: Append) -> Answer:
+        code = refusal(row.header, new, is_verified=new.key not in self.unverified)
+        if code is not None:
+            return Answer(code)
+        # One keeper is enough for a provisional writer, so no other would stop it from continuing an outdated copy.
+        if new.lines[0].term.is_provisional and not self.may_continue(new.key):
+            return Answer(Code.UNVERIFIED)
+        if await self.extend(row, new.after, new.after_term, new.lines, new.head) is None:
+            # Unlike a leader in Raft, a writer holds no log to send earlier lines from.
+            self.on_behind(new.key)
+            return Answer(Code.BEHIND)
+        return DONE
 
     async def extend(self, row: Row, after: int, after_term: Term, lines: Sequence[Line], head: bytes) -> Row | None:
-        """Put ``lines`` behind the line ``after``; None unless that has ``after_term`` here. Call it in a turn.
+        """Put ``lines`` after the line ``after``. The first one that differs replaces the rest of the log.
 
-        Equal terms at one number mean equal logs up to there. Lines that are already there stay, with all behind them,
-        so a late repeat removes nothing. The first line that differs replaces the rest of the log.
+        Return the new copy, or None unless the line ``after`` has ``after_term`` here. Call it within ``changing``.
         """
         try:
+            # Equal terms at one number mean equal logs up to there (Raft, section 5.3). This check keeps that true.
             if after > row.header.seq or await self._term(row, after) != after_term:
                 return None
+            # Lines that are already here are skipped, or a late repeat would remove accepted lines that follow them.
             while lines and after < row.header.seq and await self._term(row, after + 1) == lines[0].term:
-                after, after_term, lines = after + 1, lines[0].term, lines[1:]
+                after += 1
+                after_term = lines[0].term
+                lines = lines[1:]
         except StorageFault:
             return None
         if not lines:
             return row
         if after < row.header.seq:
             row = self.store.put(row, truncated(row.header, after, after_term))
-            await self.store.buffer.written()  # else a crash could leave the old header with some of the new lines
+            # Otherwise a crash could leave the old header with some of the new lines.
+            await self.store.buffer.written()
         return self.store.put(row, extended(row.header, lines, head), lines)
 
-    async def _commit(self, row: Row, new: Commit) -> Answer:
+    async def _on_commit(self, row: Row, new: Commit) -> Answer:
         header = row.header
         if header.is_sealed:
             return DONE
+        # This keeper need not be part of the majority. Its line of that number may be that of another writer.
         try:
             has_line = new.seq <= header.seq and await self._term(row, new.seq) == new.term
         except StorageFault:
             has_line = False
         if not has_line:
-            self.on_behind(new.key, (), False)
+            self.on_behind(new.key)
             return Answer(Code.BEHIND)
         self.commit(row, new.seq, new.keep_ms)
         return DONE
 
-    def commit(self, row: Row, seq: int, keep_ms: int) -> None:
-        """The lines up to ``seq`` are final; with ``keep_ms`` no others will count. Call it in a turn."""
+    def commit(self, row: Row, seq: int, keep_ms: int = 0) -> None:
+        """Mark the lines up to ``seq`` as final. ``keep_ms`` above 0 seals the record. Call it within ``changing``."""
         header = row.header
-        if keep_ms or seq > header.committed:
-            until_ms = keep_ms and self._context.now_ms() + keep_ms
-            row = self.store.put(row, replace(header, committed=max(seq, header.committed), until_ms=until_ms))
-            self._watches.fire(header.key, Watch.COMMIT, row if keep_ms and row.lines else None)
+        if not keep_ms and seq <= header.committed:
+            return
+        until_ms = self._context.now_ms() + keep_ms if keep_ms else 0
+        row = self.store.put(row, replace(header, committed=max(seq, header.committed), until_ms=until_ms))
+        whole_record = row if keep_ms and row.lines else None
+        # Readers need not wait for this disk, since the lines are on those of a majority.
+        self._watches.fire(header.key, Watch.COMMIT, whole_record)
 
-    def _note(self, row: Row, note: Note) -> Answer:
+    def _on_note(self, row: Row, note: Note) -> Answer:
         notes = row.header.notes
         if note.name not in notes:
             notes = {**notes, note.name: note.body}
-            if sum(len(name) + len(body) for name, body in notes.items()) > NOTES_BYTES_MAX:
+            notes_bytes = sum(len(name) + len(body) for name, body in notes.items())
+            if notes_bytes > NOTES_BYTES_MAX:
                 return Answer(Code.REFUSED, row.header)
             row = self.store.put(row, replace(row.header, notes=notes))
         return Answer(Code.DONE, row.header)
 
-    async def _lacking(self, question: Lacks) -> list[int]:
-        index, names = self.store.index, question.names
-        if question.is_refill and index.size > EVICTS_FROM * bytes_max_of(self._context) and (oldest := index.oldest()):
-            names = [each for each in names if each <= oldest[0][0]]  # it would evict the others again
-        return await index.lacking(names) if names else []
+    # -- taking copies from other members ----------------------------------------------------------------------------
 
-    async def _take(self, offer: Offer, asker: NodeId) -> Answer:
-        """Keep a sealed record that another member hands over."""
-        theirs = offer.row.header
-        row = await self.store.row(theirs.key)
+    def _on_fetch(self, row: Row | None, fetch: Fetch) -> Answer:
+        # A node that is stopping still catches up on its own records, since moving them may need its vote.
+        if self.has_handed_over or (fetch.is_new and self._is_stopping()):
+            return REFUSED
+        is_verified = row is not None and fetch.key not in self.unverified
+        if is_verified and fetch.is_new:
+            self.on_learner(fetch.key)
+        else:
+            self.on_behind(fetch.key, fetch.members, fetch.is_new)
+        return Answer(Code.DONE if is_verified else Code.UNVERIFIED)
+
+    async def _on_lacks(self, question: Lacks) -> Answer:
+        index = self.store.index
+        if question.is_refill and not index.is_counted:
+            return LATER
+        # The asker would rely on copies that are about to leave.
+        if self._is_stopping():
+            return REFUSED
+        names = question.names
+        if question.is_refill and index.size > EVICTS_FROM * bytes_max_of(self._context):
+            oldest = index.oldest()
+            if oldest:
+                # Records that are older than all here would only be evicted again. Older ones have greater names.
+                oldest_name, _ = oldest[0]
+                names = [name for name in names if name <= oldest_name]
+        lacking = await index.lacking(names) if names else []
+        return Answer(Code.DONE, lacking=lacking)
+
+    async def _on_offer(self, offer: Offer, asker: NodeId) -> Answer:
+        offered = offer.row.header
+        row = await self.store.row(offered.key)
         if row is not None and row.header.is_sealed:
-            if row.header.config.keepers != theirs.config.keepers:
-                self.store.put(row, replace(row.header, config=theirs.config))
+            if row.header.config.keepers != offered.config.keepers:
+                self.store.put(row, replace(row.header, config=offered.config))
             return DONE
-        if self._members.is_stopping(self._members.me):
+        if self._is_stopping():
             return REFUSED
         if row is None and offer.row.lines:
-            self.store.put(None, replace(theirs, until_ms=self._context.now_ms() + offer.keep_ms), offer.row.lines)
+            until_ms = self._context.now_ms() + offer.keep_ms
+            self.store.put(None, replace(offered, until_ms=until_ms), offer.row.lines)
             return DONE
-        self.on_behind(theirs.key, (bytes(asker),), True)
+        # A large record comes without its lines, and an open copy here may have lines that must be replaced.
+        self.on_behind(offered.key, (bytes(asker),), is_new=True)
         return Answer(Code.BEHIND)
 
     # -- the disk ----------------------------------------------------------------------------------------------------
@@ -358,18 +449,20 @@ class Keeper:
                 self.doubted.discard(key)
             if row is None or row.header.promised:
                 self.fresh.discard(key)
-            if key in self._watches:  # without all keepers an end may never be committed
-                is_whole = row is not None and self._members.are_able(row.header.config.keepers)
-                self._watches.fire(key, Watch.CHANGE if is_whole else Watch.COMMIT)
+            if key in self._watches:
+                # Without all keepers an end may never be committed, so readers that wait for a commit are woken too.
+                has_all_keepers = row is not None and self._members.are_able(row.header.config.keepers)
+                self._watches.fire(key, Watch.CHANGE if has_all_keepers else Watch.COMMIT)
             self.on_change(key)
 
     def _on_fault(self, fault: StorageFault) -> None:
         self.fault = fault
+        # The failed write may have held the creation of these records, or a promise for them.
         self.fresh.clear()
         self._context.announce("full")
 
     async def try_disk(self) -> None:
-        """After a fault: take writes again if the disk does. Raises ``StorageFault``."""
+        """Accept writes again if the disk works after a fault. Raises ``StorageFault`` if it does not."""
         await self.store.probe()
         self.fault = None
         self._context.announce("")

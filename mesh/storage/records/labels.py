@@ -11,31 +11,27 @@ from mesh.storage.records.wire import Number
 
 
 class Label(Struct, frozen=True, gc=False):
-    """The keys of a head that lists filter by. ``at_ms`` and ``ended_ms``: when its task was submitted, and ended."""
+    """The keys of a head that lists filter by. A head is a map, so these names are stored bytes."""
 
     name: str = ""
     namespace: str = ""
     state: str = ""
-    at_ms: int = 0
+    at_ms: int = 0  # when the task was submitted
     ended_ms: int | None = None
     question: str | None = None
 
 
 class Query(Struct, array_like=True, frozen=True, gc=False):
-    """Which records a list has: the newest ``limit`` of those that match. Empty filters match all.
-
-    ``prefix``: of the id. ``with_sealed``: False if no sealed record can match, so the disk need not be read.
-    ``is_asking``: only tasks with an open question.
-    """
+    """Selects the newest ``limit`` of the records that match. Empty filters match all."""
 
     name: str | None = None
     namespace: str | None = None
     states: tuple[str, ...] = ()
     since_ms: int | None = None
-    limit: Number = 0
-    prefix: Annotated[str, Meta(pattern=r"^[^/]{0,128}\Z")] = ""
-    with_sealed: bool = True
-    is_asking: bool = False
+    limit: Number = 0  # 0 means no limit
+    prefix: Annotated[str, Meta(pattern=r"^[^/]{0,128}\Z")] = ""  # of the id
+    with_sealed: bool = True  # False if no sealed record can match, so the disk need not be read
+    is_asking: bool = False  # only tasks with an open question
 
     def matches(self, key: str, name: str, namespace: str, state: str, at_ms: int, question: str | None = None) -> bool:
         """Whether a record with this key and label passes the filters."""
@@ -54,7 +50,7 @@ decode_query = msgspec.msgpack.Decoder(Query).decode
 
 
 def label_of(head: bytes) -> Label:
-    """The label in a head; an empty one if the head has another form."""
+    """Return the label in a head, or an empty one if the head has another form."""
     try:
         return _decode_label(head)
     except msgspec.DecodeError:

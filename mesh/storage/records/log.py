@@ -10,18 +10,22 @@ Source: Raft (Ongaro and Ousterhout 2014, sections 5 and 6), with three differen
    writer only, so the first keeper grants it, once.
 3. Without a majority a writer may add *provisional* lines. They only ever extend a log, and they do not raise its
    rank above a log with a later regular line. So they cannot displace a committed line. They become regular when a
-   writer with a majority continues behind them.
+   writer with a majority continues after them.
 
-Keepers change by joint consensus. A change takes effect with its line, and is undone with it.
+Keepers change by joint consensus. A change takes effect with its line, and is undone with it. ``repair`` has the
+three cases in which keepers change without a majority.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import TypeAlias
 
+from msgspec import Struct
 from msgspec.structs import replace
 
 from mesh.storage.records.wire import (
+    CREATED,
     LINE_OVERHEAD_BYTES,
     PAGE_BYTES_MAX,
     Answer,
@@ -33,128 +37,228 @@ from mesh.storage.records.wire import (
     Line,
     Term,
     decode_config,
+    regular_term,
 )
 
-NONCE_BITS = 16  # the low bits of a ballot and of a birth are random, so that two writers rarely pick the same one
-GRANTED = 1 << NONCE_BITS  # the first ballot
+NONCE_BITS = 16  # the low bits of a ballot and of a creation stamp are random, so two nodes rarely pick the same one
+FIRST_TERM = regular_term(1 << NONCE_BITS)  # of the writer to which the first keeper has granted the first ballot
 
-LACKING = frozenset({Code.MISSING, Code.GONE, Code.OTHER})
+LACKING = frozenset({Code.MISSING, Code.GONE, Code.OTHER})  # the answers of a keeper that has no copy
 
-Rank = tuple[bool, int, int, int, int]
+Answers: TypeAlias = dict[bytes, Answer]  # by member
+
+
+class Rank(Struct, frozen=True, order=True, gc=False):
+    """Orders the copies of a record, field by field. The greater one is the better one."""
+
+    # A record is sealed only after its end is committed, so no open copy has a line that counts beyond it.
+    is_sealed: bool
+    # The last regular line decides, as in Raft (section 5.4.1). If provisional lines counted here, a minority could
+    # outrank a committed line merely by writing more.
+    regular_ballot: int
+    regular_seq: int
+    # Provisional lines only break ties. Every node must prefer the same branch, or the copies would not converge.
+    fork_ballot: int
+    seq: int
 
 
 def rank(header: Header) -> Rank:
-    """Of two copies the one with the greater rank is the better one."""
     ballot, fork_seq, fork_ballot = header.term
-    return header.until_ms > 0, ballot, fork_seq if fork_ballot else header.seq, fork_ballot, header.seq
+    regular_seq = fork_seq if fork_ballot else header.seq
+    return Rank(header.is_sealed, ballot, regular_seq, fork_ballot, header.seq)
+
+
+def progress(header: Header) -> tuple[Rank, int]:
+    """Return a sort key that orders copies by rank, and equal logs by how much is known to be committed."""
+    return rank(header), header.committed
 
 
 def birth_of(key: str) -> int:
-    """When the record under ``key`` was created, by the clock of its creator, with random low bits."""
+    """Return the creation stamp in ``key``: milliseconds by the creator's clock, followed by ``NONCE_BITS``."""
     return int(key.partition("/")[2], 16)
 
 
 def next_ballot(headers: Collection[Header], nonce: int) -> int:
-    """A ballot above all that these copies have seen, and above the first one."""
-    highest = max([GRANTED, *(max(each.promised, each.term[0], each.term[2]) for each in headers)])
-    return ((highest >> NONCE_BITS) + 1) << NONCE_BITS | nonce
+    """Return a ballot above all that these copies have seen."""
+    # The first ballot is granted without a write, so it may be in use although no copy shows it.
+    highest = FIRST_TERM.ballot
+    for header in headers:
+        highest = max(highest, header.promised, header.term.ballot, header.term.fork_ballot)
+    counter = (highest >> NONCE_BITS) + 1
+    return counter << NONCE_BITS | nonce
 
 
 def provisional_term(header: Header, ballot: int) -> Term:
-    """The term of a provisional writer that continues this copy."""
-    _, regular_ballot, regular_seq, _, _ = rank(header)
-    return regular_ballot, regular_seq, ballot
+    """Return the term of a provisional writer that continues this copy."""
+    base = rank(header)
+    return Term(base.regular_ballot, fork_seq=base.regular_seq, fork_ballot=ballot)
 
 
 def is_majority(config: Config, members: Collection[bytes]) -> bool:
-    """Whether ``members`` are a majority of the keepers, and during a change also of the next ones."""
-    if 2 * len([each for each in config.keepers if each in members]) <= len(config.keepers):
+    """Whether ``members`` can decide for a record with this configuration."""
+    # During a change other writers may count by the old set alone, or by the new one. A majority of both shares a
+    # keeper with either.
+    if config.joining and not is_majority_of(config.joining, members):
         return False
-    return not config.joining or 2 * len([each for each in config.joining if each in members]) > len(config.joining)
+    return is_majority_of(config.keepers, members)
+
+
+def is_majority_of(keepers: Collection[bytes], members: Collection[bytes]) -> bool:
+    """Whether more than half of ``keepers`` are among ``members``."""
+    votes = 0
+    for keeper in keepers:
+        if keeper in members:
+            votes += 1
+    return 2 * votes > len(keepers)
+
+
+# -- changing a copy ---------------------------------------------------------------------------------------------------
 
 
 def refusal(header: Header, new: Append, *, is_verified: bool) -> Code | None:
-    """Why a keeper with this copy refuses ``new``, whatever its earlier lines are."""
+    """Return why a keeper with this copy refuses ``new``, if it does. ``Keeper.extend`` checks that the logs match."""
     term = new.lines[0].term
     if header.is_sealed:
         return Code.FENCED
-    if term[2]:  # provisional: behind the last line only, unless this repeats the last write
-        is_repeat = header.term == term
-        return None if is_repeat or (header.seq <= new.after and header.term[2] < term[2]) else Code.FENCED
-    if term[0] < header.promised:
+    if term.is_provisional:
+        # Accepting such lines is no vote, so promises do not matter. A writer never contradicts its own lines.
+        if header.term == term:
+            return None
+        # It has not read the logs of a majority, so a line that it would replace may be committed.
+        only_extends = header.seq <= new.after
+        # Otherwise the new lines could lower the rank of this copy, and shorter copies would count as better.
+        is_later_fork = header.term.fork_ballot < term.fork_ballot
+        return None if only_extends and is_later_fork else Code.FENCED
+    # The writer with the higher ballot has read this copy. It would not know of a line that was committed now.
+    if term.ballot < header.promised:
         return Code.FENCED
-    return None if is_verified else Code.UNVERIFIED
+    # An unverified copy may have forgotten just such a promise.
+    if not is_verified:
+        return Code.UNVERIFIED
+    return None
 
 
 def truncated(header: Header, seq: int, term: Term) -> Header:
-    """This copy without its lines behind ``seq``. A change of keepers is written only when the one before is
-    committed, so at most one is undone."""
+    """Return this copy without its lines after ``seq``, which has ``term``."""
+    # A change of keepers is written only when the one before is committed, so at most one has to be undone.
     if header.config.seq > seq and header.former is not None:
         header = replace(header, config=header.former, former=None)
     return replace(header, seq=seq, term=term, committed=min(header.committed, seq))
 
 
 def extended(header: Header, lines: Sequence[Line], head: bytes) -> Header:
-    """This copy with ``lines`` behind its last one."""
-    config, former, term = header.config, header.former, lines[-1].term
+    """Return this copy with ``lines`` after its last one."""
+    config = header.config
+    former = header.former
+    size = header.size
     for seq, line in enumerate(lines, header.seq + 1):
+        size += len(line.body)
+        # A copy that is being fetched begins with the newest keepers. Its earlier lines must not bring back old ones.
         if line.kind is Kind.CONFIG and seq > config.seq:
-            config, former = replace(decode_config(line.body), seq=seq), config
+            former = config
+            config = replace(decode_config(line.body), seq=seq)
+    term = lines[-1].term
     return replace(
         header,
         config=config,
         former=former,
         seq=header.seq + len(lines),
         term=term,
-        promised=max(header.promised, term[0]),
+        # This keeper may have missed the claim. Without the promise, an earlier writer could replace these lines.
+        promised=max(header.promised, term.ballot),
         head=head or header.head,
-        size=header.size + sum([len(each.body) for each in lines]),
+        size=size,
     )
 
 
-def copies_in(answers: Mapping[bytes, Answer]) -> dict[bytes, Header]:
-    """The copies that these answers to a ``Read`` show, the best one first."""
-    found = [(member, each.header) for member, each in answers.items() if each.header is not None]
-    return dict(sorted(found, key=lambda each: (rank(each[1]), each[1].committed), reverse=True))
+def pages(lines: Sequence[Line]) -> Iterator[list[Line]]:
+    """Split ``lines`` into parts that each fit into a message."""
+    page: list[Line] = []
+    page_bytes = 0
+    for line in lines:
+        line_bytes = len(line.body) + LINE_OVERHEAD_BYTES
+        if page_bytes + line_bytes > PAGE_BYTES_MAX:
+            yield page
+            page = []
+            page_bytes = 0
+        page.append(line)
+        page_bytes += line_bytes
+    yield page
+
+
+# -- judging the answers of keepers ------------------------------------------------------------------------------------
+
+
+def code_of(member: bytes, answers: Answers) -> Code:
+    """Return the code in the answer of ``member``. No answer counts as ``REFUSED``: neither shows what it holds."""
+    answer = answers.get(member)
+    return Code.REFUSED if answer is None else answer.code
+
+
+def members_with(code: Code, answers: Answers) -> list[bytes]:
+    """Return the members that have answered with ``code``."""
+    return [member for member, answer in answers.items() if answer.code is code]
+
+
+def copies_in(answers: Answers) -> dict[bytes, Header]:
+    """Return the copies that these answers show, by member, the best one first."""
+    copies = {member: answer.header for member, answer in answers.items() if answer.header is not None}
+    best_first = sorted(copies, key=lambda member: progress(copies[member]), reverse=True)
+    return {member: copies[member] for member in best_first}
+
+
+def best_of(copies: Mapping[bytes, Header]) -> Header | None:
+    """Return the best copy in a result of ``copies_in``, unless that is empty."""
+    return next(iter(copies.values()), None)
+
+
+def same_log(header: Header, copies: Mapping[bytes, Header]) -> dict[bytes, Header]:
+    """Return those of ``copies`` that have the rank of ``header``, and so the same lines."""
+    wanted = rank(header)
+    return {member: copy for member, copy in copies.items() if rank(copy) == wanted}
 
 
 def is_committed(header: Header, copies: Mapping[bytes, Header]) -> bool:
-    """Whether the last line of ``header`` is final, judged by the ``copies`` of some keepers. They learn that only
-    after the writer, so a majority that has the line from a regular writer counts too."""
-    same = {member: each for member, each in copies.items() if rank(each) == rank(header)}
-    if header.is_sealed or any(each.committed >= header.seq for each in (header, *same.values())):
+    """Whether a list shows the last line of ``header`` as final, judged by the ``copies`` of some keepers."""
+    if header.is_sealed:
         return True
-    return not header.term[2] and is_majority(header.config, same)
-
-
-def is_doubted(config: Config, answers: Mapping[bytes, Answer]) -> bool:
-    """Whether an open copy may be left over from a task that has ended or moved: a keeper has removed the record, and
-    those that hold it are no majority. Or a keeper cannot read its own copy, which may have been part of a majority
-    without them. Such a copy is neither spread nor continued."""
-    holders = [member for member, each in answers.items() if each.header is not None]
-    lacking = {answers[each].code for each in config.members if each in answers and each not in holders}
-    if Code.DAMAGED in lacking and is_majority(Config(config.keepers), {*config.keepers} - {*holders}):
+    same = same_log(header, copies)
+    if any(copy.committed >= header.seq for copy in (header, *same.values())):
         return True
-    return Code.GONE in lacking and not is_majority(Config(config.keepers), holders)
+    # Keepers learn of a commit only after the writer, so a regular line on a majority counts too. This is too weak for
+    # a decision: a keeper may have fetched the line after it promised a later ballot (compare Raft, section 5.4.2).
+    return not header.term.is_provisional and is_majority(header.config, same)
 
 
-def is_obsolete(header: Header, answers: Mapping[bytes, Answer], retired: Collection[bytes] = ()) -> bool:
-    """Whether an open copy is left over for certain: so many keepers lack the record that it can have no majority, and
-    one of them has removed it. The same holds for a record that lost a race for its id, and was never continued."""
+def is_doubted(config: Config, answers: Answers) -> bool:
+    """Whether the record may have continued or ended without the open copies in ``answers``.
+
+    Such a copy is neither spread nor continued, since its task could repeat steps that have run.
+    """
+    holders = {member for member, answer in answers.items() if answer.header is not None}
+    others = [member for member in config.members if member not in holders]
+    codes = {code_of(member, answers) for member in others}
+    # The damaged copy may have been part of a majority that went further. If its keeper fetched an older copy, that
+    # one would have a majority too.
+    if Code.DAMAGED in codes and is_majority_of(config.keepers, others):
+        return True
+    # A keeper removes a record that has ended or moved. But ``GONE`` may be a false positive, so a majority that still
+    # holds the record overrules it.
+    return Code.GONE in codes and not is_majority_of(config.keepers, holders)
+
+
+def is_obsolete(header: Header, answers: Answers, retired: Collection[bytes] = ()) -> bool:
+    """Whether an open copy is left over for certain, and may be removed."""
     keepers = header.config.keepers
-    codes = [answers[each].code for each in keepers if each in answers and answers[each].code in LACKING]
-    lacking = len(codes) + len([each for each in keepers if each in retired and each not in answers])
-    has_lost = header.term[0] == 0 and 2 * codes.count(Code.OTHER) >= len(keepers)
-    return has_lost or (Code.GONE in codes and 2 * lacking >= len(keepers))
-
-
-def pages(lines: Sequence[Line]) -> Iterator[list[Line]]:
-    """``lines`` in parts that each fit into a message."""
-    page, size = list[Line](), 0
-    for line in lines:
-        size += len(line.body) + LINE_OVERHEAD_BYTES
-        if size > PAGE_BYTES_MAX:
-            yield page
-            page, size = [], len(line.body) + LINE_OVERHEAD_BYTES
-        page.append(line)
-    yield page
+    codes = [code_of(keeper, answers) for keeper in keepers]
+    # It has lost a race for its id: with half of the keepers taken, it cannot get a majority. A record that a regular
+    # writer has continued is a task that runs, and stays even as a duplicate.
+    if header.term.ballot == CREATED.ballot and 2 * codes.count(Code.OTHER) >= len(keepers):
+        return True
+    # Keepers that never had the record prove nothing, since its creation may be under way.
+    if Code.GONE not in codes:
+        return False
+    # A record that is still in use is on a majority. A silent keeper may be part of that, unless it was retired.
+    lacking = sum(code in LACKING for code in codes)
+    lost = sum(keeper in retired and keeper not in answers for keeper in keepers)
+    return 2 * (lacking + lost) >= len(keepers)

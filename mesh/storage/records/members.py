@@ -1,15 +1,19 @@
-"""What the state of the members means for a record: who keeps it, who acts for it, and who is waited for."""
+"""What the state of the members means for a record: which ones keep it, act for it, and are waited for.
+
+This is one node's view, and other nodes may have another. So it only proposes keepers: the log of a record names them.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Iterable
 from math import inf
+from typing import NamedTuple
 
 from mesh.core.extension import Context, Peer
 from mesh.storage.blobs.placement import ranked
 from mesh.storage.errors import KeepersUnreachable
-from mesh.storage.records.log import is_majority
+from mesh.storage.records.log import is_majority, is_majority_of
 from mesh.storage.records.wire import Config
 from mesh.transport.identity import NodeId
 
@@ -19,9 +23,15 @@ MINORITY_S = 30.0  # a minority continues after the other keepers were silent fo
 UNKNOWN_S = 10.0  # or this long after the start of its node, for keepers that it has not heard of since
 REPLACE_S = 60.0  # a keeper that is silent, or cannot write, is replaced after this long
 RESTART_S = 5.0  # one whose process ended after this long, if another member can take its place
-VERDICTS_MAX = 4096
-CRASHED = "down", "closed"  # the state and the cause of a member whose process has ended without leaving
+GROUPS_MAX = 4096  # sets of keepers whose state is cached
 NAMES_MAX = 8  # in an error
+
+
+class _Group(NamedTuple):
+    """The state of one set of keepers."""
+
+    coordinator: bytes | None
+    are_all_able: bool
 
 
 class Members:
@@ -30,24 +40,26 @@ class Members:
     def __init__(self, context: Context) -> None:
         self._context = context
         self.me = bytes(context.id)
-        self._peers: object = None
+        self._peers: object = None  # from which ``_usable`` was computed
         self._usable: list[NodeId] = []
         self._full_since: dict[NodeId, float] = {}
         self._waiting: dict[asyncio.Future[None], None] = {}
-        self._verdicts: dict[tuple[bytes, ...], tuple[bytes | None, bool]] = {}  # see ``_verdict``
+        self._groups: dict[tuple[bytes, ...], _Group] = {}  # a cache, since many records have the same keepers
         self.close = context.on_members(self._on_members)
 
     def _on_members(self) -> None:
-        self._verdicts.clear()
-        self._peers = None  # rights may have changed
-        for each in self._waiting:
-            _wake(each)
+        self._groups.clear()
+        # Rights may have changed although ``Context.peers`` is still the same object.
+        self._peers = None
+        for woken in self._waiting:
+            _wake(woken)
 
     async def changed(self, timeout: float, woken: asyncio.Future[None] | None = None) -> None:
         """Return when a member has changed, after ``timeout`` seconds, or when the future ``woken`` is done."""
         loop = asyncio.get_running_loop()
         woken = woken or loop.create_future()
-        self._waiting[woken], timer = None, loop.call_later(timeout, _wake, woken)
+        timer = loop.call_later(timeout, _wake, woken)
+        self._waiting[woken] = None
         try:
             await woken
         finally:
@@ -55,18 +67,18 @@ class Members:
             del self._waiting[woken]
 
     def peer(self, member: bytes) -> Peer | None:
-        """The member, unless this node has not heard of it since it started."""
+        """Return the member, unless this node has not heard of it since it started."""
         return self._context.peers.get(member)  # type: ignore[call-overload, no-any-return]
 
     def is_present(self, member: bytes) -> bool:
-        """Whether it is worth asking."""
+        """Whether it is alive or only suspected, and so worth asking."""
         return self._context.is_present(member)  # type: ignore[arg-type]
 
     def is_retired(self, member: bytes) -> bool:
         return self._context.is_retired(member)  # type: ignore[arg-type]
 
     def is_able(self, member: bytes) -> bool:
-        """Whether it is present, and can write."""
+        """Whether it can vote: it is present, its disk works, and it has the right to write."""
         peer = self.peer(member)
         return peer is not None and peer.is_present and peer.status != "full" and self._context.may_write(peer.id)
 
@@ -74,143 +86,178 @@ class Members:
         peer = self.peer(member)
         return peer is not None and peer.is_present and peer.status == "stopping"
 
+    def has_ended(self, member: bytes) -> bool:
+        """Whether its process is known to have ended. One that is only silent may still run."""
+        peer = self.peer(member)
+        return peer is not None and peer.has_ended
+
+    # -- texts for errors --------------------------------------------------------------------------------------------
+
     def name(self, member: bytes) -> str:
-        """What people call it."""
+        """Return its name, or its short id if the name is unknown."""
         peer = self.peer(member)
         return NodeId(member).short if peer is None else peer.name
 
+    def names(self, members: Iterable[bytes]) -> str:
+        return ", ".join(map(self.name, members))
+
     def trouble(self, member: bytes) -> str:
-        """Its name, and why it does not vote."""
+        """Return its name, and why it does not vote."""
         peer = self.peer(member)
         if peer is not None and peer.is_present and peer.status:
-            return f"{peer.name} {'cannot write to its disk' if peer.status == 'full' else 'is stopping'}"
-        return f"{self.name(member)} {'has left' if peer is not None and peer.state == 'left' else 'does not answer'}"
+            cause = "cannot write to its disk" if peer.status == "full" else "is stopping"
+        elif peer is not None and peer.state == "left":
+            cause = "has left"
+        else:
+            cause = "does not answer"
+        return f"{self.name(member)} {cause}"
 
     def unreachable(self, id: str, members: Iterable[bytes]) -> KeepersUnreachable:
-        """The error for a record that may be on these members."""
-        nodes = [*map(NodeId, members)]
-        return KeepersUnreachable(id, nodes, f"it may be on {', '.join(map(self.name, nodes[:NAMES_MAX]))}")
+        """Return the error for a record that may be on these members."""
+        nodes = [NodeId(member) for member in members]
+        return KeepersUnreachable(id, nodes, f"it may be on {self.names(nodes[:NAMES_MAX])}")
+
+    # -- where records may be ----------------------------------------------------------------------------------------
 
     def present(self) -> list[bytes]:
-        """All members that are present, and can hold records."""
-        return [bytes(each.id) for each in self._writers() if each.is_present and each.version >= VERSION]
+        """Return all members that are present, and can hold records."""
+        return [bytes(peer.id) for peer in self._permitted_peers() if peer.is_present and peer.version >= VERSION]
 
-    def _writers(self) -> Collection[Peer]:
-        context = self._context
-        peers = context.peers.values()
-        return peers if context.trust is None else [each for each in peers if context.may_write(each.id)]
+    def _permitted_peers(self) -> Collection[Peer]:
+        """Return the members that have the right to write."""
+        peers = self._context.peers.values()
+        if self._context.trust is None:
+            return peers
+        return [peer for peer in peers if self._context.may_write(peer.id)]
 
     def away(self) -> list[bytes]:
-        """Members that may return with records that no present member has."""
-        peers = self._writers()
-        only_disks = any(each.has_disk for each in peers)
-        silent = [
-            each.id
-            for each in peers
-            if each.state in ("suspect", "down")
-            and (each.has_disk or not (only_disks or each.has_ended))
-            and not self.is_retired(each.id)
-        ]
-        silent += filter(self._context.may_write, self._context.unheard())
-        return [*dict.fromkeys([*map(bytes, silent), *self.last_disks()])]
+        """Return the members that may come back with records that no present member has."""
+        peers = self._permitted_peers()
+        has_any_disk = any(peer.has_disk for peer in peers)
+        silent = []
+        for peer in peers:
+            # A member without a disk keeps records only if none has one, and loses them when its process ends.
+            may_hold_records = peer.has_disk or not (has_any_disk or peer.has_ended)
+            if peer.state in ("suspect", "down") and may_hold_records and not self.is_retired(peer.id):
+                silent.append(bytes(peer.id))
+        unheard = [bytes(node) for node in self._context.unheard() if self._context.may_write(node)]
+        return list(dict.fromkeys(silent + unheard + self.last_disks()))
 
     def last_disks(self) -> list[bytes]:
-        """The members with a disk that have left or crashed, if only members without one are present: they have kept
-        their records."""
-        on_disks = [each for each in self._writers() if each.has_disk]
-        if any(each.is_present for each in on_disks):
-            return []
-        ended = [each.id for each in on_disks if each.state == "left" or (each.state, each.cause) == CRASHED]
-        return [bytes(each) for each in ended if not self.is_retired(each)]
+        """Return the members with a disk that have left or crashed, if only members without one are present.
 
-    def ended_keepers(self, id: str) -> list[bytes]:
-        """The members that would keep ``id``, if the processes of all of them have crashed; else none."""
-        ended = [each.id for each in self._writers() if each.has_disk and (each.state, each.cause) == CRASHED]
-        if len(ended) < COPIES or len(ended := [*{*ended}.intersection(self._context.voters())]) < COPIES:
+        They still have the records, since nothing is handed over from a disk to memory.
+        """
+        with_disk = [peer for peer in self._permitted_peers() if peer.has_disk]
+        if any(peer.is_present for peer in with_disk):
             return []
-        keepers = ranked(id, [(each, True) for each in (*self.usable, *ended)], COPIES)
-        return [*map(bytes, keepers)] if {*keepers} <= {*ended} else []
+        ended = [peer for peer in with_disk if peer.state == "left" or _has_crashed(peer)]
+        return [bytes(peer.id) for peer in ended if not self.is_retired(peer.id)]
+
+    def crashed_keepers(self, id: str) -> list[bytes]:
+        """Return the members that would keep ``id`` if all of them have crashed, and otherwise none."""
+        crashed = {peer.id for peer in self._permitted_peers() if peer.has_disk and _has_crashed(peer)}
+        if len(crashed) >= COPIES:
+            # Members that no longer count, such as retired ones, would block their share of the ids for good.
+            crashed.intersection_update(self._context.voters())
+        if len(crashed) < COPIES:
+            return []
+        keepers = _by_hash(id, [*self.usable, *crashed], COPIES)
+        return keepers if crashed.issuperset(keepers) else []
 
     async def wait_for_remembered(self) -> bool:
-        """After a start, wait up to ``UNKNOWN_S`` while at least half of the members are known only from the disk;
-        whether it has waited."""
-        context, has_waited = self._context, False
-        while (left_s := context.began + UNKNOWN_S - context.clock()) > 0:
-            if len(context.unheard()) < len(context.peers):
-                break
+        """After a start, wait up to ``UNKNOWN_S`` while at least half of the members are known only from the disk.
+
+        Return whether it has waited.
+        """
+        context = self._context
+        has_waited = False
+        while True:
+            left_s = context.began + UNKNOWN_S - context.clock()
+            if left_s <= 0 or len(context.unheard()) < len(context.peers):
+                return has_waited
             await self.changed(left_s + 0.001)
             has_waited = True
-        return has_waited
 
     # -- placement ---------------------------------------------------------------------------------------------------
 
     @property
     def usable(self) -> list[NodeId]:
-        """The members that take new records. Those without a disk do so only if no member with a disk stays."""
+        """The members that take new records. Either all of them have a disk, or none has."""
         peers = self._context.peers
         if peers is not self._peers:
-            self._peers, now = peers, self._context.clock()
-            self._full_since = {
-                id: self._full_since.get(id, now) for id, each in peers.items() if each.status == "full"
-            }
-            staying = [each for each in peers.values() if each.is_present and each.version >= VERSION]
-            staying = [each for each in staying if each.status != "stopping" and self._context.may_keep(each.id)]
-            staying = [each for each in staying if each.has_disk] or staying
-            self._usable = [each.id for each in staying if each.status != "full" and each.state == "alive"]
+            self._peers = peers
+            now = self._context.clock()
+            full = [peer.id for peer in peers.values() if peer.status == "full"]
+            self._full_since = {node: self._full_since.get(node, now) for node in full}
+            present = [peer for peer in peers.values() if peer.is_present and peer.version >= VERSION]
+            staying = [peer for peer in present if peer.status != "stopping" and self._context.may_keep(peer.id)]
+            # Full disks and suspected members still count here, or a short fault would put new records in memory only.
+            candidates = [peer for peer in staying if peer.has_disk] or staying
+            self._usable = [peer.id for peer in candidates if peer.status != "full" and peer.state == "alive"]
         return self._usable
 
     @property
-    def heirs(self) -> list[NodeId]:
-        """The members to which this node hands over when it stops. What is on a disk never moves to memory alone."""
+    def successors(self) -> list[NodeId]:
+        """The members to which this node hands over when it stops."""
         return [] if self._would_lose_disks((self.me,)) else self.usable
 
     def _would_lose_disks(self, keepers: tuple[bytes, ...]) -> bool:
-        """Whether one of ``keepers`` has a disk, and the usable members have none."""
-        if not self.usable or self._context.peers[self.usable[0]].has_disk:
+        """Whether one of ``keepers`` may have a disk, and the usable members have none.
+
+        Such a record does not move: a script that outlives the last server would take the only copy with it.
+        """
+        usable = self.usable
+        if not usable or self._context.peers[usable[0]].has_disk:
             return False
-        peers = [self.peer(each) for each in keepers if not self.is_retired(each)]
-        return any(each is None or each.has_disk for each in peers)
+        peers = [self.peer(keeper) for keeper in keepers if not self.is_retired(keeper)]
+        return any(peer is None or peer.has_disk for peer in peers)
 
     def place(self, id: str) -> tuple[bytes, ...]:
-        """The keepers of a new record: the best usable members by rendezvous hash. None if all disks are full."""
+        """Return the keepers for a new record. The result is empty if no member can take it."""
         usable = self.usable
+        # Otherwise the last member could create no record while it stops.
         if not usable and self.is_stopping(self.me) and self._context.may_keep(self._context.id):
             return (self.me,)
-        return tuple(map(bytes, ranked(id, [(each, True) for each in usable], COPIES)))
+        return tuple(_by_hash(id, usable, COPIES))
 
     def target(self, id: str, keepers: tuple[bytes, ...], *, is_urgent: bool = False) -> tuple[bytes, ...]:
-        """The keepers that a record should have now. ``is_urgent``: do not wait for a process that may restart."""
+        """Return the keepers that a record should have now. If it ``is_urgent``, a restart is not waited for."""
         if self._would_lose_disks(keepers):
             return keepers
         usable = self.usable
-        spares = [each for each in self.place_all(id) if each not in keepers] if self.may_change(keepers) else []
-        kept = [each for each in keepers if each in usable or self._stays(each, bool(spares), is_urgent)]
+        # Keepers are replaced, but never rebalanced: most records end too soon for that to pay.
+        if len(keepers) >= min(COPIES, len(usable)) and all(keeper in usable for keeper in keepers):
+            return keepers
+        spares = [member for member in _by_hash(id, usable, len(usable)) if member not in keepers]
+        kept = [
+            keeper
+            for keeper in keepers
+            if keeper in usable or self._is_waited_for(keeper, has_spare=bool(spares), is_urgent=is_urgent)
+        ]
         target = (*kept, *spares[: COPIES - len(kept)])
         if target == keepers:
             return keepers
-        present = tuple(each for each in target if self.is_able(each))
-        return target if 2 * len(present) > len(target) else present or keepers
+        able = tuple(filter(self.is_able, target))
+        if is_majority_of(target, able):
+            return target
+        # A change to that set could not be committed, and would block the record. So absent keepers are dropped early.
+        return able or keepers
 
-    def may_change(self, keepers: tuple[bytes, ...]) -> bool:
-        """False if all records with these keepers should keep them."""
-        usable = self.usable
-        return len(keepers) < min(COPIES, len(usable)) or not all(each in usable for each in keepers)
-
-    def place_all(self, id: str) -> list[bytes]:
-        """All usable members, in the order in which they would keep ``id``."""
-        return [*map(bytes, ranked(id, [(each, True) for each in self.usable], len(self.usable)))]
-
-    def _stays(self, keeper: bytes, has_spare: bool, is_urgent: bool) -> bool:
-        """Whether a keeper that takes no new records keeps this one for now."""
-        peer, now = self.peer(keeper), self._context.clock()
+    def _is_waited_for(self, keeper: bytes, *, has_spare: bool, is_urgent: bool) -> bool:
+        """Whether a keeper that is not usable stays for now, so that a short fault does not move all its records."""
         if self.is_retired(keeper):
             return False
+        peer = self.peer(keeper)
+        now = self._context.clock()
         if peer is None:
             return now - self._context.began < REPLACE_S
         if peer.state == "left" or peer.status == "stopping":
             return False
-        if peer.state == "alive":  # its disk is full, or it has none and a member with one has come
+        if peer.state == "alive":
+            # A full disk may recover. A member that lacks a disk, or the right to keep records, will not.
             return peer.status == "full" and now - self._full_since[peer.id] < REPLACE_S
+        # Its copies have ended with its process.
         if peer.has_ended and not peer.has_disk:
             return False
         if peer.cause == "closed" and has_spare:
@@ -218,49 +265,69 @@ class Members:
         return now - peer.since < REPLACE_S
 
     def coordinator(self, config: Config) -> bytes | None:
-        """The keeper that acts for a record: it changes its keepers, and finds a node for its task."""
-        return self._verdict(config.members)[0]
+        """Return the keeper that acts for a record: it changes its keepers, and finds a node for its task."""
+        return self._group(config.members).coordinator
 
     def are_able(self, members: tuple[bytes, ...]) -> bool:
         """Whether all of them can vote."""
-        return self._verdict(members)[1]
+        return self._group(members).are_all_able
 
-    def _verdict(self, members: tuple[bytes, ...]) -> tuple[bytes | None, bool]:
-        """The coordinator among these keepers, and whether all can vote. Many records have the same keepers."""
-        if (found := self._verdicts.get(members)) is None:
-            if len(self._verdicts) >= VERDICTS_MAX:
-                self._verdicts.clear()
-            able = [*filter(self.is_able, members)]
-            first = next(iter(able or filter(self.is_present, members)), None)
-            found = self._verdicts[members] = first, len(able) == len(members)
-        return found
+    def _group(self, members: tuple[bytes, ...]) -> _Group:
+        group = self._groups.get(members)
+        if group is None:
+            if len(self._groups) >= GROUPS_MAX:
+                self._groups.clear()
+            able = list(filter(self.is_able, members))
+            candidates = able or list(filter(self.is_present, members))
+            coordinator = candidates[0] if candidates else None
+            group = _Group(coordinator, are_all_able=len(able) == len(members))
+            self._groups[members] = group
+        return group
 
     # -- majorities --------------------------------------------------------------------------------------------------
 
     def missing(self, config: Config) -> list[bytes]:
-        """The keepers that cannot vote, if the others are no majority; else none."""
+        """Return the keepers that cannot vote. The result is empty as long as the others are a majority."""
         if self.are_able(config.members):
             return []
-        able = [each for each in config.members if self.is_able(each)]
-        return [] if is_majority(config, able) else [each for each in config.members if each not in able]
+        able = list(filter(self.is_able, config.members))
+        if is_majority(config, able):
+            return []
+        return [member for member in config.members if member not in able]
 
     def minority_wait_s(self, config: Config) -> float:
-        """For how long the keepers that can vote still wait before they continue as a minority; infinite while they
-        are a majority. A keeper whose process ended is not waited for: it cannot be at work behind a cut."""
-        return round(max(map(self._wait_s, self.missing(config)), default=inf), 3)
+        """Return for how long the able keepers still wait before they continue as a minority; infinity for a majority.
+
+        Without the wait, every short partition would run the steps of a task on both sides.
+        """
+        waits = [self._wait_s(keeper) for keeper in self.missing(config)]
+        return round(max(waits, default=inf), 3)
 
     def _wait_s(self, keeper: bytes) -> float:
-        peer, now = self.peer(keeper), self._context.clock()
+        peer = self.peer(keeper)
+        now = self._context.clock()
         if peer is None:
             return max(0.0, self._context.began + UNKNOWN_S - now)
-        if peer.is_present or peer.cause in ("closed", "left"):  # a present one has a full disk
+        # A keeper that is present but cannot write, or whose process has ended, is not at work behind a partition.
+        if peer.is_present or peer.cause in ("closed", "left"):
             return 0.0
         return max(0.0, peer.since + MINORITY_S - now)
 
-    def standing(self, config: Config) -> list[int]:
-        """A value that changes when one of the keepers comes, goes, restarts or gets another status."""
+    def incarnations(self, config: Config) -> list[int]:
+        """Return a value that changes when one of the keepers comes, goes, restarts or gets another status."""
         peers = map(self.peer, config.members)
-        return [each.incarnation if each is not None and each.is_present else 0 for each in peers]
+        return [peer.incarnation if peer is not None and peer.is_present else 0 for peer in peers]
+
+
+def _by_hash(id: str, nodes: Iterable[NodeId], count: int) -> list[bytes]:
+    """Return the first ``count`` of ``nodes`` by rendezvous hash, on which all nodes with the same view agree."""
+    # The caller has already chosen by disks, so all pass as having one.
+    return list(map(bytes, ranked(id, [(node, True) for node in nodes], count)))
+
+
+def _has_crashed(peer: Peer) -> bool:
+    """Whether its process has ended without leaving the mesh."""
+    return peer.state == "down" and peer.cause == "closed"
 
 
 def _wake(future: asyncio.Future[None]) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -14,20 +15,35 @@ from mesh.core.extension import JOIN_S, Context
 from mesh.messaging.content.received import Request
 from mesh.storage.batcher import Batcher, encode_reply
 from mesh.storage.errors import KeepersUnreachable
-from mesh.storage.records.client import Answers, Client
+from mesh.storage.records.client import Client
 from mesh.storage.records.clock import SharedClock
+from mesh.storage.records.duplicates import DuplicateCheck
 from mesh.storage.records.errors import NoQuorum, NotWritten
 from mesh.storage.records.extension import ASK, STORE
 from mesh.storage.records.keeper import Keeper
 from mesh.storage.records.listing import Listing
-from mesh.storage.records.log import LACKING, NONCE_BITS, birth_of, copies_in, extended, is_majority, pages, rank
+from mesh.storage.records.log import (
+    LACKING,
+    NONCE_BITS,
+    Answers,
+    best_of,
+    birth_of,
+    code_of,
+    copies_in,
+    extended,
+    is_majority,
+    is_majority_of,
+    members_with,
+    pages,
+    rank,
+)
 from mesh.storage.records.members import VERSION, Members
 from mesh.storage.records.reader import Reader
 from mesh.storage.records.repair import Repair
-from mesh.storage.records.twins import Twins
 from mesh.storage.records.watches import Watches
 from mesh.storage.records.wire import (
     CREATED,
+    FIND_NOTHING,
     NOTES_BYTES_MAX,
     Answer,
     Append,
@@ -54,27 +70,39 @@ from mesh.trust.policy import WRITE_RECORDS
 
 CREATE_S = 15.0  # how long a creation is tried without progress
 PLACED_MS = 4000  # a client waits longer than this for a silent member before it turns to another
-AGAIN_S, AGAIN_MAX_S = 0.01, 0.5
-HEIRS_AGAIN_S = 10.0
+AGAIN_S = 0.01
+AGAIN_MAX_S = 0.5
+SUCCESSORS_AGAIN_S = 10.0
 
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """What a search for an id came to. ``has_old``: one of the members that were asked stores records of format 2.
-    ``silent``: members that may have the record, and did not answer. ``likely``: those of them on which alone it
-    would be, and that are not just behind a cut: their processes have ended, or their copies are damaged."""
+    """The result of a search for an id.
+
+    ``silent`` are the members that may have the record, and gave no usable answer. ``likely`` are those of them that
+    would have its only copies, and are not merely behind a partition: their processes have ended, or their copies are
+    damaged. While there are any, the id must not be taken for unused.
+    """
 
     header: Header | None
-    has_old: bool
+    has_old: bool  # one of the members that were asked stores records of format 2
     silent: list[bytes]
     likely: list[bytes]
 
 
+class Created(NamedTuple):
+    """A new record, and how many of its keepers have it."""
+
+    header: Header
+    copies: int
+
+
 class Records:
-    """The records of the mesh, from one node. ``has_old`` says whether this node stores records of format 2."""
+    """One node's access to all records. ``has_old`` returns whether this node stores records of format 2."""
 
     def __init__(self, context: Context, has_old: Callable[[], bool]) -> None:
-        self._context, self._rng = context, context.rng("records")
+        self._context = context
+        self._rng = context.rng("records")
         self.namespace = context.namespace  # the private one whose records these are
         self.members = Members(context)
         self.batcher = Batcher(context, ASK, self._ask, decode_answers)
@@ -84,24 +112,25 @@ class Records:
         self.repair = Repair(context, self._client, self.keeper, self._watches, self.writer)
         self.clock = SharedClock(context, self._client)
         self.repair.on_tick = self.clock.check
-        self.twins = Twins(context, self._client)
+        self.twins = DuplicateCheck(context, self._client)
         self.on_change = Callbacks[Callable[[str], object]]()  # the copy under a key changed, was verified or removed
-        self.keeper.on_change, self.keeper.on_verified = self._on_change, self.on_change
+        self.keeper.on_change = self._on_change
+        self.keeper.on_status = self.on_change
         self.listing = Listing(context, self._client, self.keeper)
         self._tasks = [
             context.spawn(self.keeper.store.buffer.run(), "disk of records"),
             context.spawn(self.repair.run(), "records"),
-            context.spawn(self._wait_for_heirs(), "heirs of records"),
+            context.spawn(self._wait_for_successors(), "successors of records"),
         ]
 
     def close(self) -> None:
-        """The node stops."""
+        """End all background work, and wake the readers so that they raise ``Closed``."""
         self._client.is_closed = True
         self._watches.wake_all()
         self.members.close()
         self.repair.close()
-        for each in self._tasks:
-            each.cancel()
+        for task in self._tasks:
+            task.cancel()
 
     def _on_change(self, key: str) -> None:
         self.repair.note_change(key)
@@ -110,136 +139,168 @@ class Records:
     async def answer(self, request: Request[bytes]) -> bytes:
         """Answer another node. Raises ``Closed``."""
         questions = decode_questions(request.body)
-        if self._context.guard is not None and not all(isinstance(each, Read | Find | Time) for each in questions):
-            self._context.require(WRITE_RECORDS, request.sender)
-        return encode_reply(await self._ask(questions, request.sender))
+        if self._context.guard is not None:
+            # Any write can replace all of a record, so there is one right for all of them.
+            only_reads = all(isinstance(question, Read | Find | Time) for question in questions)
+            if not only_reads:
+                self._context.require(WRITE_RECORDS, request.sender)
+        answers = await self._ask(questions, request.sender)
+        return encode_reply(answers)
 
     async def _ask(self, questions: list[Question], asker: NodeId) -> list[Answer]:
         try:
             return await self.keeper.ask(questions, asker)
         except StorageFault:
+            # A write that the stop has interrupted may be on disk, and ``REFUSED`` would deny that.
             if self.keeper.store.buffer.has_ended:
                 raise Closed("the records of this node") from None
             return [Answer(Code.REFUSED)] * len(questions)
 
     def reader(self, header: Header) -> Reader:
-        """A reader at the beginning of that record."""
+        """Return a reader at the beginning of that record."""
         return Reader(self._client, self.keeper, self._watches, header)
 
     def writer(self, header: Header) -> Writer:
-        """A writer at the beginning of that record, without a ballot."""
+        """Return a writer at the beginning of that record, without a ballot."""
         return Writer(self._client, self.keeper, self._watches, header, self._rng)
 
     def no_quorum(self, id: str, missing: Collection[bytes], what: str, *, may_take_effect: bool) -> NoQuorum:
-        """The error for a write that has found no majority without these keepers."""
-        words = {NodeId(each): self.members.trouble(each) for each in missing}
-        are_full = bool(missing) and all(
-            self.members.is_present(each) and not self.members.is_able(each) for each in missing
-        )
-        return NoQuorum(id, words, what, may_take_effect=may_take_effect, are_full=are_full)
+        """Return the error for a write that has found no majority without these keepers."""
+        members = self.members
+        causes = {NodeId(keeper): members.trouble(keeper) for keeper in missing}
+        full = [keeper for keeper in missing if members.is_present(keeper) and not members.is_able(keeper)]
+        are_full = bool(missing) and len(full) == len(missing)
+        return NoQuorum(id, causes, what, may_take_effect=may_take_effect, are_full=are_full)
 
     # -- finding -----------------------------------------------------------------------------------------------------
 
     async def find(self, id: str, *, everywhere: bool = False) -> Found:
-        """Look for a record where a new one would be placed, then on all members. Of several under one id a whole one
-        is preferred, since a creation that was given up may have left its first pages. Then an open one, then the
-        newest. ``everywhere``: ask all members at once."""
+        """Search for a record where a new one would be placed, then on all members. ``everywhere`` asks all at once."""
         await self._context.wait_for_mesh()
-        members, question = self.members, Find(id)
+        members = self.members
+        question = Find(id)
         answers: Answers = {}
         if not everywhere:
             answers = await self._client.poll(members.place(id), question, _is_found_by_enough)
-        if not _has_found(answers):
-            others = [each for each in members.present() if each not in answers]
-            answers |= await self._client.poll(others, question, _has_found, patient=everywhere)
-        best: dict[str, Header] = {}
-        for header in sorted((each for answer in answers.values() for each in answer.found), key=rank):
-            best[header.key] = header
-        silent = [each for each in members.present() if each not in answers or answers[each].code is not Code.DONE]
-        heirs = self._absent_heirs(answers)
+        if not _complete_copies(answers):
+            # Records are not rebalanced, so one that was placed among other members can be anywhere.
+            others = [member for member in members.present() if member not in answers]
+            answers |= await self._client.poll(others, question, _complete_copies, with_grace=everywhere)
+        unanswered = [member for member in members.present() if code_of(member, answers) is not Code.DONE]
+        successors = self._absent_successors(answers)
         return Found(
-            max(best.values(), key=_preference, default=None),
-            any(each.has_old for each in answers.values()),
-            [*dict.fromkeys([*silent, *members.away(), *heirs])],
-            heirs or members.last_disks() or members.ended_keepers(id) or _damaged(members.place(id), answers),
+            header=_preferred(answers),
+            has_old=any(answer.has_old for answer in answers.values()),
+            silent=list(dict.fromkeys(unanswered + members.away() + successors)),
+            likely=successors or members.last_disks() or members.crashed_keepers(id) or self._damaged(id, answers),
         )
 
-    def _absent_heirs(self, answers: Answers) -> list[bytes]:
-        """If all that answered have stopped before others, and handed their records over: those of the others that have
-        not returned."""
-        members = self.members
-        on_disks = [each for member, each in answers.items() if (peer := members.peer(member)) and peer.has_disk]
-        theirs = [each.heirs for each in on_disks if each.heirs is not None]
-        heirs = dict.fromkeys(member for each in theirs for member in each) if all(theirs) else ()
-        return [each for each in heirs if not members.is_present(each)]
+    def _damaged(self, id: str, answers: Answers) -> list[bytes]:
+        """Return the expected keepers of ``id`` that cannot read their copies, if they are a majority."""
+        keepers = self.members.place(id)
+        damaged = [keeper for keeper in keepers if code_of(keeper, answers) is Code.DAMAGED]
+        return damaged if is_majority_of(keepers, damaged) else []
 
-    async def _wait_for_heirs(self) -> None:
-        """Forget this node's heirs once the members that are present lack nothing that it has handed over."""
+    def _absent_successors(self, answers: Answers) -> list[bytes]:
+        """Return the absent members to which those that answered a ``Find`` have handed their records over.
+
+        When members stop one after the other, only the last one has the records. Those that start before it would
+        otherwise take every id for unused.
+        """
+        successors: list[bytes] = []
+        for member, answer in answers.items():
+            peer = self.members.peer(member)
+            # A member without a disk, or with an unused one, knows nothing of earlier stops.
+            if peer is None or not peer.has_disk or answer.successors is None:
+                continue
+            # This member has not stopped before others, or has met them since. So the records are in reach.
+            if not answer.successors:
+                return []
+            successors += answer.successors
+        return [member for member in dict.fromkeys(successors) if not self.members.is_present(member)]
+
+    async def _wait_for_successors(self) -> None:
+        """Forget this node's successors once the members that are present lack nothing that it has handed over."""
         await self.keeper.loaded.wait()
-        members, store = self.members, self.keeper.store
+        members = self.members
+        store = self.keeper.store
         with suppress(Closed):
-            while store.heirs:
-                is_whole = not self._absent_heirs(await self._client.poll(members.present(), Find("-")))
+            while store.successors:
+                answers = await self._client.poll(members.present(), FIND_NOTHING)
+                # The list may be that of the current stop by now, which the next start needs.
                 if members.is_stopping(members.me):
                     return
-                if is_whole:
-                    store.set_heirs([])
+                if self._absent_successors(answers):
+                    await members.changed(SUCCESSORS_AGAIN_S)
                 else:
-                    await members.changed(HEIRS_AGAIN_S)
+                    store.set_successors([])
 
     # -- creating ----------------------------------------------------------------------------------------------------
 
     async def create(
-        self, id: str, bodies: Sequence[tuple[Kind, bytes]], head: bytes, *, is_unique: bool = False,
-        place: Place | None = None, keepers: tuple[bytes, ...] = (),
-    ) -> tuple[Header, int] | None:  # fmt: skip
-        """A new record on a majority of its keepers, and how many have it. Raises ``NoQuorum``.
+        self,
+        id: str,
+        bodies: Sequence[tuple[Kind, bytes]],
+        head: bytes,
+        *,
+        is_unique: bool = False,
+        place: Place | None = None,
+        keepers: tuple[bytes, ...] = (),
+    ) -> Created | None:
+        """Store a new record on a majority of its keepers. Raises ``NoQuorum``.
 
-        ``is_unique``: return None if a keeper holds another record under this id; the caller then looks for that one.
+        If it ``is_unique``, return None when a keeper holds another record under this id. The caller then finds that.
 
-        ``place``: create it there and nowhere else, since other nodes may be creating the same record, with the same
-        lines. Unless it ``is_repeat``, this raises ``NotWritten`` if those keepers cannot take it. Then the caller that
-        chose the place may ``withdraw`` it, and choose another.
+        With a ``place``, create it there and nowhere else, since other nodes may be creating the same record, with the
+        same lines. Unless the place ``is_repeat``, this raises ``NotWritten`` if its keepers cannot take the record.
+        The caller that chose the place may then ``withdraw`` it, and choose another.
 
-        ``keepers``: create it on these, also if some are absent.
+        With ``keepers``, create it on these, also if some are absent.
         """
+        # A node that has just started would take itself for the only member, and keep the only copy.
         await self._context.wait_for_mesh()
-        deadline, pause = self._context.clock() + CREATE_S, AGAIN_S
+        deadline = self._context.clock() + CREATE_S
+        pause = AGAIN_S
         while True:
-            at = place or self.place(id, keepers)
+            chosen = place or self.place(id, keepers)
             try:
-                header = Header(at.key, Config(at.keepers))
+                header = Header(chosen.key, Config(chosen.keepers))
                 return await self._create(header, bodies, head, is_unique=is_unique, shared=place)
-            except NotWritten:  # no majority has it from this node: so other keepers can be tried
+            except NotWritten:
+                # No majority has it from this node, so other keepers can be tried. Not so for a repeat: an earlier
+                # attempt may have had a majority, and a second place would make two tasks.
                 if place is not None and not place.is_repeat:
                     raise
                 if self._context.clock() > deadline:
-                    raise self.no_quorum(id, at.keepers, "a new task", may_take_effect=True) from None
+                    raise self.no_quorum(id, chosen.keepers, "a new task", may_take_effect=True) from None
             await self.members.changed(pause)
             pause = min(2 * pause, AGAIN_MAX_S)
 
     def place(self, id: str, keepers: tuple[bytes, ...] = ()) -> Place:
-        """A key and keepers for a new record. Raises ``KeepersUnreachable``."""
+        """Choose a key and keepers for a new record. Raises ``KeepersUnreachable``."""
         keepers = keepers or self.members.place(id)
         self._check_placement(id, keepers)
-        birth = max(0, self._context.now_ms()) << NONCE_BITS | self._rng.getrandbits(NONCE_BITS)
-        return Place(f"{id}/{birth:x}", keepers)
+        now_ms = max(0, self._context.now_ms())
+        stamp = now_ms << NONCE_BITS | self._rng.getrandbits(NONCE_BITS)
+        return Place(f"{id}/{stamp:x}", keepers)
 
     async def withdraw(self, place: Place) -> None:
         """Remove the copies of a record that has found no majority."""
-        await self._client.poll([*filter(self.members.is_present, place.keepers)], Withdraw(place.key))
+        present = filter(self.members.is_present, place.keepers)
+        await self._client.poll(present, Withdraw(place.key))
 
     def _check_placement(self, id: str, keepers: tuple[bytes, ...]) -> None:
         members = self.members
         if not keepers:
             raise self.no_quorum(id, members.present(), "a new task", may_take_effect=False)
         is_alone = keepers == (members.me,) and all(
-            each.id == members.me or each.status == "stopping"
-            for each in self._context.root.peers.values()
-            if each.is_present and each.version >= VERSION
+            peer.id == members.me or peer.status == "stopping"
+            for peer in self._context.root.peers.values()
+            if peer.is_present and peer.version >= VERSION
         )
+        # A script that has not reached its mesh would report success, and lose the task when it exits.
         if is_alone and self._context.joins and not self._context.peers[self._context.id].has_disk:
-            unreached = KeepersUnreachable(id, [*map(NodeId, members.away())])
+            unreached = KeepersUnreachable(id, [NodeId(member) for member in members.away()])
             unreached.args = (
                 f"the task was not submitted: this node has no disk, and has reached no other member (it waits "
                 f"{JOIN_S:g} s after its start). Check the addresses that it joins and its secret, or give it `data=`",
@@ -247,106 +308,150 @@ class Records:
             raise unreached
 
     async def _create(
-        self, header: Header, bodies: Sequence[tuple[Kind, bytes]], head: bytes, *, is_unique: bool,
+        self,
+        header: Header,
+        bodies: Sequence[tuple[Kind, bytes]],
+        head: bytes,
+        *,
+        is_unique: bool,
         shared: Place | None,
-    ) -> tuple[Header, int] | None:  # fmt: skip
-        *others, last = pages([Line(CREATED, kind, body) for kind, body in bodies])
-        done: list[bytes] = []
-        for lines in (*others, last):
-            shown = head if lines is last else b""
-            question: Create | Append = Append(header.key, header.seq, CREATED, lines, shown)
-            if not header.seq:
-                question = Create(header.key, header.config, lines, shown, is_unique, self._may_have_ended(shared))
-                # Creators of one id agree on the first keeper, which lets only one of them continue.
-                first = await self._client.ask(header.config.keepers[0], question) if is_unique else None
-                if first is not None and first.code is Code.OTHER:
-                    return None
-            if not (done := await self._send(header, question, shared)):
+    ) -> Created | None:
+        """Try one key and one set of keepers. ``shared`` is their place, if other nodes may use it too."""
+        all_pages = list(pages([Line(CREATED, kind, body) for kind, body in bodies]))
+        copies = 0
+        question: Create | Append
+        for lines in all_pages:
+            # A record with a head counts as complete, and its task may start.
+            page_head = head if lines is all_pages[-1] else b""
+            if header.seq > 0:
+                question = Append(header.key, header.seq, CREATED, lines, page_head)
+            else:
+                is_repeat = shared is not None and self._may_have_ended(shared)
+                question = Create(header.key, header.config, lines, page_head, is_unique, is_repeat)
+                if is_unique:
+                    # Creators of one id agree on the first keeper, which lets only one of them continue. If they asked
+                    # all keepers at once, the votes could split so that none wins.
+                    answer = await self._client.ask(header.config.keepers[0], question)
+                    if answer is not None and answer.code is Code.OTHER:
+                        return None
+            copies = await self._send_page(header, question, is_shared=shared is not None)
+            if not copies:
                 return None
-            header = extended(header, lines, shown)
-        return header, len(done)
+            header = extended(header, lines, page_head)
+        return Created(header, copies)
 
-    def _may_have_ended(self, place: Place | None) -> bool:
-        """Whether another node may have created that record so long ago that its keepers have removed it again."""
-        if place is None:
-            return False
-        return place.is_repeat or self._context.now_ms() - (birth_of(place.key) >> NONCE_BITS) > PLACED_MS
+    def _may_have_ended(self, place: Place) -> bool:
+        """Whether another node may have created that record, so that it may have ended and been removed by now."""
+        if place.is_repeat:
+            return True
+        # A first attempt can arrive late, when its client has already turned to another node.
+        placed_ms = birth_of(place.key) >> NONCE_BITS
+        return self._context.now_ms() - placed_ms > PLACED_MS
 
-    async def _send(self, header: Header, question: Create | Append, shared: Place | None) -> list[bytes]:
-        """The keepers that have taken one page; none if another record has the id. Raises ``NoQuorum``, and
-        ``NotWritten`` if no majority can have taken it."""
-        config, deadline, pause = header.config, self._context.clock() + CREATE_S, AGAIN_S
-        unsure = set[bytes]()  # keepers that may have stored it
+    async def _send_page(self, header: Header, question: Create | Append, *, is_shared: bool) -> int:
+        """Return how many keepers have stored one page: a majority, or 0 if another record has the id.
 
-        def done_in(answers: Answers) -> list[bytes]:
-            codes = (Code.DONE, Code.FENCED)  # a writer that fences this page has read it
-            return [member for member, each in answers.items() if each.code in codes]
+        Raises ``NotWritten`` if no majority can have stored it, and ``NoQuorum`` if that remains unknown.
+        """
+        config = header.config
+        deadline = self._context.clock() + CREATE_S
+        pause = AGAIN_S
+        may_have_stored: set[bytes] = set()
+
+        def has_majority(answers: Answers) -> bool:
+            return is_majority(config, _have_stored(answers))
 
         while True:
-            asked = [*filter(self.members.is_present, config.keepers)]
-            answers = await self._client.poll(
-                asked, question, lambda got: is_majority(config, done_in(got)), patient=True
-            )
-            if is_majority(config, done := done_in(answers)):
-                return done
-            unsure.update(each for each in asked if each in done or each not in answers)
-            if not is_majority(config, unsure) and not any(each.code is Code.BEHIND for each in answers.values()):
-                has_lost = any(each.code is Code.OTHER for each in answers.values())
-                if shared is None or has_lost:
+            asked = list(filter(self.members.is_present, config.keepers))
+            answers = await self._client.poll(asked, question, has_majority, with_grace=True)
+            stored = _have_stored(answers)
+            if is_majority(config, stored):
+                return len(stored)
+            may_have_stored.update(keeper for keeper in asked if keeper in stored or keeper not in answers)
+            codes = {answer.code for answer in answers.values()}
+            if is_majority(config, may_have_stored):
+                # Only answers may have been lost. The task could be running, so the record must not be placed anew. It
+                # could even end and be removed before the next attempt arrives.
+                if isinstance(question, Create):
+                    question = replace(question, is_repeat=True)
+            elif Code.BEHIND not in codes:
+                has_lost_race = Code.OTHER in codes
+                # Repair would spread a copy that is left behind, and its task would run as a duplicate. But at a shared
+                # place the copies may be part of another creator's majority.
+                if has_lost_race or not is_shared:
                     await self._client.poll(asked, Withdraw(header.key))
-                if has_lost:
-                    return []
+                if has_lost_race:
+                    return 0
                 raise NotWritten
-            if isinstance(question, Create) and is_majority(config, unsure):
-                question = replace(question, is_repeat=True)
             if self._context.clock() > deadline:
-                missing = [each for each in config.keepers if each not in done]
+                missing = [keeper for keeper in config.keepers if keeper not in stored]
                 raise self.no_quorum(header.id, missing, "a new task", may_take_effect=True)
             await self.members.changed(pause)
             pause = min(2 * pause, AGAIN_MAX_S)
 
     async def copies_of(self, header: Header) -> int:
-        """How many keepers have a record that another node has created; 0 until that is certain to stay."""
+        """Return how many keepers have a record that another node has created, or 0 while it may still be withdrawn."""
         answers = await self._client.survey(header.key, header.config.members)
-        copies = {member: each for member, each in copies_in(answers).items() if each.head}
-        best = next(iter(copies.values()), None)
-        if best is not None and (best.is_sealed or best.term != CREATED or is_majority(best.config, copies)):
+        copies = {member: copy for member, copy in copies_in(answers).items() if copy.head}
+        best = best_of(copies)
+        if best is None:
+            return 0
+        was_continued = best.is_sealed or best.term != CREATED
+        if was_continued or is_majority(best.config, copies):
             return len(copies)
-        for member in header.config.keepers if best is not None else ():
-            if member in answers and answers[member].code in LACKING:
-                self._client.send(member, Fetch(header.key, header.config.keepers))
+        # Its creator may have crashed, so the keepers complete the majority themselves.
+        for keeper in header.config.keepers:
+            if code_of(keeper, answers) in LACKING:
+                self._client.send(keeper, Fetch(header.key, header.config.keepers))
         return 0
 
     async def note(self, header: Header, name: str, body: bytes) -> bytes:
-        """Leave a note in the header, and return what is under that name: an earlier one stays. This is no decision
-        of a majority: in a cut each side may keep its own."""
+        """Leave a note in the header, and return what is under that name: an earlier note stays.
+
+        This is no decision of a majority. In a partition each side may keep its own note.
+        """
         self._context.require(WRITE_RECORDS)
-        keepers = [*header.config.members]
-        while keepers:
-            answer = await self._client.ask(keepers.pop(0), Note(header.key, name, body))
-            if answer is not None and answer.header is not None:
-                if (kept := answer.header.notes.get(name)) is None:
-                    raise ValueRefused(f"the notes of a task have at most {NOTES_BYTES_MAX} bytes together")
-                await self._client.poll(keepers, Note(header.key, name, kept))
-                return kept
-        raise KeepersUnreachable(header.id, [*map(NodeId, header.config.members)])
+        unasked = list(header.config.members)
+        while unasked:
+            # All callers ask in the same order, so the first keeper in reach decides between them.
+            keeper = unasked.pop(0)
+            answer = await self._client.ask(keeper, Note(header.key, name, body))
+            if answer is None or answer.header is None:
+                continue
+            kept = answer.header.notes.get(name)
+            if kept is None:
+                raise ValueRefused(f"the notes of a task have at most {NOTES_BYTES_MAX} bytes together")
+            await self._client.poll(unasked, Note(header.key, name, kept))
+            return kept
+        raise KeepersUnreachable(header.id, [NodeId(member) for member in header.config.members])
 
 
-def _damaged(keepers: Sequence[bytes], answers: Answers) -> list[bytes]:
-    """Those of ``keepers`` that cannot read a record under the id, if they are a majority."""
-    found = [each for each in keepers if each in answers and answers[each].code is Code.DAMAGED]
-    return found if 2 * len(found) > len(keepers) else []
+def _have_stored(answers: Answers) -> list[bytes]:
+    # Only a complete record is claimed, so a writer that fences this page has read it.
+    return [member for member, answer in answers.items() if answer.code in (Code.DONE, Code.FENCED)]
 
 
-def _has_found(answers: Answers) -> bool:
-    return any(header.head for each in answers.values() for header in each.found)
+def _complete_copies(answers: Answers) -> list[Header]:
+    """Return the copies in these answers to a ``Find``, except those that are still being created."""
+    return [header for answer in answers.values() for header in answer.found if header.head]
 
 
 def _is_found_by_enough(answers: Answers) -> bool:
-    """A keeper that was away may have a sealed record whose id the others have since given to a new one."""
-    is_open = any(header.head and not header.is_sealed for each in answers.values() for header in each.found)
-    return is_open or (_has_found(answers) and sum(each.code is Code.DONE for each in answers.values()) > 1)
+    copies = _complete_copies(answers)
+    if any(not copy.is_sealed for copy in copies):
+        return True
+    # A keeper that was away may have a sealed record whose id the others have since given to a new one.
+    return bool(copies) and len(members_with(Code.DONE, answers)) > 1
 
 
-def _preference(header: Header) -> tuple[bool, bool, int]:
-    return bool(header.head), not header.is_sealed, birth_of(header.key)
+def _preferred(answers: Answers) -> Header | None:
+    """Return the best copy in these answers to a ``Find``. Of several records prefer an open one, then the newest."""
+
+    def preference(header: Header) -> tuple[bool, bool, int]:
+        # Above all it must be complete: the first pages of a creation that was given up would hide a finished task.
+        return bool(header.head), not header.is_sealed, birth_of(header.key)
+
+    copies = [header for answer in answers.values() for header in answer.found]
+    # Each record is judged by its best copy, or an outdated one would make a sealed record seem open.
+    best_by_key = {header.key: header for header in sorted(copies, key=rank)}
+    return max(best_by_key.values(), key=preference, default=None)

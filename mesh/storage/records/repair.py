@@ -2,6 +2,8 @@
 
 An open record is compared with its other copies a moment after it changed, and when one of its keepers returns. One
 that does not change costs nothing. Its coordinator changes its keepers, with a majority.
+
+Keepers change without a majority in three cases: see ``_is_last_of_two``, ``_may_finish_growing`` and ``_survivors``.
 """
 
 from __future__ import annotations
@@ -24,62 +26,78 @@ from mesh.storage.records.reconciler import Reconciler
 from mesh.storage.records.retention import Retention
 from mesh.storage.records.sealed import SealedRecords
 from mesh.storage.records.watches import Watches
-from mesh.storage.records.wire import HEIRS_MAX, Config, Header, Kind, Line, Row, encode
+from mesh.storage.records.wire import SUCCESSORS_MAX, Config, Header, Kind, Line, Row, Term, encode, regular_term
 from mesh.storage.records.writer import Writer
 from mesh.transport.identity import NodeId
 
 TICK_S = 2.0
-WAKE_EVERY = 5  # ticks: how often readers look although they were not woken
+FROZEN_S = 2 * TICK_S  # a longer time between two ticks means that the process stood still
+WAKE_TICKS = 5  # all readers are woken once in this many ticks, in case a notification was lost
 SETTLE_S = 0.02  # changes of members often come together
-AGAIN_S = 0.1  # between looks while a member hands over
-AGAIN_EACH_S = 0.001  # and this for each open record, so that the looks take about 1 % of the time
+SCAN_PAUSE_S = 0.1  # between scans of the open records while a member hands over
+SCAN_PAUSE_PER_RECORD_S = 0.001  # is added to that, so that the scans take about 1 % of the time
+HAND_OVER_PAUSE_PER_RECORD_S = 1e-4  # between counts of the records that are left
 JOBS_MAX = 128  # records that are worked on at once
-HINTS_MAX = 100_000  # records that wait for that; past it others ask again
+QUEUED_MAX = 100_000  # records that wait for that, beyond the number of open ones; past it others have to ask again
 LEARNING_S = 5.0  # a copy that does not name this node yet is kept for this long after the last request
+LEARNING_AT_STOP_S = 1.0  # and delays a stop for this long
 STALLED_S = ANSWERED_S + 5.0  # a hand-over ends after this long without progress, so it outlasts a lost request
 
 log = logging.getLogger("gossamer.records")
 
 
 class Repair:
-    """The upkeep of one node's copies. ``writer`` makes a writer for a record."""
+    """Schedules the upkeep of one node's copies. ``writer`` makes a writer for a record."""
 
     def __init__(
         self, context: Context, client: Client, keeper: Keeper, watches: Watches, writer: Callable[[Header], Writer]
     ) -> None:
-        self._context, self._keeper, self._watches, self._writer = context, keeper, watches, writer
-        self._members, self._store = client.members, keeper.store
+        self._context = context
+        self._keeper = keeper
+        self._watches = watches
+        self._writer = writer
+        self._members = client.members
+        self._store = keeper.store
         self._reconciler = Reconciler(context, client, keeper)
         self._sealed = SealedRecords(context, client, keeper)
         self.retention = Retention(context, keeper)
-        self._queue: dict[str, tuple[bytes, ...] | None] = {}  # with whom to compare; None: only change its keepers
+        self.on_tick: Callable[[], object] = lambda: None
+
+        # By key, further members to compare with. None means no comparison, and only a change of keepers.
+        self._queue: dict[str, tuple[bytes, ...] | None] = {}
         self._running: set[str] = set()
         self._workers = 0
         self._changed: dict[str, None] = {}  # since the last tick
         self._due: dict[str, None] = {}  # compared at the next tick
-        self._learning: dict[str, float] = {}  # until when
-        self._incarnations: dict[NodeId, int] = {}  # of the members that were present at the last look
-        self._ticked = self._stirred = self._resumed = context.clock()
-        self._has_other_members = asyncio.Event()
-        self.on_tick: Callable[[], object] = lambda: None
-        self._unwatch = context.on_members(self._has_other_members.set)
+        self._learning_until: dict[str, float] = {}  # see ``LEARNING_S``
+
+        now = context.clock()
+        self._ticked_at = now
+        self._resumed_at = now  # after the process stood still
+        self._members_changed_at = now
+        self._incarnations: dict[NodeId, int] = {}  # of the members that were present then
+        self._members_changed = asyncio.Event()
+        self._unwatch = context.on_members(self._members_changed.set)
         self._background: list[Any] = []
-        keeper.on_behind, keeper.on_wanted = self.compare, self._learn
+        keeper.on_behind = self.compare
+        keeper.on_learner = self._keep_as_learner
 
     def close(self) -> None:
-        """The node stops. Its store is closed from now on, so nothing that reads it may take another step."""
+        """End the upkeep at once: the node's store is closed from now on, so nothing may take another step on it."""
         self._unwatch()
-        for each in self._background:
-            each.cancel()
+        for task in self._background:
+            task.cancel()
 
     @property
     def was_frozen(self) -> bool:
         """Whether this process has just stood still, so that the messages it reads now may be hours old."""
         now = self._context.clock()
-        return now - self._ticked > 2 * TICK_S or (self._resumed > self._context.began and now - self._resumed < TICK_S)
+        is_tick_overdue = now - self._ticked_at > FROZEN_S
+        has_just_resumed = self._resumed_at > self._context.began and now - self._resumed_at < TICK_S
+        return is_tick_overdue or has_just_resumed
 
     def note_change(self, key: str) -> None:
-        """A copy has changed on disk."""
+        """Plan a comparison for a copy that has changed on disk, or cancel it if the copy is no longer open."""
         if key in self._store.open:
             self._changed[key] = None
         else:
@@ -88,146 +106,188 @@ class Repair:
             self._reconciler.forget(key)
 
     def fill(self) -> tuple[int, int]:
-        """The records that wait for a comparison, and their limit."""
-        return len(self._queue), HINTS_MAX + len(self._store.open)
+        """Return how many records wait for a comparison, and their limit."""
+        return len(self._queue), QUEUED_MAX + len(self._store.open)
 
     def compare(self, key: str, members: Sequence[bytes] = (), is_new: bool = False) -> None:
-        """Compare a copy with the others soon, or fetch it from ``members``."""
-        if len(self._queue) >= HINTS_MAX + len(self._store.open):
+        """Compare a copy with the others soon, or fetch it from ``members``. ``is_new`` is as in ``Fetch``."""
+        queued, limit = self.fill()
+        if queued >= limit:
             return
         if is_new:
-            is_fetching = key in self._learning and key in self._running
-            self._learn(key)
-            if is_fetching:  # the asker repeats its question until the copy is here
+            is_fetching = key in self._learning_until and key in self._running
+            self._keep_as_learner(key)
+            # The asker repeats its question until the copy is here. Each repeat would cost another comparison.
+            if is_fetching:
                 return
-        self._queue[key] = (*dict.fromkeys((*members, *(self._queue.get(key) or ()))),)
+        earlier_hints = self._queue.get(key) or ()
+        self._queue[key] = tuple(dict.fromkeys((*members, *earlier_hints)))
         self._start_workers()
 
-    def _learn(self, key: str) -> None:
-        self._learning[key] = self._context.clock() + LEARNING_S
+    def _keep_as_learner(self, key: str) -> None:
+        self._learning_until[key] = self._context.clock() + LEARNING_S
 
     # -- time and members --------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Go on for as long as the node runs."""
+        """Load the copies, and maintain them for as long as the node runs."""
         await self._keeper.load()
-        self._resumed = self._context.began
+        self._resumed_at = self._context.began
         for key in self._store.open:
             self.compare(key)
-        sealed = self._context.spawn(self._sealed.run(), "sealed records")
-        retention = self._context.spawn(self.retention.run(), "retention of records")
-        self._background, ticks = [sealed, retention], 0
+        self._background = [
+            self._context.spawn(self._sealed.run(), "sealed records"),
+            self._context.spawn(self.retention.run(), "retention of records"),
+        ]
+        ticks = 0
         try:
             while True:
-                is_busy = self._store.open and any(map(self._members.is_stopping, self._incarnations))
-                again_s = min(TICK_S / 2, AGAIN_S + len(self._store.open) * AGAIN_EACH_S)
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(again_s if is_busy else self._ticked + TICK_S - self._context.clock()):
-                        await self._has_other_members.wait()
+                    async with asyncio.timeout(self._pause_s()):
+                        await self._members_changed.wait()
                     await asyncio.sleep(SETTLE_S)
-                if self._context.clock() - self._ticked >= TICK_S - SETTLE_S:
+                if self._context.clock() - self._ticked_at >= TICK_S - SETTLE_S:
                     ticks += 1
-                    await self._tick(wake=not ticks % WAKE_EVERY)
-                if self._has_other_members.is_set():
-                    self._has_other_members.clear()
+                    await self._tick(wakes_readers=ticks % WAKE_TICKS == 0)
+                if self._members_changed.is_set():
+                    self._members_changed.clear()
                     self._on_members()
-                if self._context.clock() - self._stirred < REPLACE_S + 2 * TICK_S:
-                    self._look_at_keepers()
+                # A keeper becomes due for replacement up to ``REPLACE_S`` after it failed, and no event marks that.
+                if self._context.clock() - self._members_changed_at < REPLACE_S + 2 * TICK_S:
+                    self._queue_changes_of_keepers()
         finally:
-            sealed.cancel()
-            retention.cancel()
+            for task in self._background:
+                task.cancel()
 
-    async def _tick(self, *, wake: bool) -> None:
+    def _pause_s(self) -> float:
+        # A member that is stopping waits for its records to move, so a change that failed is repeated before the tick.
+        if self._store.open and any(map(self._members.is_stopping, self._incarnations)):
+            return min(TICK_S / 2, SCAN_PAUSE_S + len(self._store.open) * SCAN_PAUSE_PER_RECORD_S)
+        return self._ticked_at + TICK_S - self._context.clock()
+
+    async def _tick(self, *, wakes_readers: bool) -> None:
         now = self._context.clock()
-        if now - self._ticked > 2 * TICK_S:  # this process stood still, and may have missed anything
-            self._resumed = now
+        if now - self._ticked_at > FROZEN_S:
+            # Any task may have continued or ended meanwhile. A writer with the first ballot would not check that.
+            self._resumed_at = now
             self._keeper.fresh.clear()
             self._due.update(dict.fromkeys(self._store.open))
-        self._ticked = now
+        self._ticked_at = now
         self.on_tick()
-        for key in [key for key, until in self._learning.items() if until < now and key not in self._running]:
-            del self._learning[key]
-            self._due[key] = None
-        due, self._due, self._changed = self._due, self._changed, {}
+        for key, until in list(self._learning_until.items()):
+            if until < now and key not in self._running:
+                # The comparison drops the copy if this node has not become a keeper after all.
+                del self._learning_until[key]
+                self._due[key] = None
+        # A changed copy waits for a whole tick. A short task is sealed by then, and is never compared.
+        due = self._due
+        self._due = self._changed
+        self._changed = {}
         for key in due:
             if key in self._store.open:
                 self.compare(key)
-        if wake:
+        if wakes_readers:
             self._watches.wake_all()
+        # After a fault the keeper refuses all writes, so none would show that the disk works again.
         if self._keeper.fault is not None:
             with suppress(StorageFault):
                 await self._keeper.try_disk()
 
     def _on_members(self) -> None:
-        self._stirred, before = self._context.clock(), self._incarnations
-        present = [each for each in self._context.peers.values() if each.is_present]
-        self._incarnations = {each.id: each.incarnation for each in present}
-        returned = {bytes(each.id) for each in present if before.get(each.id) != each.incarnation and not each.status}
+        self._members_changed_at = self._context.clock()
+        before = self._incarnations
+        present = [peer for peer in self._context.peers.values() if peer.is_present]
+        self._incarnations = {peer.id: peer.incarnation for peer in present}
+        # A member also raises its incarnation to announce that it is full or stopping, which is no return.
+        returned = {bytes(peer.id) for peer in present if before.get(peer.id) != peer.incarnation and not peer.status}
         if returned:
             for key, row in self._store.open.items():
                 config = row.header.config
-                if (
-                    key in self._keeper.unverified
-                    or returned.intersection(config.members)
-                    or self._members.missing(config)
-                ):
+                has_keeper_returned = not returned.isdisjoint(config.members)
+                # In the other two cases the record may have moved to a member that this copy does not name.
+                if has_keeper_returned or key in self._keeper.unverified or self._members.missing(config):
                     self.compare(key)
         self._sealed.on_members(returned)
+        # A reader may have left its watch on a keeper that has failed.
         self._watches.wake_all()
 
-    def _look_at_keepers(self) -> None:
+    # -- which keepers change ----------------------------------------------------------------------------------------
+
+    def _queue_changes_of_keepers(self) -> None:
         """Queue the records whose keepers this node should change."""
-        verdicts: dict[tuple[object, ...], bool] = {}  # whether keepers change does not depend on the id
+        # The id decides which members replace keepers, but not whether any do. So records can share a verdict.
+        verdicts: dict[tuple[object, ...], bool] = {}
         for key, row in self._store.open.items():
             if key in self._running or key in self._queue:
                 continue
-            config = row.header.config
-            is_contested = bool(config.joining) and row.header.promised > row.header.term[0]
-            which = config.keepers, config.joining, row.header.committed < config.seq, is_contested
-            if (is_wanted := verdicts.get(which)) is None:
-                is_wanted = verdicts[which] = self._is_mine(config) and self._should_change(row.header)
-            if is_wanted:
+            header = row.header
+            config = header.config
+            is_change_contested = bool(config.joining) and header.is_contested
+            situation = (config.keepers, config.joining, header.is_config_committed, is_change_contested)
+            should_change = verdicts.get(situation)
+            if should_change is None:
+                should_change = self._is_coordinator(config) and self._should_change(header)
+                verdicts[situation] = should_change
+            if should_change:
                 self._queue[key] = None
         self._start_workers()
 
-    def _is_mine(self, config: Config) -> bool:
+    def _is_coordinator(self, config: Config) -> bool:
         return self._members.coordinator(config) == self._members.me
 
     def _should_change(self, header: Header) -> bool:
         """Whether the keepers of a record should change, and can."""
         config = header.config
         if self._members.missing(config):
-            return self._without_majority(config) is not None or self._is_left_growing(header)
-        if config.joining or header.committed < config.seq:
+            return self._survivors(config) is not None or self._may_finish_growing(header)
+        # The writer of a change may have failed. Until it is finished, the former keepers cannot drop their copies.
+        if config.joining or not header.is_config_committed:
             return True
         return self._members.target(header.id, config.keepers) != config.keepers
 
-    def _without_majority(self, config: Config) -> tuple[bytes, ...] | None:
-        """The keepers that may continue although they are no majority.
-
-        Of two keepers one may, if it saw the other's process end. Each commit needed both, so it has every committed
-        line. The other cannot do the same: after its restart it is unverified until it has heard from this one.
-        """
+    def _survivors(self, config: Config) -> tuple[bytes, ...] | None:
+        """Return the keepers that may continue although they are no majority, or None if they have to wait."""
         members = self._members
-        others = [members.peer(each) for each in config.members if each != members.me]
-        is_in_both = members.me in config.keepers and members.me in (config.joining or config.keepers)
-        if len(others) == 1 and others[0] is not None and others[0].has_ended and is_in_both:
+        if self._is_last_of_two(config):
             return (members.me,)
-        rest = tuple(each for each in config.members if not members.is_retired(each))
-        return rest if rest != config.members and rest and not members.missing(Config(rest)) else None
+        # Retired keepers were declared lost for good, so the record would wait without end. This is not safe: lines
+        # that only they had are lost, and ``MajorityOverridden`` reports that.
+        remaining = tuple(member for member in config.members if not members.is_retired(member))
+        if not remaining or remaining == config.members:
+            return None
+        # Those that remain need a majority among themselves, or both sides of a partition would continue.
+        if members.missing(Config(remaining)):
+            return None
+        return remaining
 
-    def _is_left_growing(self, header: Header) -> bool:
+    def _is_last_of_two(self, config: Config) -> bool:
+        """Whether this is one of two keepers, and saw the other's process end. It may then continue alone.
+
+        Each commit needed this keeper, so it has every committed line. The other cannot do the same: after its restart
+        it is unverified until it has heard from this one. Silence is not enough, since both see that in a partition.
+        """
+        me = self._members.me
+        others = [member for member in config.members if member != me]
+        # A set without this keeper could have committed lines without it.
+        is_in_both_sets = me in config.keepers and me in (config.joining or config.keepers)
+        return is_in_both_sets and len(others) == 1 and self._members.has_ended(others[0])
+
+    def _may_finish_growing(self, header: Header) -> bool:
         """Whether two keepers were adding a third, and the other one's process ended. This one may end the change.
 
-        Every majority of the three has one of the two, and both have all that was committed before the change. No
-        other change can be committed instead, since this keeper has promised no later ballot. So the second line of the
-        change may follow without the other keeper. It is provisional: if the other has written further, that wins.
+        Every majority of the three has one of the two, and both have all that was committed before the change. So the
+        second line of the change may follow without the other keeper.
         """
-        config, me = header.config, self._members.me
-        if len(config.keepers) != 2 or len(config.joining) != 3 or not {me} < {*config.keepers} < {*config.joining}:
+        me = self._members.me
+        config = header.config
+        is_two_to_three = len(config.keepers) == 2 and len(config.joining) == 3
+        if not is_two_to_three or not {me} < set(config.keepers) < set(config.joining):
             return False
-        (other,) = [self._members.peer(each) for each in config.keepers if each != me]
-        return other is not None and other.has_ended and header.promised <= header.term[0]
+        # A writer with a later promise could be writing a different change. Without this keeper's promise none can.
+        if header.is_contested:
+            return False
+        (other,) = [keeper for keeper in config.keepers if keeper != me]
+        return self._members.has_ended(other)
 
     # -- one record --------------------------------------------------------------------------------------------------
 
@@ -238,7 +298,10 @@ class Repair:
 
     async def _work(self) -> None:
         try:
-            while key := next((each for each in self._queue if each not in self._running), None):
+            while True:
+                key = next((queued for queued in self._queue if queued not in self._running), None)
+                if key is None:
+                    return
                 hints = self._queue.pop(key)
                 self._running.add(key)
                 try:
@@ -253,107 +316,145 @@ class Repair:
             self._workers -= 1
 
     async def _repair(self, key: str, hints: tuple[bytes, ...] | None) -> bool:
-        """Whether nothing is left to do for now."""
-        is_done = hints is None or await self._reconciler.reconcile(key, hints, is_new=key in self._learning)
+        """Compare one copy, and change its keepers if that is due. Return whether nothing is left to do for now."""
+        is_done = True
+        if hints is not None:
+            is_done = await self._reconciler.reconcile(key, hints, is_learner=key in self._learning_until)
         row = self._store.open.get(key)
-        if row is None or not row.header.head or not self._is_mine(row.header.config):
+        if row is None or not self._may_move(row.header):
             return is_done
-        if key in self._keeper.doubted or not self._should_change(row.header):
+        header = row.header
+        # If every keeper tried, their claims would fence each other.
+        if not self._is_coordinator(header.config) or not self._should_change(header):
             return is_done
-        if self._is_left_growing(row.header):
+        if self._may_finish_growing(header):
             await self._finish_growing(key)
-        elif self._members.missing(row.header.config):
+        elif self._members.missing(header.config):
             await self._override(key)
         else:
-            await self._change_keepers(row.header)
+            await self._change_keepers(header)
         return is_done
+
+    def _may_move(self, header: Header) -> bool:
+        # A claim would fence a creator that is still sending pages. New keepers would give a doubted copy a majority.
+        return bool(header.head) and header.key not in self._keeper.doubted
 
     async def _change_keepers(self, header: Header) -> None:
         writer = self._writer(header)
         await writer.poll(exact=True)
         config = writer.header.config
         if writer.header.is_sealed or config != header.config:
+            # The decision to change was made from an outdated copy.
             self.compare(header.key)
             return
         target = config.joining or self._members.target(header.id, config.keepers)
+        # Fetching can take long. It comes before the claim, which interrupts the task's own writer.
         if not config.joining:
             await writer.prepare(target)
         await writer.claim()
         if writer.header.config != config:
             return
         writer.assume_current()
-        if target == config.keepers:  # its last change is not known to be committed
+        if target == config.keepers:
+            # The last change is not known to be committed. Only a line of this ballot can commit those before it.
             await writer.append([(Kind.EMPTY, b"")])
             writer.commit()
         else:
             await writer.change_keepers(target)
 
     async def _finish_growing(self, key: str) -> None:
-        async with self._keeper.turn():
+        async with self._keeper.changing():
             row = self._store.open.get(key)
-            if row is None or key in self._keeper.unverified or not self._is_left_growing(row.header):
+            # The argument rests on this keeper's promises. It may have forgotten one, or given one since the check.
+            if row is None or key in self._keeper.unverified or not self._may_finish_growing(row.header):
                 return
-            term = provisional_term(row.header, next_ballot([row.header], 0))
-            line = Line(term, Kind.CONFIG, encode(Config(row.header.config.joining)))
-            self._store.put(row, extended(row.header, [line], b""), [line])
+            # The other keeper may have committed further lines with the third. A provisional line ranks below those.
+            term = provisional_term(row.header, next_ballot([row.header], nonce=0))
+            self._append_config_here(row, term, row.header.config.joining)
         self.compare(key)
 
     async def _override(self, key: str) -> None:
-        """Change the keepers without a majority, by a write to this copy alone."""
-        keeper, members = self._keeper, self._members
+        """Change the keepers to the ``_survivors``, without a majority."""
+        keeper = self._keeper
+        members = self._members
         row = self._store.open.get(key)
+        # The new line will outrank the other copies, so what only they have must be fetched first.
         if row is not None and sum(map(members.is_present, row.header.config.members)) > 1:
-            await self._reconciler.reconcile(key, (), is_new=False)
-        async with keeper.turn():
+            await self._reconciler.reconcile(key, (), is_learner=False)
+        async with keeper.changing():
             row = self._store.open.get(key)
-            keepers = None if row is None else self._without_majority(row.header.config)
-            if row is None or keepers is None:
+            if row is None:
                 return
-            lost = [each for each in row.header.config.members if each not in keepers]
-            is_retired = all(map(members.is_retired, lost))
-            if key in keeper.unverified and not is_retired:
+            survivors = self._survivors(row.header.config)
+            if survivors is None:
                 return
-            line = Line((next_ballot([row.header], 0), 0, 0), Kind.CONFIG, encode(Config(keepers)))
-            row = self._store.put(row, extended(row.header, [line], b""), [line])
-            keeper.commit(row, row.header.seq if len(keepers) == 1 else 0, 0)
+            lost = [member for member in row.header.config.members if member not in survivors]
+            are_retired = all(map(members.is_retired, lost))
+            # The other of two keepers may have continued alone while this one was down. Retired keepers are the
+            # exception, since they will never answer to verify this copy.
+            if key in keeper.unverified and not are_retired:
+                return
+            term = regular_term(next_ballot([row.header], nonce=0))
+            row = self._append_config_here(row, term, survivors)
+            # A single keeper is its own majority. Several commit the line later, in ``_change_keepers``.
+            if len(survivors) == 1:
+                keeper.commit(row, row.header.seq)
             keeper.unverified.discard(key)
-        if is_retired:
+        if are_retired:
             self._context.emit(MajorityOverridden(row.header.id, tuple(map(NodeId, lost))))
+
+    def _append_config_here(self, row: Row, term: Term, keepers: tuple[bytes, ...]) -> Row:
+        """Add a line that names ``keepers`` to this node's copy alone."""
+        lines = [Line(term, Kind.CONFIG, encode(Config(keepers)))]
+        return self._store.put(row, extended(row.header, lines, b""), lines)
 
     # -- stopping ----------------------------------------------------------------------------------------------------
 
     async def hand_over(self, deadline: float) -> None:
-        """Go on voting until no record names this node that can move to others, or until ``deadline``."""
-        least, progress_at = None, self._context.clock()
+        """Continue to vote until all records that can move to other members have done so, or until ``deadline``.
+
+        Many nodes may stop at once, and each set of keepers needs its old majority in order to change.
+        """
+        fewest_left = None
+        progress_at = self._context.clock()
         await self._keeper.loaded.wait()
-        self._store.set_heirs([*dict.fromkeys([*self._store.heirs, *map(bytes, self._members.heirs)])][:HEIRS_MAX])
+        # Successors of an earlier stop that are still remembered may have records that no other member has.
+        successors = dict.fromkeys([*self._store.successors, *map(bytes, self._members.successors)])
+        self._store.set_successors(list(successors)[:SUCCESSORS_MAX])
         while True:
             left = await self._sealed.hand_over(deadline)
-            left += sum(map(self._is_moving, self._store.open.values()))
-            now = self._context.clock()
+            left += sum(self._delays_stop(row.header) for row in self._store.open.values())
             if not left:
                 break
-            if least is None or left < least:
-                least, progress_at = left, now
+            now = self._context.clock()
+            if fewest_left is None or left < fewest_left:
+                fewest_left = left
+                progress_at = now
             if now > min(deadline, progress_at + STALLED_S):
                 log.warning("%d tasks were not handed over, and stay on this node's disk until it returns", left)
                 break
-            await asyncio.sleep(SETTLE_S + left * 1e-4)
-        last = sum(self._members.me in row.header.config.members for row in self._store.open.values())
-        if last and not self._members.usable and not self._context.peers[self._context.id].has_disk:
+            await asyncio.sleep(SETTLE_S + left * HAND_OVER_PAUSE_PER_RECORD_S)
+        still_kept = sum(self._members.me in row.header.config.members for row in self._store.open.values())
+        if still_kept and not self._members.usable and not self._context.peers[self._context.id].has_disk:
             log.warning(
                 "this node has no disk, and no member stays: its open and failed tasks (%d) are lost; use `data=`",
-                last,
+                still_kept,
             )
-        self._keeper.is_leaving = True
+        self._keeper.has_handed_over = True
         with suppress(StorageFault):
             await self._store.buffer.written()
 
-    def _is_moving(self, row: Row) -> bool:
-        header, members = row.header, self._members
-        if not members.heirs or not header.head or header.key in self._keeper.doubted:
+    def _delays_stop(self, header: Header) -> bool:
+        """Whether an open record may still need this node's vote in order to move."""
+        members = self._members
+        if not members.successors or not self._may_move(header):
             return False
-        if members.me not in header.config.members:
-            is_learning = self._learning.get(header.key, 0.0) > self._context.clock() + LEARNING_S - 1.0
-            return is_learning or (header.committed < header.config.seq and not members.missing(header.config))
-        return not members.missing(header.config) or self._without_majority(header.config) is not None
+        has_majority = not members.missing(header.config)
+        if members.me in header.config.members:
+            return has_majority or self._survivors(header.config) is not None
+        # A writer that has just prepared this node is about to name it, and counts on its vote.
+        learning_until = self._learning_until.get(header.key, 0.0)
+        if learning_until > self._context.clock() + LEARNING_S - LEARNING_AT_STOP_S:
+            return True
+        # The change that has removed this node can be undone until it is committed.
+        return has_majority and not header.is_config_committed

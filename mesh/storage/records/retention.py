@@ -13,25 +13,31 @@ from mesh.storage.records.events import TasksEvicted
 from mesh.storage.records.index import ended_ms_of
 from mesh.storage.records.keeper import DISKLESS_BYTES_MAX, Keeper, bytes_max_of
 
-LOOK_EVERY_S = 2.0
-TURN = 64  # records that are evicted in one turn of the event loop
+CHECK_EVERY_S = 2.0
+EVICTED_PER_TURN = 64  # of the event loop
 YOUNG_MS = 60_000  # a task that ended within this time is not evicted, so that a waiting caller gets its result
-REPORT_EVERY_S, WARN_EVERY_S = 60.0, 3600.0  # an event, and a warning
+REPORT_EVERY_S = 60.0  # at most one event in this time
+WARN_EVERY_S = 3600.0  # the warning is repeated, since a single one is easy to miss on a node that runs for weeks
 
 log = logging.getLogger("gossamer.records")
 
 
 class Retention:
-    """Works in pages, and waits for the disk after each."""
+    """Removes this node's sealed records, page by page. Each keeper decides by itself."""
 
     def __init__(self, context: Context, keeper: Keeper) -> None:
-        self._context, self._keeper, self._store, self._index = context, keeper, keeper.store, keeper.store.index
-        self._unreported, self._age_s, self._reported_at = 0, 0, -inf
+        self._context = context
+        self._keeper = keeper
+        self._store = keeper.store
+        self._index = keeper.store.index
+        self._unreported = 0  # evictions since the last event
+        self._age_s = 0  # of the record that was evicted last
+        self._reported_at = -inf
         self._warned_at = -inf
         self.evicted = 0
 
     async def run(self) -> None:
-        """Continue for as long as the node runs."""
+        """Count the index, and then remove records for as long as the node runs."""
         while True:
             with suppress(StorageFault):
                 while not self._index.is_counted:
@@ -41,7 +47,7 @@ class Retention:
                     await self._expire()
                     await self._evict()
             self._report()
-            await asyncio.sleep(LOOK_EVERY_S)
+            await asyncio.sleep(CHECK_EVERY_S)
 
     async def _expire(self) -> None:
         now_ms = self._context.now_ms()
@@ -50,24 +56,30 @@ class Retention:
                 await self._store.before_forgetting([name for name, _ in expired])
             for name, until_ms in expired:
                 await self._store.forget(name, until_ms)
+            # ``expired`` reads only the disk, and would return the same page again.
             await self._store.buffer.written()
 
     async def _evict(self) -> None:
         limit = bytes_max_of(self._context)
         while self._index.size > limit:
+            # ``oldest`` reads only the disk, and would return records that are already removed.
             await self._store.buffer.written()
-            if not (oldest := self._index.oldest()):
+            oldest = self._index.oldest()
+            if not oldest:
                 return
             if self._store.before_forgetting is not None:
                 await self._store.before_forgetting([name for name, _ in oldest])
             for count, (name, entry) in enumerate(oldest, 1):
                 age_ms = self._context.now_ms() - ended_ms_of(name)
-                if self._index.size <= limit or abs(age_ms) < YOUNG_MS:
+                # An end far in the future comes from a wrong clock, and must not suspend the limit until then.
+                is_young = abs(age_ms) < YOUNG_MS
+                if self._index.size <= limit or is_young:
                     return
                 await self._store.forget(name, entry.until_ms)
-                self._unreported, self._age_s = self._unreported + 1, max(0, age_ms // 1000)
+                self._age_s = max(0, age_ms // 1000)
+                self._unreported += 1
                 self.evicted += 1
-                if not count % TURN:
+                if count % EVICTED_PER_TURN == 0:
                     await asyncio.sleep(0)
             self._report()
 
@@ -80,7 +92,11 @@ class Retention:
             log.warning(
                 "finished tasks take more than %d bytes on this node, so they are removed %d s after their end, and "
                 "their keys can run again. Raise StateConfig.finished_tasks_bytes_max (without `data=` it is at most "
-                "%d), or give frequent tasks a shorter `keep=`", limit, self._age_s, DISKLESS_BYTES_MAX,
-            )  # fmt: skip
+                "%d), or give frequent tasks a shorter `keep=`",
+                limit,
+                self._age_s,
+                DISKLESS_BYTES_MAX,
+            )
         self._context.emit(TasksEvicted(self._unreported, self._age_s, limit))
-        self._unreported, self._reported_at = 0, self._context.clock()
+        self._unreported = 0
+        self._reported_at = self._context.clock()

@@ -1,6 +1,11 @@
 """Copies sealed records to new keepers, and to those that return without them, the newest first.
 
-A sealed record cannot change, so any copy is as good as a majority, and any holder may name new keepers.
+A sealed record cannot change, so any copy is as good as a majority, and any holder may name new keepers. There are
+three kinds of passes through the index:
+
+sweep      copies records to the members that replace their keepers
+refill     gives a keeper that has returned the records that it lacks
+hand-over  makes sure, when this node stops, that each record is on a member that stays
 """
 
 from __future__ import annotations
@@ -15,175 +20,276 @@ from mesh.core.extension import Context
 from mesh.storage.records.client import Client
 from mesh.storage.records.index import END, FIRST, PAGE, Entry, key_of
 from mesh.storage.records.keeper import Keeper
+from mesh.storage.records.log import code_of, members_with
 from mesh.storage.records.wire import Code, Config, Lacks, Offer, Row, Stays
 
-LOOK_EVERY_S = 2.0
-SECOND_S = 10.0  # keepers other than the coordinator begin this long after members changed: it may lack the record
-REST_MAX_S = 60.0  # between passes that copy nothing, unless members change
-REFILL_S = 0.5  # of each look, for members that have returned
-REFILL_AGAIN_S = 10.0  # after one of them could not take its records
+CHECK_EVERY_S = 2.0
+OTHERS_BEGIN_S = 10.0  # keepers other than the coordinator begin to sweep this long after members changed
+SWEEP_PAUSE_MAX_S = 60.0  # between sweeps that copy nothing, unless members change
+REFILL_S = 0.5  # how long a refill runs at a time
+REFILL_AGAIN_S = 10.0  # after a member could not take its records
 FETCH_S = (0.01, 0.05, 0.2, 1.0)  # pauses while a new keeper fetches a large record
 
 
 class SealedRecords:
-    """The sealed records of one node."""
+    """Keeps the sealed records of one node on enough members."""
 
     def __init__(self, context: Context, client: Client, keeper: Keeper) -> None:
-        self._context, self._client, self._keeper = context, client, keeper
-        self._members, self._store, self._index = client.members, keeper.store, keeper.store.index
-        self._stirred = context.clock()
-        self._rest_s = self._rests_until = 0.0
-        self._position, self._copied = FIRST, 0  # of the current pass through the index
-        self._returned, self._refilled = set[bytes](), set[bytes]()  # for the next pass of ``_refill``, and this one
-        self._refill_position, self._refill_rests_until = FIRST, 0.0
-        self._stays: dict[bytes, bool] = {}  # during a hand-over: what the other keepers have answered
-        self._passed = set[tuple[bytes, ...]]()  # keepers whose records are all handed over, except ``_added``
+        self._context = context
+        self._client = client
+        self._keeper = keeper
+        self._members = client.members
+        self._store = keeper.store
+        self._index = keeper.store.index
+
+        self._members_changed_at = context.clock()
+        self._sweep_position = FIRST
+        self._sweep_copied = 0  # in the current pass
+        self._sweep_pause_s = 0.0
+        self._sweep_at = 0.0
+
+        self._returned: set[bytes] = set()  # the members for the next refill
+        self._refilling: set[bytes] = set()  # those of the current one
+        self._refill_position = FIRST
+        self._refill_at = 0.0
+
+        self._stays: dict[bytes, bool] = {}  # what the other keepers have answered to ``Stays``
+        self._handed_over: set[tuple[bytes, ...]] = set()  # the records of these keepers are safe, except ``_added``
         self._added: list[tuple[str, Entry]] = []
 
     def on_members(self, returned: set[bytes]) -> None:
-        """Members have changed. Those that have ``returned`` may have missed ends, or come from a backup."""
+        """Plan a sweep after a change of members, and a refill for those that have ``returned``."""
+        # They may have missed the ends of tasks, or come from a backup, which cannot be distinguished from a restart.
         self._returned |= returned - {self._members.me}
-        self._stirred, self._rest_s, self._rests_until = self._context.clock(), 0.0, 0.0
+        self._members_changed_at = self._context.clock()
+        self._sweep_pause_s = 0.0
+        self._sweep_at = 0.0
 
     async def run(self) -> None:
-        """Continue for as long as the node runs."""
+        """Sweep and refill for as long as the node runs."""
         while True:
-            await asyncio.sleep(LOOK_EVERY_S)
-            is_able = self._keeper.fault is None and not self._members.is_stopping(self._members.me)
-            if is_able and self._context.clock() >= self._rests_until:
+            await asyncio.sleep(CHECK_EVERY_S)
+            if self._keeper.fault is not None or self._is_stopping():
+                continue
+            if self._context.clock() >= self._sweep_at:
                 with suppress(MeshError, StorageFault):
-                    await self._sweep(self._context.clock() + LOOK_EVERY_S)  # so at most half of the time
-            if is_able and self._index.is_counted and self._context.clock() >= self._refill_rests_until:
+                    # With this deadline it takes at most half of the time.
+                    await self._sweep(self._context.clock() + CHECK_EVERY_S)
+            # Before the index is counted, a member could seem to share no record with this node, and be skipped.
+            if self._index.is_counted and self._context.clock() >= self._refill_at:
                 with suppress(MeshError, StorageFault):
                     await self._refill(self._context.clock() + REFILL_S)
 
-    async def _refill(self, deadline: float) -> None:
-        """Continue the pass that gives members that have returned the records that they lack."""
-        if not self._refilled:
-            if not self._returned:
-                return
-            self._refilled = self._returned & {each for keepers in self._index.by_keepers for each in keepers}
-            self._returned, self._refill_position = set(), FIRST
-        while self._refilled and self._context.clock() < deadline and not self._members.is_stopping(self._members.me):
-            entries, position = self._index.page(self._refill_position)
-            await asyncio.sleep(0)
-            for member in sorted(self._refilled):
-                if not await self._give_lacking(member, entries):
-                    self._refilled.remove(member)
-                    if self._members.is_present(member):
-                        self._returned.add(member)
-                        self._refill_rests_until = self._context.clock() + REFILL_AGAIN_S
-            self._refill_position = position
-            if position == END:
-                self._refilled.clear()
+    def _is_stopping(self) -> bool:
+        return self._members.is_stopping(self._members.me)
 
-    async def _give_lacking(self, member: bytes, entries: list[tuple[str, Entry]]) -> bool:
-        """False if it cannot take them now."""
-        now_ms = self._context.now_ms()
-        if not (names := [name for name, each in entries if member in each.keepers and each.until_ms > now_ms]):
-            return True
-        answer = await self._client.ask(member, Lacks(names, is_refill=True)) if self._members.is_able(member) else None
-        if answer is None or answer.code is not Code.DONE:
-            return False
-        await self._copy_all([name for at, name in enumerate(names) if at in answer.lacking])
-        return self._members.is_able(member)
+    def _all_keepers(self) -> set[bytes]:
+        return {keeper for keepers in self._index.by_keepers for keeper in keepers}
+
+    # -- sweep -------------------------------------------------------------------------------------------------------
 
     async def _sweep(self, deadline: float) -> None:
         """Continue the pass through the index, while records lack copies."""
-        while wanted := {*filter(self._lacks_copies, self._index.by_keepers)}:
-            entries, self._position = self._index.page(self._position)
-            self._copied += await self._copy_all([name for name, each in entries if each.keepers in wanted])
-            if self._position == END:
-                self._rest_s = 0.0 if self._copied else min(2 * self._rest_s + LOOK_EVERY_S, REST_MAX_S)
-                self._rests_until = self._context.clock() + self._rest_s
+        while wanted := set(filter(self._should_sweep, self._index.by_keepers)):
+            page = self._index.page(self._sweep_position)
+            self._sweep_position = page.last
+            names = [name for name, entry in page.entries if entry.keepers in wanted]
+            self._sweep_copied += await self._copy_all(names)
+            if page.last == END:
+                if self._sweep_copied:
+                    self._sweep_pause_s = 0.0
+                else:
+                    # One record that cannot be copied would otherwise have the whole index read again and again.
+                    self._sweep_pause_s = min(2 * self._sweep_pause_s + CHECK_EVERY_S, SWEEP_PAUSE_MAX_S)
+                self._sweep_at = self._context.clock() + self._sweep_pause_s
                 break
-            if self._context.clock() > deadline or self._members.is_stopping(self._members.me):
+            if self._context.clock() > deadline or self._is_stopping():
                 return
-        self._position, self._copied = FIRST, 0
+        self._sweep_position = FIRST
+        self._sweep_copied = 0
 
-    def _lacks_copies(self, keepers: tuple[bytes, ...]) -> bool:
+    def _should_sweep(self, keepers: tuple[bytes, ...]) -> bool:
+        """Whether this node should now copy the records of these keepers to a further member."""
         members = self._members
-        is_late = self._context.clock() - self._stirred > SECOND_S
-        is_mine = is_late or members.coordinator(Config(keepers)) == members.me
-        return is_mine and not {*members.target("", keepers)} <= {*keepers}
+        # The coordinator begins alone, which saves double offers. The others must follow, since it may lack a record.
+        may_others_begin = self._context.clock() - self._members_changed_at > OTHERS_BEGIN_S
+        if not may_others_begin and members.coordinator(Config(keepers)) != members.me:
+            return False
+        # Whether a keeper is added does not depend on the id.
+        target = members.target("", keepers)
+        return any(member not in keepers for member in target)
+
+    # -- refill ------------------------------------------------------------------------------------------------------
+
+    async def _refill(self, deadline: float) -> None:
+        """Continue the current pass, or begin one for the members that have returned since that began."""
+        if not self._refilling:
+            if not self._returned:
+                return
+            self._refilling = self._returned & self._all_keepers()
+            self._returned = set()
+            self._refill_position = FIRST
+        while self._refilling and self._context.clock() < deadline and not self._is_stopping():
+            page = self._index.page(self._refill_position)
+            await asyncio.sleep(0)
+            for member in sorted(self._refilling):
+                if await self._give_lacking(member, page.entries):
+                    continue
+                self._refilling.remove(member)
+                # ``on_members`` reports an absent member when it returns, but would not report a present one again.
+                if self._members.is_present(member):
+                    self._returned.add(member)
+                    self._refill_at = self._context.clock() + REFILL_AGAIN_S
+            self._refill_position = page.last
+            if page.last == END:
+                self._refilling.clear()
+
+    async def _give_lacking(self, member: bytes, entries: list[tuple[str, Entry]]) -> bool:
+        """Copy those of these records that ``member`` should have and lacks. Return False if it cannot take them."""
+        now_ms = self._context.now_ms()
+        names = [name for name, entry in entries if member in entry.keepers and entry.until_ms > now_ms]
+        if not names:
+            return True
+        if not self._members.is_able(member):
+            return False
+        answer = await self._client.ask(member, Lacks(names, is_refill=True))
+        if answer is None or answer.code is not Code.DONE:
+            return False
+        await self._copy_all(_select(names, answer.lacking))
+        return self._members.is_able(member)
+
+    # -- hand-over ---------------------------------------------------------------------------------------------------
 
     async def hand_over(self, deadline: float) -> int:
-        """Copy the records that may be on no member that stays; how many of them are left."""
-        if not self._members.heirs:
+        """Copy the records that may be on no member that stays. Return how many are left for the next call."""
+        if not self._members.successors:
             return 0
-        index, done = self._index, 0
+        index = self._index
         index.on_added = self._on_added
         with suppress(StorageFault):
             while not index.is_counted and self._context.clock() < deadline:
                 index.count()
                 await asyncio.sleep(0)
-        unasked = sorted({each for keepers in index.by_keepers for each in keepers} - self._stays.keys())
+        # Gossip is too slow here: keepers that stop at once would each count on the others. A node asks only when it
+        # is stopping, so of two such keepers at least one learns of the other.
+        unasked = sorted(self._all_keepers() - self._stays.keys())
         answers = await self._client.poll(unasked, Stays())
-        self._stays |= {each: each in answers and answers[each].code is Code.DONE for each in unasked}
-        wanted = {*filter(self._may_be_last, index.by_keepers)} - self._passed
-        total, position = sum(index.by_keepers[each] for each in wanted), FIRST if wanted else END
-        self._passed |= wanted  # now, so that ``_added`` gets what is sealed during the pass
+        for keeper in unasked:
+            self._stays[keeper] = code_of(keeper, answers) is Code.DONE
+        left = await self._hand_over_indexed(deadline)
+        if left:
+            return left
+        return await self._hand_over_added()
+
+    async def _hand_over_indexed(self, deadline: float) -> int:
+        """Make one pass for the sets of keepers that still need one. Return how many records are left."""
+        wanted = set(filter(self._is_at_risk, self._index.by_keepers)) - self._handed_over
+        if not wanted:
+            return 0
+        left = sum(self._index.by_keepers[keepers] for keepers in wanted)
+        # They are marked before the pass, so that ``_added`` gets the records that are sealed during it.
+        self._handed_over |= wanted
+        position = FIRST
         has_failed = False
         with suppress(StorageFault):
             while position != END and self._context.clock() < deadline:
-                entries, position = index.page(position)
-                entries = [each for each in entries if each[1].keepers in wanted]
-                done += (safe := await self._make_safe(entries))
-                has_failed |= safe < len(entries)
+                page = self._index.page(position)
+                position = page.last
+                entries = [(name, entry) for name, entry in page.entries if entry.keepers in wanted]
+                safe = await self._make_safe(entries)
+                left -= safe
+                if safe < len(entries):
+                    has_failed = True
         if has_failed or position != END:
-            self._passed -= wanted
-            return max(1, total - done)
-        added, self._added = self._added[:PAGE], self._added[PAGE:]
-        added = sorted(dict(each for each in added if self._may_be_last(each[1].keepers)).items())
-        if (left := len(added) - await self._make_safe(added)) > 0:
-            self._passed -= {entry.keepers for _, entry in added}
-        return left + len(self._added)
+            self._handed_over -= wanted
+            # The count misses records that were sealed meanwhile, and 0 would end the hand-over.
+            return max(1, left)
+        return 0
+
+    async def _hand_over_added(self) -> int:
+        """Hand over one page of the records that were sealed since their pass began. Return how many are left."""
+        at_risk = {name: entry for name, entry in self._added[:PAGE] if self._is_at_risk(entry.keepers)}
+        del self._added[:PAGE]
+        safe = await self._make_safe(sorted(at_risk.items()))
+        failed = len(at_risk) - safe
+        if failed:
+            # They are no longer in ``_added``, so only another pass finds them.
+            self._handed_over -= {entry.keepers for entry in at_risk.values()}
+        return failed + len(self._added)
 
     def _on_added(self, name: str, entry: Entry) -> None:
-        if entry.keepers in self._passed:
+        if entry.keepers in self._handed_over:
             self._added.append((name, entry))
 
-    async def _make_safe(self, entries: list[tuple[str, Entry]]) -> int:
-        """Copy those that no staying keeper has; how many are on a member that stays then. Usually its other keepers
-        have a record, and one question for a whole page finds that out."""
-        lacking = [name for name, _ in entries]
-        for member in sorted({member for _, each in entries for member in each.keepers}):
-            if lacking and member in self._members.usable and self._stays.get(member):
-                answer = await self._client.ask(member, Lacks(lacking[: 4 * PAGE]))
-                if answer is not None and answer.code is Code.DONE:
-                    positions = {*answer.lacking}
-                    lacking = [name for at, name in enumerate(lacking) if at in positions or at >= 4 * PAGE]
-        return len(entries) - len(lacking) + await self._copy_all(lacking)
+    def _is_staying(self, member: bytes) -> bool:
+        return member in self._members.usable and self._stays.get(member, False)
 
-    def _may_be_last(self, keepers: tuple[bytes, ...]) -> bool:
-        """A majority of its keepers has a record, so it is safe while half of them stay."""
-        usable = self._members.usable
-        return 2 * len([each for each in keepers if each in usable and self._stays.get(each)]) < len(keepers)
+    def _is_at_risk(self, keepers: tuple[bytes, ...]) -> bool:
+        """Whether a record with these keepers may be on no member that stays."""
+        # A majority of the keepers has the record, and any half of them includes one of that majority.
+        staying = sum(map(self._is_staying, keepers))
+        return 2 * staying < len(keepers)
+
+    async def _make_safe(self, entries: list[tuple[str, Entry]]) -> int:
+        """Copy the records that no staying keeper has. Return how many of all are then on a member that stays."""
+        names_max = 4 * PAGE  # what a ``Lacks`` can carry
+        lacking = [name for name, _ in entries]
+        keepers = {keeper for _, entry in entries for keeper in entry.keepers}
+        # Usually another keeper has a record, and one question finds that out for a whole page.
+        for keeper in sorted(keepers):
+            if lacking and self._is_staying(keeper):
+                asked = lacking[:names_max]
+                answer = await self._client.ask(keeper, Lacks(asked))
+                if answer is not None and answer.code is Code.DONE:
+                    lacking = _select(asked, answer.lacking) + lacking[names_max:]
+        copied = await self._copy_all(lacking)
+        return len(entries) - len(lacking) + copied
+
+    # -- copying -----------------------------------------------------------------------------------------------------
 
     async def _copy_all(self, names: list[str]) -> int:
-        """How many of them were copied, or are no longer here."""
+        """Return how many of these records were copied, or are no longer here."""
+        # Reading the index never yields, so a pass with nothing to copy would block the event loop.
         await asyncio.sleep(0)
-        return sum(await asyncio.gather(*(self._copy(key_of(each)) for each in names)))
+        outcomes = await asyncio.gather(*(self._copy(key_of(name)) for name in names))
+        return sum(outcomes)
 
     async def _copy(self, key: str) -> bool:
-        """Offer a record to the keepers that it should have, and name them when all that are present have it."""
-        if (row := await self._store.row(key)) is None or not row.header.is_sealed:
-            return row is None and key not in self._store.unreadable
-        header, members = row.header, self._members
+        """Offer a record to the keepers that it should have. Return whether they have it, or it was removed here."""
+        row = await self._store.row(key)
+        if row is None:
+            return key not in self._store.unreadable
+        header = row.header
+        if not header.is_sealed:
+            return False
+        members = self._members
         target = members.target(header.id, header.config.keepers)
         config = replace(header.config, keepers=target, joining=())
-        offer = Offer(Row(replace(header, config=config), row.lines), max(1, header.until_ms - self._context.now_ms()))
-        others = [each for each in target if each != members.me and members.is_able(each)]
+        offered = Row(replace(header, config=config), row.lines)
+        offer = Offer(offered, self._keeper.keep_ms(header))
+        others = [member for member in target if member != members.me]
+        pending = list(filter(members.is_able, others))
         for pause in FETCH_S:
-            answers = await self._client.poll(others, offer)
-            others = [each for each in others if each not in answers or answers[each].code is not Code.DONE]
-            if not others:
-                with suppress(StorageFault):
-                    async with self._keeper.turn():
-                        if (mine := await self._store.row(key)) is not None and mine.header.config != config:
-                            self._store.put(mine, replace(mine.header, config=config))
-                return any(each != members.me and members.is_able(each) for each in target)
-            if not any(each.code is Code.BEHIND for each in answers.values()):
+            answers = await self._client.poll(pending, offer)
+            pending = [member for member in pending if code_of(member, answers) is not Code.DONE]
+            if not pending:
+                # Only now does this copy name the new keepers: from then on the sweep takes it for done.
+                await self._set_keepers(key, config)
+                return any(map(members.is_able, others))
+            if not members_with(Code.BEHIND, answers):
                 break
             await asyncio.sleep(pause)
         return False
+
+    async def _set_keepers(self, key: str, config: Config) -> None:
+        with suppress(StorageFault):
+            async with self._keeper.changing():
+                row = await self._store.row(key)
+                if row is not None and row.header.config != config:
+                    self._store.put(row, replace(row.header, config=config))
+
+
+def _select(names: list[str], positions: list[int]) -> list[str]:
+    """Return the names at ``positions``. Those come from another node, so any that are out of range are ignored."""
+    wanted = set(positions)
+    return [name for position, name in enumerate(names) if position in wanted]

@@ -4,7 +4,10 @@ o/KEY, c/KEY   an open, a sealed record: its header, and its lines while they ar
 e/KEY/SEQ      a line of a larger one
 t/…, u/…       the index of the sealed records: see ``index``
 removed        what ``was_removed`` knows
-heirs          see ``set_heirs``
+heirs          see ``set_successors``
+
+Changes reach the disk in their order, but a crash may come between any two. So the lines of a record are written
+before its header, and removed after it.
 """
 
 from __future__ import annotations
@@ -20,19 +23,24 @@ from mesh.base.errors import StorageFault
 from mesh.state.store import Store
 from mesh.storage.records.index import SealedIndex, entry_of, key_of
 from mesh.storage.records.log import birth_of
-from mesh.storage.records.wire import Header, Line, Row, decode_line, decode_row, encode
+from mesh.storage.records.wire import Header, Line, Row, decode_line, decode_row, encode, id_of
 from mesh.storage.write_buffer import REMOVED, WriteBuffer
 
-SMALL_LINES, SMALL_BYTES = 8, 1024  # up to both a record is one value on disk, which each change writes anew
+# Up to both of these limits a record is one value on disk, which each change writes anew.
+SMALL_LINES = 8
+SMALL_BYTES = 1024
 RECENT_MAX = 1000  # sealed records that stay in memory after they were used
 PROBE_BYTES = 200 << 10  # a disk works again if it takes as much as one message
-BUCKETS = 1024
-_births = struct.Struct(f">{BUCKETS}Q")
+SUCCESSORS_KEY = "heirs"
+BUCKETS = 1024  # see ``was_removed``
+_stamps = struct.Struct(f">{BUCKETS}Q")
 
 
 class RecordStore:
-    """``on_written`` is called with the keys that changed, once that is on disk. ``on_fault`` is called when a commit
-    failed; the store then is as on disk again.
+    """Stores copies. A change can be read at once, and reaches the disk with the next write of ``buffer``.
+
+    ``on_written`` is called with the keys that changed, once that is on disk. ``on_fault`` is called when a write
+    failed. The store then returns to what is on disk.
 
     For the archive: ``on_committed`` is called with each copy whose lines are all final, and ``before_forgetting`` is
     awaited with the names in the index of sealed records whose time is over.
@@ -44,17 +52,20 @@ class RecordStore:
         on_written: Callable[[list[str]], object],
         on_fault: Callable[[StorageFault], object],
     ) -> None:
-        self._store, self._on_written, self._on_fault = store, on_written, on_fault
-        self.buffer = WriteBuffer(store, self._on_commit, self._on_lost)
+        self._store = store
+        self._on_written = on_written
+        self._on_fault = on_fault
+        self.buffer = WriteBuffer(store, self._begin_write, self._on_lost)
         self.open: dict[str, Row] = {}
-        self._open_ids: dict[str, tuple[str, ...]] = {}
+        self._open_ids: dict[str, tuple[str, ...]] = {}  # by id: the keys in ``open``
         self.unreadable: set[str] = set()  # keys whose header the disk has damaged
-        self.heirs: list[bytes] = []
+        self.successors: list[bytes] = []
         self._recent: dict[str, Row] = {}
-        self._changed: dict[str, None] = {}  # since the last commit began
+        self._changed: dict[str, None] = {}  # since the last write began
         self._sealing: dict[str, tuple[str, ...]] = {}  # by id: the keys that were sealed since then
-        self._sealing_now: dict[str, tuple[str, ...]] = {}  # and those in the commit under way
-        self._removed, self._has_removed = [0] * BUCKETS, False
+        self._sealing_now: dict[str, tuple[str, ...]] = {}  # and those in the write under way
+        self._removed = [0] * BUCKETS
+        self._has_removed = False  # since the last write began
         self.index = SealedIndex(store, self.buffer)
         self.on_committed: Callable[[Row], object] | None = None
         self.before_forgetting: Callable[[list[str]], Awaitable[None]] | None = None
@@ -63,11 +74,14 @@ class RecordStore:
         """Read the open records. Damaged ones are left out, and come back from other keepers."""
         rows = {row.header.key: row async for row in self._rows("o/")}
         with suppress(StorageFault):
-            self.heirs = await self._store.get("heirs", [])
+            self.successors = await self._store.get(SUCCESSORS_KEY, [])
         with suppress(StorageFault):
-            if (raw := await self._store.get("removed")) is not None:
-                self._removed = [*map(max, self._removed, _births.unpack(raw))]
-        self.open, self._open_ids = {}, {}
+            raw = await self._store.get("removed")
+            if raw is not None:
+                # After a failed write, memory knows of removals that the disk does not.
+                self._removed = list(map(max, self._removed, _stamps.unpack(raw)))
+        self.open = {}
+        self._open_ids = {}
         for row in rows.values():
             self._keep_open(row)
 
@@ -79,10 +93,12 @@ class RecordStore:
     # -- reading -----------------------------------------------------------------------------------------------------
 
     async def row(self, key: str) -> Row | None:
-        """The copy under ``key``, if there is one that can be read."""
+        """Return the copy under ``key``, if there is one that can be read."""
         row = self.open.get(key) or self._recent.get(key)
-        if row is None and self.index.may_have(key.partition("/")[0]) and (row := await self._read_sealed(key)):
-            self._remember(row)
+        if row is None and self.index.may_have(id_of(key)):
+            row = await self._read_sealed(key)
+            if row is not None:
+                self._remember(row)
         return row
 
     async def _read_sealed(self, key: str) -> Row | None:
@@ -93,22 +109,20 @@ class RecordStore:
             return None
         return None if raw is None else decode_row(raw)
 
-    def in_memory(self, key: str) -> Row | None:
-        """As ``row``, for one that is open or was used a moment ago."""
-        return self.open.get(key) or self._recent.get(key)
-
     async def find(self, id: str) -> list[Header]:
-        """All copies under an id. Raises ``StorageFault``."""
+        """Return all copies under an id. Raises ``StorageFault``."""
         found = {key: self.open[key].header for key in self._open_ids.get(id, ())}
         if self.index.may_have(id):
             on_disk = [row.header.key async for row in self.sealed_rows(f"{id}/")]
+            # A record that was just sealed is neither open nor on disk. If it were missed, its id would seem unused.
             for key in (*on_disk, *self._sealing.get(id, ()), *self._sealing_now.get(id, ())):
-                if (row := await self.row(key)) is not None:
+                row = await self.row(key)
+                if row is not None:
                     found[key] = row.header
-        return [*found.values()]
+        return list(found.values())
 
     def sealed_rows(self, prefix: str = "") -> AsyncIterator[Row]:
-        """The sealed records on disk, without damaged ones."""
+        """Yield the sealed records on disk, without damaged ones."""
         return self._rows(f"c/{prefix}")
 
     async def _rows(self, prefix: str) -> AsyncIterator[Row]:
@@ -117,10 +131,10 @@ class RecordStore:
             async for _, value in scan:
                 yield decode_row(value)
         except StorageFault:
-            self.unreadable.update(each.partition("/")[2] for each in scan.damaged)
+            self.unreadable.update(disk_key.partition("/")[2] for disk_key in scan.damaged)
 
     async def line(self, row: Row, seq: int) -> Line:
-        """One line of a copy. Raises ``StorageFault`` if the disk has damaged it."""
+        """Return one line of a copy. Raises ``StorageFault`` if the disk has damaged it."""
         if row.lines:
             return row.lines[seq - 1]
         raw = await self.buffer.get(_line_key(row.header.key, seq))
@@ -131,8 +145,9 @@ class RecordStore:
     def was_removed(self, key: str) -> bool:
         """Whether this node may have held the record, and removed it. Never False for one that it did remove.
 
-        It remembers the latest birth among the removed records of each bucket of ids. That takes 8 KiB however many
-        there were, where a tombstone for each would grow without a bound.
+        It remembers the latest creation stamp among the removed records of each bucket of keys. That takes 8 KiB
+        however many there were, where a tombstone for each would grow without a bound. The price is a false positive
+        for an older record of the same bucket that this node never had.
         """
         return birth_of(key) <= self._removed[_bucket(key)]
 
@@ -140,16 +155,20 @@ class RecordStore:
 
     def put(self, before: Row | None, header: Header, lines: Sequence[Line] = ()) -> Row:
         """Replace the copy ``before``. ``lines`` are the last ones that ``header`` counts."""
-        key, kept = header.key, header.seq - len(lines)
-        small: list[Line] = []
-        if before is None or before.lines or not before.header.seq:
-            small = [*(before.lines[:kept] if before else ()), *lines]
-            if len(small) > SMALL_LINES or sum([len(each.body) for each in small]) > SMALL_BYTES:
-                self.put_lines(key, 0, small)
-                small = []
-        else:
+        key = header.key
+        kept = header.seq - len(lines)
+        inline: list[Line] = []
+        is_large = before is not None and before.header.seq > 0 and not before.lines
+        if is_large:
             self.put_lines(key, kept, lines)
-        row = Row(header, small)
+        else:
+            if before is not None:
+                inline += before.lines[:kept]
+            inline += lines
+            if len(inline) > SMALL_LINES or sum([len(line.body) for line in inline]) > SMALL_BYTES:
+                self.put_lines(key, 0, inline)
+                inline = []
+        row = Row(header, inline)
         self.unreadable.discard(key)
         if header.is_sealed:
             self._seal(before, row)
@@ -159,7 +178,7 @@ class RecordStore:
         if before is not None and not before.lines:
             self._remove_lines(key, header.seq, before.header.seq)
         self._changed[key] = None
-        if self.on_committed is not None and (header.until_ms or header.committed >= header.seq):
+        if self.on_committed is not None and (header.is_sealed or header.committed >= header.seq):
             self.on_committed(row)
         return row
 
@@ -183,38 +202,48 @@ class RecordStore:
         if self.open.pop(header.key, None) is not None:
             self.buffer.set(f"o/{header.key}", REMOVED)
             id = header.id
-            if others := tuple(each for each in self._open_ids.pop(id) if each != header.key):
+            others = tuple(key for key in self._open_ids.pop(id) if key != header.key)
+            if others:
                 self._open_ids[id] = others
 
     def _seal(self, before: Row | None, row: Row) -> None:
-        """The index is written before the record and removed after it, so a crash leaves no record that it lacks."""
         header = row.header
         if before is not None and before.header.is_sealed:
-            self.index.remove(*entry_of(before.header), before.header.until_ms)
-        self.index.add(*entry_of(header))
+            self._remove_from_index(before.header)
+        # The index is written before the record and removed after it. A record that it lacks would never expire.
+        name, entry = entry_of(header)
+        self.index.add(name, entry)
         self.buffer.set(f"c/{header.key}", encode(row))
         self._remember(row)
+        # The open copy is removed last, so that a crash leaves at least one of the two.
         self._close(header)
-        self._sealing[header.id] = (*self._sealing.get(header.id, ()), header.key)
+        id = header.id
+        self._sealing[id] = (*self._sealing.get(id, ()), header.key)
 
-    def _remember(self, row: Row) -> Row:
+    def _remember(self, row: Row) -> None:
         self._recent[row.header.key] = row
         if len(self._recent) > RECENT_MAX:
-            del self._recent[next(iter(self._recent))]
-        return row
+            oldest = next(iter(self._recent))
+            del self._recent[oldest]
 
     def remove(self, row: Row) -> None:
         """Forget a copy."""
         self._remove(row)
         if row.header.is_sealed:
-            self.index.remove(*entry_of(row.header), row.header.until_ms)
+            self._remove_from_index(row.header)
+
+    def _remove_from_index(self, header: Header) -> None:
+        name, entry = entry_of(header)
+        self.index.remove(name, entry, header.until_ms)
 
     def _note_removal(self, key: str) -> None:
-        self._removed[_bucket(key)] = max(self._removed[_bucket(key)], birth_of(key))
+        bucket = _bucket(key)
+        self._removed[bucket] = max(self._removed[bucket], birth_of(key))
         self._has_removed = True
 
     def _remove(self, row: Row) -> None:
-        header, key = row.header, row.header.key
+        header = row.header
+        key = header.key
         self._note_removal(key)
         if header.is_sealed:
             self.buffer.set(f"c/{key}", REMOVED)
@@ -225,54 +254,65 @@ class RecordStore:
         self._changed[key] = None
         self.buffer.flush()
 
-    def set_heirs(self, members: list[bytes]) -> None:
-        """Remember which members stayed when this node stopped: they may hold the only copies of records. After a stop
-        of the whole mesh this shows who stopped last (Skeen, "Determining the last process to fail", 1985)."""
-        if members != self.heirs:
-            self.heirs = members
-            self.buffer.set("heirs", members or REMOVED)
+    def set_successors(self, members: list[bytes]) -> None:
+        """Remember which members stayed when this node stopped: they may hold the only copies of records.
+
+        After a stop of the whole mesh this shows which node stopped last (Skeen, "Determining the last process to
+        fail", 1985).
+        """
+        if members != self.successors:
+            self.successors = members
+            self.buffer.set(SUCCESSORS_KEY, members or REMOVED)
             self.buffer.flush()
 
     async def forget(self, name: str, until_ms: int) -> None:
         """Remove the sealed record that the index has under ``name``, also if the disk has damaged a part of it."""
         key = key_of(name)
-        row, entry = await self._read_sealed(key), await self.index.get(name)
+        row = await self._read_sealed(key)
+        entry = await self.index.get(name)
         if row is not None:
             self._remove(row)
         elif key in self.unreadable and key not in self.open:
             self.unreadable.discard(key)
             self._note_removal(key)
             self.buffer.set(f"c/{key}", REMOVED)
+            # Without the header, the number of lines is unknown.
             with suppress(StorageFault):
-                async for line, _ in self._store.scan(f"e/{key}/"):
-                    self.buffer.set(line, REMOVED)
+                async for line_key, _ in self._store.scan(f"e/{key}/"):
+                    self.buffer.set(line_key, REMOVED)
         self.index.remove(name, entry, until_ms)
         self.buffer.flush()
 
     # -- writing -----------------------------------------------------------------------------------------------------
 
     async def probe(self) -> None:
-        """Write something of no meaning. Raises ``StorageFault``."""
+        """Test whether the disk accepts a write. Raises ``StorageFault``."""
         await self._store.update({"probe": bytes(PROBE_BYTES)})
         await self._store.delete("probe")
 
-    def _on_commit(self) -> Callable[[dict[str, Any]], object]:
-        self._sealing_now, self._sealing = self._sealing, {}
+    def _begin_write(self) -> Callable[[dict[str, Any]], object]:
+        self._sealing_now = self._sealing
+        self._sealing = {}
         if self._has_removed:
             self._has_removed = False
-            self.buffer.set("removed", _births.pack(*self._removed), first=True)
-        changed, self._changed = [*self._changed], {}
-        return partial(self._written, changed)
+            # This goes first. If a crash left a removal without it, this node would take an outdated copy back from
+            # another keeper, and a finished task would run again.
+            self.buffer.set("removed", _stamps.pack(*self._removed), first=True)
+        changed = list(self._changed)
+        self._changed = {}
+        return partial(self._end_write, changed)
 
-    def _written(self, changed: list[str], _: dict[str, Any]) -> None:
+    def _end_write(self, changed: list[str], _: dict[str, Any]) -> None:
         self._sealing_now = {}
         self._on_written(changed)
 
     async def _on_lost(self, fault: StorageFault) -> None:
-        """A commit failed: forget what it held, and what followed from it."""
+        """Return to what is on disk after a failed write, or the keeper would answer with lines that it has lost."""
         self._on_fault(fault)
-        self._changed, self._recent = {}, {}
-        self._sealing, self._sealing_now = {}, {}
+        self._changed = {}
+        self._recent = {}
+        self._sealing = {}
+        self._sealing_now = {}
         self.index.reset()
         await self.load()
 

@@ -1,6 +1,6 @@
 """Wakes readers when a record changes: those on this node directly, those on others by a ``Changed``.
 
-A wake-up says only that the reader should look again. One that is lost costs time and nothing else, since all readers
+A wake-up means only that the reader should read again. One that is lost costs time and nothing else, since all readers
 are also woken every few seconds, and when members change.
 """
 
@@ -16,7 +16,7 @@ WATCHED_MAX = 100_000  # records that other nodes watch here; past it the oldest
 
 
 class Watches:
-    """Each watch fires once."""
+    """The readers that wait on this node or for its copies. A watch fires once, so a remote one needs no cancel."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
@@ -24,7 +24,7 @@ class Watches:
         self._remote: dict[str, dict[bytes, Watch]] = {}
 
     def add(self, key: str, watch: Watch) -> asyncio.Future[Row | None]:
-        """A future for the next change. Its result is the whole record, if that came along. Raises ``Closed``."""
+        """Return a future for the next change. It has the whole record, if that came along. Raises ``Closed``."""
         if self._client.is_closed:
             raise Closed("waiting for a task", "the node stopped")
         woken: asyncio.Future[Row | None] = asyncio.get_running_loop().create_future()
@@ -33,38 +33,43 @@ class Watches:
 
     def remove(self, key: str, woken: asyncio.Future[Row | None]) -> None:
         """Undo ``add``."""
-        if (waiting := self._local.get(key)) is not None:
+        waiting = self._local.get(key)
+        if waiting is not None:
             waiting.pop(woken, None)
             if not waiting:
                 del self._local[key]
 
     def add_remote(self, key: str, member: bytes, watch: Watch) -> None:
-        """``member`` wants a ``Changed``."""
+        """Send ``member`` a ``Changed`` at the next change that ``watch`` covers."""
         watching = self._remote.setdefault(key, {})
+        # The readers on one member share a watch, so it has to cover what any of them waits for.
         watching[member] = max(watch, watching.get(member, watch))
         if len(self._remote) > WATCHED_MAX:
-            del self._remote[next(iter(self._remote))]
+            oldest = next(iter(self._remote))
+            del self._remote[oldest]
 
     def __contains__(self, key: str) -> bool:
         return key in self._local or key in self._remote
 
     def fire(self, key: str, least: Watch, row: Row | None = None) -> None:
-        """The copy on this node has changed: notify all watches from ``least`` on."""
+        """Report a change of this node's copy to all readers whose watch is ``least`` or higher."""
         self.wake(key, least, row)
-        if (watching := self._remote.get(key)) is not None:
-            for member in [member for member, watch in watching.items() if watch >= least]:
+        watching = self._remote.get(key)
+        if watching is not None:
+            due = [member for member, watch in watching.items() if watch >= least]
+            for member in due:
                 del watching[member]
                 self._client.send(member, Changed(key, row))
             if not watching:
                 del self._remote[key]
 
     def wake(self, key: str, least: Watch = Watch.NEVER, row: Row | None = None) -> None:
-        """Wake the readers on this node."""
+        """Wake the readers of one record on this node."""
         for woken, watch in self._local.get(key, {}).items():
             if watch >= least and not woken.done():
                 woken.set_result(row)
 
     def wake_all(self) -> None:
-        """Let all readers on this node look again."""
+        """Wake all readers on this node."""
         for key in self._local:
             self.wake(key)

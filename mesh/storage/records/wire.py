@@ -1,12 +1,14 @@
 """The messages to the keepers of a record and their answers, and the format of a record on disk.
 
 Bodies and heads are opaque bytes: a keeper stores them, and a reader decodes them. ``labels`` has the one exception.
+
+All structures are encoded as arrays. So the tags and the order of the fields are fixed, and their names are not.
 """
 
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Annotated, TypeAlias
+from typing import Annotated, NamedTuple, TypeAlias
 
 import msgspec
 from msgspec import Meta, Struct
@@ -16,27 +18,48 @@ LINE_BYTES_MAX = 160 << 10
 LINE_OVERHEAD_BYTES = 48  # at most, of an encoded line beside its body
 HEAD_BYTES_MAX = 32 << 10
 NOTES_BYTES_MAX = 16 << 10  # of all notes of a record
-HEIRS_MAX = 8
+SUCCESSORS_MAX = 8  # as many as ``Answer.successors`` can carry
 
 Number: TypeAlias = Annotated[int, Meta(ge=0)]
 Key: TypeAlias = Annotated[str, Meta(pattern=r"^[^/]{1,128}/[0-9a-f]{1,16}\Z")]
-"""``ID/BIRTH``. The birth is the time of creation with some random bits, so two records under one id stay apart."""
+"""``ID/STAMP``. The stamp is the time of creation with some random bits, so two records under one id stay apart."""
 
 Member: TypeAlias = Annotated[bytes, Meta(min_length=32, max_length=32)]
 Members: TypeAlias = Annotated[tuple[Member, ...], Meta(max_length=8)]
 Head: TypeAlias = Annotated[bytes, Meta(max_length=HEAD_BYTES_MAX)]
 
-Term: TypeAlias = tuple[Number, Number, Number]
-"""Who wrote a line: ``(ballot, 0, 0)`` for a writer that a majority has promised. A provisional writer has no such
-promise. Its lines have ``(ballot, seq, its own ballot)``, where the first two are of the last line that had one."""
 
-CREATED: Term = (0, 0, 0)  # of the lines that a record is created with
+def id_of(key: str) -> str:
+    return key.partition("/")[0]
+
+
+class Term(NamedTuple):
+    """Identifies the writer of a line.
+
+    A regular writer has only the ``ballot`` that a majority has promised. For a provisional writer, ``ballot`` and
+    ``fork_seq`` are those of the last regular line before its own, and ``fork_ballot`` is the ballot that it chose.
+    """
+
+    ballot: Number
+    fork_seq: Number
+    fork_ballot: Number
+
+    @property
+    def is_provisional(self) -> bool:
+        return self.fork_ballot > 0
+
+
+def regular_term(ballot: int) -> Term:
+    return Term(ballot, fork_seq=0, fork_ballot=0)
+
+
+CREATED = regular_term(0)  # the term of the lines that a record is created with
 
 
 class Kind(IntEnum):
     """What the body of a line is."""
 
-    ENTRY = 0  # the user's
+    ENTRY = 0  # an entry of the task's journal
     PART = 1  # of a large value; left out when a record is read, unless it is asked for
     CONFIG = 2  # an encoded ``Config``
     EMPTY = 3  # written only to commit the lines before it
@@ -60,51 +83,56 @@ class Config(Struct, array_like=True, frozen=True, gc=False):
 
     @property
     def members(self) -> tuple[bytes, ...]:
-        """All that are asked."""
-        return (*dict.fromkeys((*self.keepers, *self.joining)),) if self.joining else self.keepers
+        """The keepers of both sets, each once."""
+        if not self.joining:
+            return self.keepers
+        return tuple(dict.fromkeys(self.keepers + self.joining))
 
 
 class Place(Struct, array_like=True, frozen=True, gc=False):
-    """The key and the keepers of a record that does not exist yet. ``is_repeat``: it was sent to a node before."""
+    """The key and the keepers of a record that does not exist yet."""
 
     key: str
     keepers: tuple[bytes, ...]
-    is_repeat: bool = False
+    is_repeat: bool = False  # a node was asked to create it before, and may have done so
 
 
 class Header(Struct, array_like=True, frozen=True, gc=False):
-    """One copy of a record, without its lines.
-
-    ``seq`` and ``term``: of its last line. ``promised``: the highest ballot that this keeper has seen. ``committed``:
-    lines that are known to be final. ``head``: a summary by the last writer; empty while the record is being created.
-    ``former``: the keepers before the last change, should that be undone. ``until_ms``: above 0 when the record is
-    *sealed*, so no line counts after these; this keeper forgets it at that time of its own clock.
-    ``size``: the bytes of the bodies of its lines, also of those that were replaced.
-    """
+    """One copy of a record, without its lines."""
 
     key: Key
-    config: Config
-    seq: Number = 0
-    term: Term = CREATED
-    promised: Number = 0
-    committed: Number = 0
-    head: Head = b""
-    until_ms: Number = 0
-    former: Config | None = None
-    notes: dict[str, bytes] = {}
-    size: Number = 0
+    config: Config  # the newest in the log, committed or not
+    seq: Number = 0  # of the last line
+    term: Term = CREATED  # of the last line
+    promised: Number = 0  # this keeper refuses regular writers with a lower ballot
+    committed: Number = 0  # the lines up to here are known to be final
+    head: Head = b""  # a summary by the last writer; empty while the record is being created
+    until_ms: Number = 0  # 0 while it is open; once it is sealed, when this keeper forgets it, by its own clock
+    former: Config | None = None  # the keepers before the last change, in case its line is replaced
+    notes: dict[str, bytes] = {}  # see ``Records.note``
+    size: Number = 0  # the bytes of the bodies of its lines, also of those that were replaced
 
     @property
     def id(self) -> str:
-        return self.key.partition("/")[0]
+        return id_of(self.key)
 
     @property
     def is_sealed(self) -> bool:
         return self.until_ms > 0
 
+    @property
+    def is_config_committed(self) -> bool:
+        """Whether the last change of keepers is known to be final."""
+        return self.committed >= self.config.seq
+
+    @property
+    def is_contested(self) -> bool:
+        """Whether this keeper has promised a ballot of which it has no line."""
+        return self.promised > self.term.ballot
+
 
 class Row(Struct, array_like=True, frozen=True, gc=False):
-    """A record on disk. ``lines``: all of them while they are few and small, else none."""
+    """A record on disk. It has all its ``lines`` while they are few and small, and otherwise none."""
 
     header: Header
     lines: list[Line]
@@ -119,32 +147,31 @@ class Watch(IntEnum):
 
 
 class Create(Struct, array_like=True, frozen=True, tag=1, gc=False):
-    """Begin a record. ``is_unique``: refuse it if another record has the same id. ``is_repeat``: a majority may
-    have taken it before, so refuse it if it may have been removed since."""
+    """Store the first lines of a new record."""
 
     key: Key
     config: Config
     lines: list[Line]
     head: Head
-    is_unique: bool = False
-    is_repeat: bool = False
+    is_unique: bool = False  # refuse it if another record has the same id
+    is_repeat: bool = False  # a majority may have stored it before, so refuse it if it may have been removed since
 
 
 class Claim(Struct, array_like=True, frozen=True, tag=2, gc=False):
-    """Promise to refuse all writers with a lower ballot."""
+    """Promise to refuse all writers with a lower ballot. This is the prepare message of Paxos."""
 
     key: Key
     ballot: Number
 
 
 class Append(Struct, array_like=True, frozen=True, tag=3, gc=False):
-    """Add lines of one term behind the line ``after``, which must have ``after_term``. An empty ``head`` keeps it."""
+    """Add lines of one term after the line ``after``, which must have ``after_term``."""
 
     key: Key
     after: Number
     after_term: Term
     lines: Annotated[list[Line], Meta(min_length=1)]
-    head: Head = b""
+    head: Head = b""  # if empty, the head stays as it is
 
 
 class Commit(Struct, array_like=True, frozen=True, tag=4, gc=False):
@@ -157,31 +184,34 @@ class Commit(Struct, array_like=True, frozen=True, tag=4, gc=False):
 
 
 class Read(Struct, array_like=True, frozen=True, tag=5, gc=False):
-    """The header, and one page of the lines behind ``after`` up to ``last`` (0: the end); -1: the header alone."""
+    """Return the header, and one page of the lines after ``after`` up to ``last``."""
 
     key: Key
-    after: int = -1
+    after: int = -1  # -1 asks for the header alone
     watch: Watch = Watch.NEVER
     with_parts: bool = False
-    last: Number = 0
+    last: Number = 0  # 0 means the end
 
 
 class Find(Struct, array_like=True, frozen=True, tag=6, gc=False):
-    """The headers of the records under an id."""
+    """Return the headers of the records under an id."""
 
     id: Annotated[str, Meta(pattern=r"^[^/]{1,128}\Z")]
 
 
+FIND_NOTHING = Find("-")  # for the fields of the answer that describe the node itself
+
+
 class Fetch(Struct, array_like=True, frozen=True, tag=7, gc=False):
-    """Compare your copy with those of ``members``, and get what it lacks. ``is_new``: you are about to be a keeper."""
+    """Compare your copy with those of ``members``, and get what it lacks."""
 
     key: Key
     members: Members
-    is_new: bool = False
+    is_new: bool = False  # the receiver is about to become a keeper
 
 
 class Offer(Struct, array_like=True, frozen=True, tag=8, gc=False):
-    """A sealed record that you should keep for ``keep_ms`` more, with the keepers that ``row`` names."""
+    """Keep this sealed record for ``keep_ms`` more, with the keepers that ``row`` names."""
 
     row: Row
     keep_ms: Number
@@ -196,32 +226,31 @@ class Note(Struct, array_like=True, frozen=True, tag=9, gc=False):
 
 
 class Changed(Struct, array_like=True, frozen=True, tag=10, gc=False):
-    """From a keeper to a reader that watches. ``row``: the whole record, if it is small and was sealed."""
+    """A keeper notifies a reader that watches. ``row`` is the whole record, if it is small and was sealed."""
 
     key: Key
     row: Row | None = None
 
 
 class Withdraw(Struct, array_like=True, frozen=True, tag=12, gc=False):
-    """From the creator of a record that no majority has taken: remove it."""
+    """Remove this record. Its creator sends this when no majority has stored it."""
 
     key: Key
 
 
 class Time(Struct, array_like=True, frozen=True, tag=11, gc=False):
-    """What does your wall clock show?"""
+    """Return the time of your wall clock."""
 
 
 class Stays(Struct, array_like=True, frozen=True, tag=13, gc=False):
-    """From a keeper that is stopping: ``DONE`` unless you are too. Of two that stop at once, at least one learns it."""
+    """Return ``DONE`` unless you are stopping. A keeper asks this before it leaves sealed records to the others."""
 
 
 class Lacks(Struct, array_like=True, frozen=True, tag=14, gc=False):
-    """Which of these sealed records do you lack? ``names``: sorted, as in ``index``. ``is_refill``: the asker does not
-    stop, so those that were evicted do not count."""
+    """Return which of these sealed records you lack. The ``names`` are those of ``index``, and are sorted."""
 
     names: Annotated[list[Annotated[str, Meta(pattern=r"^t/", max_length=160)]], Meta(min_length=1, max_length=1024)]
-    is_refill: bool = False
+    is_refill: bool = False  # the asker is not stopping, so records that were evicted do not count
 
 
 Question: TypeAlias = (
@@ -230,7 +259,7 @@ Question: TypeAlias = (
 
 
 class Code(IntEnum):
-    """What came of a question."""
+    """The outcome of a question."""
 
     DONE = 0
     MISSING = 1  # this keeper never had the record
@@ -241,23 +270,21 @@ class Code(IntEnum):
     REFUSED = 6  # writing to its disk fails, or it is stopping; nothing was stored
     LATER = 7  # see ``batcher.LATER``
     OTHER = 8  # it holds another record under the same id
-    DAMAGED = 9  # its disk has damaged the line that was asked for, or without a header that too
+    DAMAGED = 9  # its disk has damaged the line that was asked for, or the header if the answer has none
 
 
 class Answer(Struct, array_like=True, frozen=True, gc=False):
-    """``term``: of the line before ``lines``. ``ms``: how long a sealed record is still kept; for ``Time`` the time.
-    For ``Find``: the headers, whether this node stores records of format 2, and its ``RecordStore.heirs``;
-    None if it has none and has never kept a record. For ``Lacks``: the positions of the names."""
+    """The answer to any question. Each kind of question uses only some of the fields."""
 
     code: Code
     header: Header | None = None
-    term: Term | None = None
+    term: Term | None = None  # for ``Read``: that of the line ``after``; None if the copy has no such line
     lines: list[Line] = []
-    ms: int = 0
-    found: list[Header] = []
-    has_old: bool = False
-    heirs: Members | None = None
-    lacking: list[Number] = []
+    ms: int = 0  # for ``Read``: how long a sealed record is still kept; for ``Time``: the time
+    found: list[Header] = []  # for ``Find``
+    has_old: bool = False  # for ``Find``: whether this node stores records of format 2
+    successors: Members | None = None  # for ``Find``: see ``Keeper._successors``
+    lacking: list[Number] = []  # for ``Lacks``: positions in its names
 
 
 encode = msgspec.msgpack.Encoder().encode

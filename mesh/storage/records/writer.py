@@ -1,4 +1,4 @@
-"""Writes to one record: claims it, appends lines, and changes its keepers. ``log`` says why that is safe."""
+"""Writes to one record: claims it, appends lines, and changes its keepers. ``log`` explains why that is safe."""
 
 from __future__ import annotations
 
@@ -6,166 +6,212 @@ import asyncio
 from collections.abc import Sequence
 from random import Random
 
-from mesh.storage.records.client import Answers, Client
+from mesh.storage.records.client import Client
 from mesh.storage.records.errors import NotWritten
 from mesh.storage.records.keeper import Keeper
 from mesh.storage.records.log import (
-    GRANTED,
+    FIRST_TERM,
     LACKING,
     NONCE_BITS,
+    Answers,
+    best_of,
+    code_of,
     copies_in,
     extended,
     is_doubted,
     is_majority,
+    members_with,
     next_ballot,
     pages,
     provisional_term,
 )
 from mesh.storage.records.reader import Reader
 from mesh.storage.records.watches import Watches
-from mesh.storage.records.wire import Append, Claim, Code, Commit, Config, Fetch, Header, Kind, Line, Term, encode
+from mesh.storage.records.wire import (
+    Append,
+    Claim,
+    Code,
+    Commit,
+    Config,
+    Fetch,
+    Header,
+    Kind,
+    Line,
+    Term,
+    encode,
+    regular_term,
+)
 
 CATCH_UP_S = (0.002, 0.01, 0.03, 0.1, 0.3, 0.6)  # pauses while a keeper that is needed fetches what it lacks
 
 
 class Writer(Reader):
-    """Use: ``poll``, ``claim`` or ``fork``, read all pages, then ``append``. After ``NotWritten`` begin again: the
-    lines may or may not be in the record, which their numbers and term show."""
+    """The proposer of Paxos. Call ``poll``, then ``claim`` or ``fork``, read all pages, and then ``append``.
+
+    After ``NotWritten`` begin again. The lines may or may not be in the record: look for their numbers and term.
+    """
 
     def __init__(self, client: Client, keeper: Keeper, watches: Watches, header: Header, rng: Random) -> None:
         super().__init__(client, keeper, watches, header)
         self._rng = rng
-        self.own_term: Term | None = None  # None: it may not write
+        self.own_term: Term | None = None  # None while it may not write
 
     @property
     def is_provisional(self) -> bool:
         """Whether it writes without a majority."""
-        return self.own_term is not None and self.own_term[2] > 0
+        return self.own_term is not None and self.own_term.is_provisional
 
     def use_first_ballot(self) -> None:
-        """Write without a claim. Only for the one writer that the first keeper has chosen."""
-        self.own_term = GRANTED, 0, 0
+        """Write without a claim. Only the one writer that the first keeper has chosen may call this."""
+        self.own_term = FIRST_TERM
 
-    def _ballot(self) -> int:
-        return next_ballot([self.header, *copies_in(self._answers).values()], self._rng.getrandbits(NONCE_BITS))
+    def _next_ballot(self) -> int:
+        seen = [self.header, *copies_in(self._answers).values()]
+        return next_ballot(seen, self._rng.getrandbits(NONCE_BITS))
 
     async def claim(self) -> None:
-        """Get the promise of a majority, and take the best of their copies as ``header``. Raises ``NotWritten``.
+        """Get the promise of a majority, and take the best of their copies as ``header``. Raises ``NotWritten``."""
+        self.own_term = None
+        config = self.header.config
 
-        It is tried only if the last ``poll`` showed a majority, so that a node that is cut off disturbs no writer.
-        """
-        config, self.own_term = self.header.config, None
-        if not is_majority(config, _done(self._answers)):
+        def has_majority(answers: Answers) -> bool:
+            return is_majority(config, members_with(Code.DONE, answers))
+
+        # The last poll serves as Raft's pre-vote. A claim that cannot win would still fence the current writer at the
+        # keepers that it reaches.
+        if not has_majority(self._answers):
             self._ask_to_fetch(self._answers)
             raise NotWritten
-        ballot = self._ballot()
-        answers = await self._client.poll(
-            config.members, Claim(self.header.key, ballot), lambda got: is_majority(config, _done(got)), patient=True
-        )
-        promised = {member: answers[member] for member in _done(answers)}
-        best = next(iter(copies_in(promised).values()), None)
-        if best is None or not is_majority(best.config, promised):
+        ballot = self._next_ballot()
+        answers = await self._client.poll(config.members, Claim(self.header.key, ballot), has_majority, with_grace=True)
+        promises = {member: answers[member] for member in members_with(Code.DONE, answers)}
+        best = best_of(copies_in(promises))
+        # The keepers may have changed since the poll. A majority of the former ones would not fence the new ones.
+        if best is None or not is_majority(best.config, promises):
             raise NotWritten
-        self._take(promised)
-        self.own_term = ballot, 0, 0
+        # The headers of the poll do not suffice: the previous writer could commit more until the promises were given.
+        self._adopt_best(promises)
+        self.own_term = regular_term(ballot)
 
     def fork(self) -> None:
-        """Continue the best copy of the last ``poll`` provisionally. Raises ``NotWritten`` while the other keepers are
-        still waited for, and for a copy that may be obsolete."""
-        config, self.own_term = self.header.config, None
+        """Continue the best copy of the last ``poll`` provisionally.
+
+        Raises ``NotWritten`` while the other keepers are still waited for, and for a doubted copy.
+        """
+        self.own_term = None
+        config = self.header.config
         if self._members.minority_wait_s(config) > 0 or is_doubted(config, self._answers):
             raise NotWritten
-        self.own_term = provisional_term(self.header, self._ballot())
+        self.own_term = provisional_term(self.header, self._next_ballot())
 
     async def append(self, bodies: Sequence[tuple[Kind, bytes]], head: bytes = b"", *, patient: bool = False) -> int:
         """Add lines, and return how many keepers have them: a majority, or for a provisional writer at least one.
-        ``patient``: give the other keepers a moment too. Raises ``NotWritten``."""
-        term, self.own_term = self.own_term, None  # unless all goes well, it must not write other lines in this term
+
+        ``patient`` gives the other keepers ``client.GRACE_S`` to answer too. Raises ``NotWritten``.
+        """
+        term = self.own_term
+        # After a failure or a cancellation some keepers may have these lines. Other lines with the same numbers and
+        # term would pass for them, so the term is given up unless the write succeeds.
+        self.own_term = None
         assert term is not None and not self.is_behind
-        *others, last = pages([Line(term, kind, body) for kind, body in bodies])
-        for page in others:
-            await self._append(page, b"", patient=False)
-        copies = await self._append(last, head, patient=patient)
+        *earlier_pages, last_page = pages([Line(term, kind, body) for kind, body in bodies])
+        # The head describes all of the lines, so only the last page carries it.
+        for page in earlier_pages:
+            await self._append_page(page, b"", with_grace=False)
+        copies = await self._append_page(last_page, head, with_grace=patient)
         self.own_term = term
         return copies
 
-    async def _append(self, lines: list[Line], head: bytes, *, patient: bool) -> int:
-        before, header = self.header, extended(self.header, lines, head)
-        config, question = header.config, Append(header.key, self.seq, self.term, lines, head)
-        members = config.members
-        if config is not before.config:  # those that are no longer named learn it too
-            members = (*dict.fromkeys((*members, *before.config.members)),)
+    async def _append_page(self, lines: list[Line], head: bytes, *, with_grace: bool) -> int:
+        header = extended(self.header, lines, head)
+        question = Append(header.key, self.seq, self.term, lines, head)
+        config = header.config
+        receivers = config.members
+        if config is not self.header.config:
+            # Keepers that are no longer named get the line too, or they would still act for the record.
+            receivers = tuple(dict.fromkeys(receivers + self.header.config.members))
+        is_provisional = header.term.is_provisional
 
         def is_enough(answers: Answers) -> bool:
-            done = _done(answers)
-            return any(each in config.members for each in done) if header.term[2] else is_majority(config, done)
+            accepted = members_with(Code.DONE, answers)
+            if is_provisional:
+                return any(member in config.members for member in accepted)
+            return is_majority(config, accepted)
 
         for pause in CATCH_UP_S:
-            answers = await self._client.poll(members, question, is_enough, patient=patient)
+            answers = await self._client.poll(receivers, question, is_enough, with_grace=with_grace)
             if is_enough(answers):
-                self.header, self._sources = header, _done(answers)
+                self.header = header
+                self._sources = members_with(Code.DONE, answers)
                 self.move_to(header.seq, header.term)
                 return len(self._sources)
-            codes = {each.code for each in answers.values()}
-            if Code.FENCED in codes or codes <= {Code.DONE, Code.REFUSED}:
+            codes = {answer.code for answer in answers.values()}
+            may_catch_up = bool(codes - {Code.DONE, Code.REFUSED})
+            if Code.FENCED in codes or not may_catch_up:
                 break
             self._ask_to_fetch(answers)
             await asyncio.sleep(pause)
         raise NotWritten
 
     def _ask_to_fetch(self, answers: Answers) -> None:
-        """A keeper that lacks the record cannot know where to get it."""
+        """Name the keepers to those of them that have no header, and so cannot know where to get the record."""
         members = self.header.config.members
         for member in members:
-            if member in answers and answers[member].code in (*LACKING, Code.DAMAGED):
+            code = code_of(member, answers)
+            if code in LACKING or code is Code.DAMAGED:
                 self._client.send(member, Fetch(self.header.key, members))
 
     def commit(self, keep_ms: int = 0) -> None:
-        """Let the keepers know that the last ``append`` had a majority. ``keep_ms`` above 0 seals the record."""
+        """Notify the keepers that the last ``append`` had a majority. ``keep_ms`` above 0 seals the record."""
         header = self.header
         question = Commit(header.key, header.seq, header.term, keep_ms)
         raw = encode(question)
-        former = header.former.members if header.former is not None and header.config.seq == header.seq else ()
-        for member in dict.fromkeys((*header.config.members, *former)):
+        receivers = header.config.members
+        if header.former is not None and header.config.seq == header.seq:
+            # Former keepers hold their copies until they know that the change is final.
+            receivers += header.former.members
+        for member in dict.fromkeys(receivers):
             self._client.send(member, question, raw)
 
     # -- keepers -----------------------------------------------------------------------------------------------------
 
     async def prepare(self, keepers: Sequence[bytes]) -> None:
-        """Return when all of ``keepers`` that are new, and a majority of them, have a verified copy. Raises
-        ``NotWritten``; they go on fetching.
+        """Return when all of ``keepers`` that are new have a verified copy.
 
-        A keeper without a copy cannot vote, so naming it first could cost the record its majority.
+        A keeper without one cannot vote, so naming it first could cost the record its majority. Raises ``NotWritten``;
+        the new keepers then continue to fetch.
         """
         config = self.header.config
-        new, question = (
-            [each for each in keepers if each not in config.keepers],
-            Fetch(self.header.key, config.members, True),
-        )
-        if not is_majority(Config(tuple(keepers)), [*new, *_done(self._answers)]):
+        learners = [keeper for keeper in keepers if keeper not in config.keepers]
+        # From its first line on, the change needs a majority of the next set. A keeper that stays may lack a copy too.
+        if not is_majority(Config(tuple(keepers)), learners + members_with(Code.DONE, self._answers)):
             self._ask_to_fetch(self._answers)
             raise NotWritten
+        question = Fetch(self.header.key, config.members, is_new=True)
         for pause in (*CATCH_UP_S, 0.0):
-            answers = await self._client.poll(new, question)
-            if any(answers.get(each) is None or answers[each].code is Code.REFUSED for each in new):
+            answers = await self._client.poll(learners, question)
+            if any(code_of(learner, answers) is Code.REFUSED for learner in learners):
                 break
-            new = [each for each in new if answers[each].code is not Code.DONE]
-            if not new:
+            learners = [learner for learner in learners if answers[learner].code is not Code.DONE]
+            if not learners:
                 return
             await asyncio.sleep(pause)
         raise NotWritten
 
     async def change_keepers(self, keepers: tuple[bytes, ...]) -> None:
-        """Finish the change that is under way, or else change to ``keepers``, after ``prepare`` and ``claim``. Raises
-        ``NotWritten``."""
+        """Finish the change that is under way, or else change to ``keepers``.
+
+        Call ``prepare`` and ``claim`` first. Raises ``NotWritten``.
+        """
         config = self.header.config
-        if self.header.committed < config.seq and self.term != self.own_term:
-            await self.append([(Kind.EMPTY, b"")])  # a change is written only behind one that is committed
+        # The previous change must be committed first. Otherwise two sets that are two steps apart could both be in use,
+        # and their majorities need not overlap. Any line that this writer has appended has committed it.
+        if not self.header.is_config_committed and self.term != self.own_term:
+            await self.append([(Kind.EMPTY, b"")])
         if not config.joining:
-            await self.append([(Kind.CONFIG, encode(Config(config.keepers, keepers)))])
-        await self.append([(Kind.CONFIG, encode(Config(config.joining or keepers)))])
+            joint = Config(config.keepers, joining=keepers)
+            await self.append([(Kind.CONFIG, encode(joint))])
+        # The joint line is committed, so the old keepers can no longer decide alone. Only now may the new ones.
+        final = Config(config.joining or keepers)
+        await self.append([(Kind.CONFIG, encode(final))])
         self.commit()
-
-
-def _done(answers: Answers) -> list[bytes]:
-    return [member for member, each in answers.items() if each.code is Code.DONE]

@@ -20,23 +20,25 @@ def damage(node: SimNode, task, line: int | None = None) -> None:
 
 
 def restart(*nodes: SimNode) -> None:
-    for each in nodes:
-        each.kill()
-    for each in nodes:
-        each.restart()
+    for node in nodes:
+        node.kill()
+    for node in nodes:
+        node.restart()
 
 
 def test_one_full_disk_stalls_nothing(world: World) -> None:
-    a, *_ = start(world, 3, shop := Shop())
+    shop = Shop()
+    a, *_ = start(world, 3, shop)
     before = submit(world, a, steps=2)
     with a.failing_disk():
         after = submit(world, a, steps=2)
-        assert [result_of(world, a, each) for each in (before, after)] == ["pay", "pay"]
+        assert [result_of(world, a, task) for task in (before, after)] == ["pay", "pay"]
     assert world.now < 5.0 and shop.ran == {"step 0": 2, "step 1": 2, "pay": 2}
 
 
 def test_with_two_full_disks_steps_continue_and_a_once_waits(world: World) -> None:
-    a, b, c = start(world, 3, shop := Shop())
+    shop = Shop()
+    a, b, c = start(world, 3, shop)
     task = submit(world, a, steps=3)
     with b.failing_disk(), c.failing_disk():
         world.run_for(70.0)
@@ -51,7 +53,8 @@ def test_with_two_full_disks_steps_continue_and_a_once_waits(world: World) -> No
 
 
 def test_with_all_disks_full_a_submit_raises_and_a_running_task_waits(world: World) -> None:
-    a, b, c = start(world, 3, shop := Shop())
+    shop = Shop()
+    a, b, c = start(world, 3, shop)
     task = submit(world, a, steps=2)
     with a.failing_disk(), b.failing_disk(), c.failing_disk():
         world.run_for(5.0)
@@ -67,7 +70,8 @@ def test_with_all_disks_full_a_submit_raises_and_a_running_task_waits(world: Wor
 )
 def test_a_task_continues_while_each_line_is_sound_on_some_keeper(world: World, lines: tuple) -> None:
     """For each keeper the line that is damaged; None: the header, 0: nothing."""
-    nodes = start(world, 3, shop := Shop())
+    shop = Shop()
+    nodes = start(world, 3, shop)
     task = submit(world, nodes[0], steps=8, asks=True)
     world.run_until(lambda: task.question)
     world.run_for(0.5)
@@ -114,7 +118,8 @@ def test_a_damaged_header_on_one_of_two_keepers_loses_no_task(
 @pytest.mark.parametrize("has_ended", [False, True])
 def test_a_keeper_with_a_damaged_header_does_not_vote_for_an_old_copy(world: World, has_ended: bool) -> None:
     """Only n1 and n2 know that the ``once`` has begun. Then n1 is off, and n2 has lost its copy."""
-    a, b, c = start(world, 3, shop := Shop())
+    shop = Shop()
+    a, b, c = start(world, 3, shop)
     task = submit(world, a, steps=3, pay_s=0.0 if has_ended else 60.0)
     world.run_for(0.5)
     c.kill()
@@ -160,4 +165,4 @@ def test_a_keeper_that_has_missed_lines_and_is_left_alone_writes_little(world: W
     assert max(header.seq for task in tasks for header in inside.open_copies(c.node, task.id)) < 50
     a.restart()
     b.restart()
-    assert [result_of(world, c, each) for each in tasks] == [None] * 6
+    assert [result_of(world, c, task) for task in tasks] == [None] * 6

@@ -24,12 +24,14 @@ from mesh.storage.records.wire import (
     Term,
     decode_config,
     encode,
+    regular_term,
 )
 
 pytestmark = pytest.mark.pure
 
-A, B, C, D, E = MEMBERS = [bytes([each]) * 32 for each in b"abcde"]
-KEY, FIRST = "id/1", Config((A, B, C))
+A, B, C, D, E = MEMBERS = [bytes([letter]) * 32 for letter in b"abcde"]
+KEY = "id/1"
+FIRST = Config((A, B, C))
 
 GROUPS = [(A, B), (B, C), (A, C), (A,), (C,), (C, D, E), (A, B, D), (B, C, D), (A, B, D, E), (D, E)]
 
@@ -48,14 +50,16 @@ class Copy:
         if after > len(self.lines) or self.lines[after - 1].term != after_term:
             return False
         while lines and after < len(self.lines) and self.lines[after].term == lines[0].term:
-            after, after_term, lines = after + 1, lines[0].term, lines[1:]
+            after = after + 1
+            after_term = lines[0].term
+            lines = lines[1:]
         if lines:
             self.header = log.extended(log.truncated(self.header, after, after_term), lines, b"")
             self.lines = [*self.lines[:after], *lines]
         return True
 
     def names_the_keepers_of_its_lines(self) -> bool:
-        configs = [FIRST, *(decode_config(each.body) for each in self.lines if each.kind is Kind.CONFIG)]
+        configs = [FIRST, *(decode_config(line.body) for line in self.lines if line.kind is Kind.CONFIG)]
         return replace(self.header.config, seq=0) == configs[-1]
 
     def take(self, new: Append) -> bool:
@@ -69,8 +73,8 @@ class Record:
     def __init__(self) -> None:
         self.committed = [Line(CREATED, Kind.ENTRY)]
         header = log.extended(Header(KEY, FIRST), self.committed, b"")
-        self.copies = {each: Copy(header, self.committed) for each in MEMBERS}
-        self.writers = [Copy(header, self.committed, (log.GRANTED, 0, 0))]
+        self.copies = {member: Copy(header, self.committed) for member in MEMBERS}
+        self.writers = [Copy(header, self.committed, log.FIRST_TERM)]
         self.late: list[tuple[bytes, Append]] = []
         self.numbers = count(1)
 
@@ -81,12 +85,13 @@ class Record:
         ballot = log.next_ballot([self.copies[reached[0]].header], next(self.numbers))
         promised = {}
         for member in reached:
-            if ballot > (copy := self.copies[member]).header.promised:
+            copy = self.copies[member]
+            if ballot > copy.header.promised:
                 copy.header = replace(copy.header, promised=ballot)
                 promised[member] = Answer(Code.DONE, copy.header)
         member, best = next(iter(log.copies_in(promised).items()))
         if log.is_majority(best.config, promised):
-            self.writers.insert(0, Copy(best, self.copies[member].lines, (ballot, 0, 0)))
+            self.writers.insert(0, Copy(best, self.copies[member].lines, regular_term(ballot)))
             assert self.continues(self.writers[0])
 
     def fork(self, member: bytes) -> None:
@@ -96,22 +101,25 @@ class Record:
         self.append(self.writers[0], (member,), None)
 
     def append(self, writer: Copy, reached: Sequence[bytes], keepers: tuple[bytes, ...] | None) -> None:
-        line, config = Line(writer.term, Kind.ENTRY, encode(next(self.numbers))), writer.header.config
+        line = Line(writer.term, Kind.ENTRY, encode(next(self.numbers)))
+        config = writer.header.config
         if keepers and writer.has_committed:
             change = Config(config.joining) if config.joining else Config(config.keepers, keepers)
             line = Line(writer.term, Kind.CONFIG, encode(change))
         new = Append(KEY, writer.header.seq, writer.header.term, [line])
         writer.extend(new.after, new.after_term, new.lines)
-        done = [each for each in reached if self.copies[each].take(new)]
-        self.late += [(each, new) for each in writer.header.config.members]
-        if not writer.term[2] and log.is_majority(writer.header.config, done):
+        done = [member for member in reached if self.copies[member].take(new)]
+        self.late += [(member, new) for member in writer.header.config.members]
+        if not writer.term.is_provisional and log.is_majority(writer.header.config, done):
             assert self.continues(writer)
-            self.committed, writer.has_committed = writer.lines, True
-        elif not (writer.term[2] and done):
+            self.committed = writer.lines
+            writer.has_committed = True
+        elif not (writer.term.is_provisional and done):
             self.writers.remove(writer)
 
     def fetch(self, member: bytes, source: bytes) -> None:
-        mine, theirs = self.copies[member], self.copies[source]
+        mine = self.copies[member]
+        theirs = self.copies[source]
         if log.rank(theirs.header) > log.rank(mine.header):
             mine.extend(1, CREATED, theirs.lines[1:])
 
@@ -134,11 +142,12 @@ class Record:
 def test_committed_lines_stay() -> None:
     """Random walks, since a broken rule shows only after many steps, and Hypothesis makes few in the same time."""
     for seed in range(settings().max_examples * 10):
-        record, rng = Record(), Random(seed)
+        record = Record()
+        rng = Random(seed)
         for _ in range(40):
             record.step(rng)
-            assert record.continues(max(record.copies.values(), key=lambda each: log.rank(each.header))), seed
-            assert all(each.names_the_keepers_of_its_lines() for each in record.copies.values()), seed
+            assert record.continues(max(record.copies.values(), key=lambda copy: log.rank(copy.header))), seed
+            assert all(copy.names_the_keepers_of_its_lines() for copy in record.copies.values()), seed
 
 
 @pytest.mark.parametrize(
@@ -156,12 +165,16 @@ def test_committed_lines_stay() -> None:
         ((A, B), {B: Code.GONE}, (), "obsolete"),
         ((A, B, C), {D: Code.GONE, E: Code.GONE}, (), "valid"),
     ],
-    ids=lambda each: each if isinstance(each, str) else "",
+    ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_what_the_other_keepers_make_of_a_copy(keepers, answers: dict, retired, verdict: str) -> None:
+def test_the_answers_of_other_keepers_make_a_copy_valid_doubted_or_obsolete(
+    keepers, answers: dict, retired, verdict: str
+) -> None:
     header = Header(KEY, Config(keepers))
     found = {
-        each: Answer(code, header if code is Code.DONE else None) for each, code in {A: Code.DONE, **answers}.items()
+        member: Answer(code, header if code is Code.DONE else None)
+        for member, code in {A: Code.DONE, **answers}.items()
     }
-    is_obsolete, is_doubted = log.is_obsolete(header, found, retired), log.is_doubted(header.config, found)
+    is_obsolete = log.is_obsolete(header, found, retired)
+    is_doubted = log.is_doubted(header.config, found)
     assert ("obsolete" if is_obsolete else "doubted" if is_doubted else "valid") == verdict

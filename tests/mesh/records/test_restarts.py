@@ -16,29 +16,33 @@ DAY = 86_400.0
 
 @pytest.mark.parametrize("servers", [1, 3])
 def test_a_member_without_a_disk_inherits_nothing(world: World, servers: int) -> None:
-    nodes = start(world, servers, shop := Shop())
+    shop = Shop()
+    nodes = start(world, servers, shop)
     (script,) = world.spawn(1, program=lambda name, **options: Node(name, secret=SECRET, **options), data=None)
-    ended, waiting = submit(world, nodes[0]), waiting_order(world, nodes[0])
-    for each in [*nodes, script]:
-        each.stop()
+    ended = submit(world, nodes[0])
+    waiting = waiting_order(world, nodes[0])
+    for node in [*nodes, script]:
+        node.stop()
         world.run_for(3.0)
-    for each in nodes:
-        each.restart()
+    for node in nodes:
+        node.restart()
     world.run_for(3.0)
     world.run(nodes[0].node.task(waiting.id).answer(True))
-    assert [result_of(world, nodes[0], each) for each in (ended, waiting)] == ["pay", "pay"] and shop.ran["pay"] == 2
+    assert [result_of(world, nodes[0], task) for task in (ended, waiting)] == ["pay", "pay"] and shop.ran["pay"] == 2
 
 
 @pytest.mark.parametrize("order", [*permutations(range(3))], ids=str)
 def test_a_key_gives_one_task_in_any_order_of_starts(world: World, order: tuple[int, ...]) -> None:
     """The node that stops last has the only copy."""
-    nodes = start(world, 3, shop := Shop())
+    shop = Shop()
+    nodes = start(world, 3, shop)
     task = waiting_order(world, nodes[0], key="k")
-    for each in nodes:
-        each.stop()
+    for node in nodes:
+        node.stop()
         world.run_for(1.0)
     for count, number in enumerate(order, 1):
-        (node := nodes[number]).restart()
+        node = nodes[number]
+        node.restart()
         world.run_for(70.0)
         if 2 in order[:count]:
             assert waiting_order(world, node, key="k").id == task.id
@@ -50,17 +54,18 @@ def test_a_key_gives_one_task_in_any_order_of_starts(world: World, order: tuple[
     assert shop.ran == {"step 0": 1}
     nodes[2].kill()
     world.run_for(10.0)
-    assert result_of(world, nodes[0], submit(world, nodes[0], key="new")) == "pay", "its heirs are forgotten"
+    assert result_of(world, nodes[0], submit(world, nodes[0], key="new")) == "pay", "its successors are forgotten"
 
 
 def test_a_key_is_refused_while_all_of_its_keepers_are_down(world: World) -> None:
-    *lost, a, _ = start(world, 5, shop := Shop())
+    shop = Shop()
+    *lost, a, _ = start(world, 5, shop)
     keys = [*map(str, range(30))]
     for key in keys:
         submit(world, a, key=key)
     world.run_for(3.0)
-    for each in lost:
-        each.kill()
+    for keeper in lost:
+        keeper.kill()
     world.run_for(10.0)
     found = []
     for key in keys:
@@ -68,8 +73,8 @@ def test_a_key_is_refused_while_all_of_its_keepers_are_down(world: World) -> Non
             found.append(submit(world, a, key=key))
     world.run_for(3.0)
     assert shop.ran["pay"] == len(keys) > len(found) > len(keys) // 2
-    for each in lost:
-        a.node.retire(each.name)
+    for keeper in lost:
+        a.node.retire(keeper.name)
     world.run_for(3.0)
     assert all(submit(world, a, key=key) for key in keys)
 
@@ -92,8 +97,8 @@ def test_a_wrong_clock_alone_ends_no_wait(world: World, starts_first: bool) -> N
     unknown = world.run(b.node.submit("nobody-offers-it", ttl=3600.0))
     world.run_for(5.0)
     if starts_first:
-        for each in nodes:
-            each.kill()
+        for node in nodes:
+            node.kill()
         a.restart()
         world.run_for(20.0)
         b.restart()
@@ -108,7 +113,8 @@ def test_a_wrong_clock_alone_ends_no_wait(world: World, starts_first: bool) -> N
 
 @pytest.mark.parametrize("data", [{"data": None}, {}], ids=["without a disk", "with an empty disk"])
 def test_a_newcomer_does_not_take_a_key_for_new(world: World, data: dict) -> None:
-    a, b = start(world, 2, shop := Shop())
+    shop = Shop()
+    a, b = start(world, 2, shop)
     task = waiting_order(world, a, key="k")
     a.stop()
     if not data:

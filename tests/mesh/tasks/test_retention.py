@@ -146,7 +146,7 @@ def test_a_damaged_task_leaves_nothing_behind(world: World) -> None:
 
 
 def test_a_node_that_stops_copies_only_what_no_staying_keeper_has(world: World, monkeypatch) -> None:
-    monkeypatch.setattr(sealed, "LOOK_EVERY_S", 1000.0)  # no copies in the background
+    monkeypatch.setattr(sealed, "CHECK_EVERY_S", 1000.0)  # no copies in the background
     a, b, c = spawn(world, 3)
     ids, offered, poll = run(world, a, 20), [], Client.poll
     with c.failing_disk():
