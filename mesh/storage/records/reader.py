@@ -108,11 +108,12 @@ class Reader:
         keepers = (best or self.header).config.members
         silent = [keeper for keeper in keepers if code_of(keeper, answers) is Code.REFUSED]
         damaged = [keeper for keeper in keepers if code_of(keeper, answers) is Code.DAMAGED]
-        if best is None and not silent:
-            return UnknownRecord(self.header.id)
+        # A copy that cannot be read still proves that the record exists.
         if damaged:
             why = f"its copies on {self._members.names(damaged)} are damaged, so it has no majority"
             return KeepersUnreachable(self.header.id, [NodeId(keeper) for keeper in silent or damaged], why)
+        if best is None and not silent:
+            return UnknownRecord(self.header.id)
         return self._members.unreachable(self.header.id, silent or keepers)
 
     def _adopt_best(self, answers: Answers) -> None:

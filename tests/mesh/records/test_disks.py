@@ -7,10 +7,10 @@ from contextlib import suppress
 
 import pytest
 
-from mesh import Agent, KeepersUnreachable, NoQuorum, TaskContext, TaskFailed
+from mesh import Agent, KeepersUnreachable, Node, NoQuorum, TaskContext, TaskFailed
 from sim import SimNode, World
 from tests import inside
-from tests.mesh.tasks.support import Shop, result_of, start, submit, waiting_order
+from tests.mesh.tasks.support import SECRET, Shop, result_of, start, submit, waiting_order
 
 
 def damage(node: SimNode, task, line: int | None = None) -> None:
@@ -146,6 +146,20 @@ def test_a_damaged_task_is_not_taken_for_an_unknown_one(world: World) -> None:
         world.run(node.node.task(task.id).refresh())
     with pytest.raises(KeepersUnreachable, match="damaged"):
         waiting_order(world, node, key="k")
+
+
+@pytest.mark.parametrize("count", [1, 2, 3])
+def test_a_handle_that_has_read_a_task_reports_damage_to_all_its_headers(world: World, count: int) -> None:
+    """Such a handle asks the keepers that it knows, and does not search as a new one does."""
+    keepers = start(world, count, Shop())
+    (script,) = world.spawn(1, program=lambda name, **options: Node(name, secret=SECRET, **options), data=None)
+    task = waiting_order(world, script)
+    for keeper in keepers:
+        damage(keeper, task)
+    restart(*keepers)
+    world.run_for(5.0)
+    with pytest.raises(KeepersUnreachable, match="damaged"):
+        world.run(task.refresh())
 
 
 def test_a_keeper_that_has_missed_lines_and_is_left_alone_writes_little(world: World) -> None:
