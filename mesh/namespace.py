@@ -10,7 +10,7 @@ from mesh.base.durations import to_seconds
 from mesh.core.node import CoreNode
 from mesh.messaging.topics.subscription import Subscription
 from mesh.state.space import Space
-from mesh.storage.blobs.extension import KeepersExtension
+from mesh.storage.blobs.extension import BlobsExtension
 from mesh.trust.policy import USE_QUOTAS, Need
 from mesh.work.agents.errors import NotPrivate
 from mesh.work.agents.extension import AgentsExtension
@@ -75,7 +75,7 @@ class Namespace:
         """Like ``Node.blobs``. A private namespace has blobs of its own; any other shares those of the mesh."""
         from mesh.storage.blobs.blobs import for_namespace
 
-        return for_namespace(KeepersExtension.of(self._node).within(self.name).shards.blobs, self.name)
+        return for_namespace(BlobsExtension.of(self._node).within(self.name).blobs, self.name)
 
     def quota(self, name: str, *, per: float | timedelta | None = None) -> Quota:
         """Return the quota ``name``: a limit that all nodes share. With ``per`` seconds, it is a rate limit.

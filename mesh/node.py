@@ -33,7 +33,7 @@ from mesh.observe.metrics.extension import MetricsExtension
 from mesh.observe.tracing.extension import TracingExtension
 from mesh.observe.web.extension import WebExtension
 from mesh.shared_methods import Work
-from mesh.storage.blobs.extension import KeepersExtension
+from mesh.storage.blobs.extension import BlobsExtension
 from mesh.storage.records.extension import RecordsExtension
 from mesh.transport.address import read_advertised, read_join
 from mesh.transport.base import Discovery, Env
@@ -110,7 +110,7 @@ class Node(CoreNode, Work):
         TracingExtension,
         WebExtension,
         QuotaExtension,
-        KeepersExtension,
+        BlobsExtension,
         RecordsExtension,
         AgentsExtension,
         ConsensusExtension,
@@ -310,7 +310,7 @@ class Node(CoreNode, Work):
     @property
     def blobs(self) -> Blobs:
         """Storage for large data, which a few members keep and all can read: ``ref = await node.blobs.put(data)``."""
-        return self._use(KeepersExtension, "node.blobs").shards.blobs
+        return self._use(BlobsExtension, "node.blobs").blobs
 
     def _agents(self, method: str) -> AgentsExtension:
         return self._use(AgentsExtension, f"node.{method}()")

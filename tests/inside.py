@@ -6,7 +6,7 @@ from __future__ import annotations
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Protocol
 
-from mesh.storage.blobs.extension import KeepersExtension
+from mesh.storage.blobs.extension import BlobsExtension
 from mesh.storage.records.extension import RecordsExtension
 from mesh.work.agents.extension import AgentsExtension
 
@@ -159,9 +159,6 @@ def added(node: Any) -> list[Any]:
 
 
 # Kept records
-def records(node: Any) -> Any:
-    """The kept records of a node: ``mesh.storage.blobs.base.Records``."""
-    return KeepersExtension.of(node).shards.records
 
 
 def keepers_of(node: Any, id: str) -> tuple[bytes, ...]:
@@ -181,24 +178,19 @@ def watched_records(node: Any) -> list[str]:
     return [*RecordsExtension.of(node).records._watches._local]
 
 
-def record_readers(node: Any) -> Any:
-    """Who waits for changes of kept records, by record."""
-    return KeepersExtension.of(node).shards.shard("records")._watches._readers
-
-
 def announce(node: Any, status: str) -> None:
     """Let a node show ``status`` to all members."""
     node._context.announce(status)
 
 
-def keeping(node: Any) -> Any:
-    """The shards of a node: ``mesh.storage.blobs.shards.Shards``."""
-    return KeepersExtension.of(node).shards
+def blob_shard(node: Any) -> Any:
+    """A node's share of all blobs."""
+    return BlobsExtension.of(node).shard
 
 
-def record_store(node: Any, shard: str = "records") -> Any:
-    """What a node keeps of all records, or "blobs"."""
-    return KeepersExtension.of(node).shards.shard(shard).store
+def blob_store(node: Any) -> Any:
+    """The blobs on the disk of a node."""
+    return blob_shard(node).store
 
 
 def call_transfers(node: Any) -> dict[int, Any]:

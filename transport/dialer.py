@@ -88,6 +88,8 @@ class Dialer:
         self._committed: dict[NodeId, Attempt] = {}  # proven, our proof is sent, their welcome not yet here
         self._half_open = HalfOpen(self._config.half_open_max, self._config.half_open_per_host_max)
         self._denied: frozenset[NodeId] = frozenset()
+        self._outdated: dict[NodeId, bytes] = {}  # the boot of each: see ``refuse_version``
+        self.on_outdated: Callable[[NodeId], None] = ignore  # one of those was refused again
         self._audit = Audit(self._config.reports_max, _ns(self._config.report_again_s))
         self._is_closed = False
 
@@ -242,6 +244,13 @@ class Dialer:
                 candidate.failures = 0
                 self._schedule.start(candidate)
 
+    def refuse_version(self, link: EstablishedLink) -> None:
+        """Close the link to a node of too old a release. Its handshakes fail until it restarts, as for an upgrade."""
+        self._outdated[link.peer] = link.boot
+        if len(self._outdated) > self._config.candidates_max:
+            del self._outdated[next(iter(self._outdated))]
+        link.close("closed")
+
     def close(self) -> None:
         """End it all: dials, handshakes, and links with the cause "left"."""
         self._is_closed = True
@@ -299,7 +308,8 @@ class Dialer:
     def _declined(self, attempt: Attempt, refusal: Refusal) -> None:
         candidate, now = attempt.round.candidate, self._env.mono()
         record = candidate.addresses.get(attempt.address)
-        if record is not None and isinstance(refusal.error, _HOPELESS):
+        may_be_upgraded = isinstance(refusal.error, WrongVersion) and refusal.peer in self._outdated
+        if record is not None and isinstance(refusal.error, _HOPELESS) and not may_be_upgraded:
             record.barred_until_ns = now + _ns(self._config.barred_s)
         self._report(refusal)
         if refusal.reason == "declined" and refusal.detail == "crossed" and not attempt.round.is_over:
@@ -352,6 +362,9 @@ class Dialer:
         if self._is_closed or peer in self._denied:
             self._rounds.fail(attempt, "denied", "")
             return ""
+        if self._outdated.get(peer) == proven.boot:
+            self.on_outdated(peer)
+            return WrongVersion.reason
         if self._is_moot(candidate):  # by now: others told of it while the handshake went on
             self._rounds.stop(candidate.key)
             self._schedule.start(candidate)
@@ -371,6 +384,9 @@ class Dialer:
             return ""
         if self._is_closed:
             return "closing"
+        if self._outdated.get(peer) == proven.boot:
+            self.on_outdated(peer)
+            return WrongVersion.reason
         if proven.version == CLIENT_VERSION:
             return "busy" if self.on_client is None else None
         link = self._links.get(peer)

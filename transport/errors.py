@@ -97,7 +97,10 @@ class WrongVersion(HandshakeError):
     """The two nodes have no protocol version in common. Retrying soon does not help."""
 
     reason = "wrong-version"
-    remedy = "upgrade the older gossamer"
+    remedy = (
+        "a mesh mixes a release only with the one before it. From 0.1 or 0.2, upgrade all members through 0.3, "
+        "or stop all and upgrade all"
+    )
 
 
 class UnexpectedPeer(HandshakeError):

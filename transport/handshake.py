@@ -255,9 +255,11 @@ class Handshake:
         self._state = _State.UP
         return _encode(Welcome())
 
-    def decline(self, detail: str) -> Declined:
-        """Do not go on with the proven peer. ``detail`` is one word: "crossed", "busy", "closing"."""
+    def decline(self, detail: str) -> HandshakeError:
+        """Do not go on with the proven peer. ``detail`` is one word: "crossed", "busy", "closing", "wrong-version"."""
         self._state = _State.ENDED
+        if detail == WrongVersion.reason:
+            return WrongVersion(self.claimed)
         return Declined(self.claimed, detail)
 
     # -- inside ------------------------------------------------------------------------------------------------------

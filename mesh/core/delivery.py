@@ -47,14 +47,14 @@ class Delivery:
     def __init__(
         self, env: Env, identity: Identity, mesh: Mesh, storage: Storage, config: MessagingConfig, *, durable: bool,
         dialer: Dialer, neighbours: Mapping[NodeId, EstablishedLink], spaces: Spaces, registry: Registry,
-        is_current: Callable[[NodeId], bool], run: int, incarnation_of: Callable[[NodeId], int],
+        run: int, incarnation_of: Callable[[NodeId], int],
         is_present: Callable[[NodeId], bool], called: Callable[[str], list[NodeId]], dial: Callable[[NodeId], bool],
         deliver: Handler, tell: Callable[[Fact], None], on_fault: Callable[[NodeId, str], None], drop: Drops,
     ) -> None:  # fmt: skip
         first = env.rng("questions").getrandbits(31)
         self.causes = TraceContexts(env.rng("causes"))
         self.out = Outgoing(
-            env, identity, mesh, dialer=dialer, neighbours=neighbours, is_present=is_present, is_current=is_current,
+            env, identity, mesh, dialer=dialer, neighbours=neighbours, is_present=is_present,
             dial=dial, deliver=deliver, on_space=self._has_space, drop=drop, run=run, incarnation_of=incarnation_of,
         )  # fmt: skip
         self.relay = self.out.relay
@@ -84,7 +84,8 @@ class Delivery:
         parts = (*users, self.inbox, self._resequencer, self.out.link_soon, self.out.retransmission)
         self.handles = join(*(each.handles for each in parts), {Note: self._on_note})
         self.listeners: dict[str, Callable[[NodeId, bytes], object]] = {}  # of extensions, by the name of a ``Note``
-        self._drop, self._guard, self._is_current = drop, registry.guard, is_current
+        self._drop = drop
+        self._guard = registry.guard
 
     def _on_note(self, sender: NodeId, note: Note) -> None:
         if self._guard is not None and self._guard.denial(sender, request_need(note.name)):
@@ -128,8 +129,7 @@ class Delivery:
         if not self.out.is_near(peer):
             self.out.link_soon.forget(peer)
             self.direct.lost(peer)
-            if self._is_current(peer):  # an older caller that returns would not learn of it
-                self.handlers.lost(peer)
+            self.handlers.lost(peer)
 
     def writable(self, peer: NodeId, lane: Lane) -> None:
         """There is room again for what goes to ``peer``."""

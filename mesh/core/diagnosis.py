@@ -1,6 +1,6 @@
 """Finds out why other nodes are not reached, for ``gossamer doctor`` and errors. Pure, so that each cause has its test.
 
-``diagnose`` takes what the control socket answers to ``status``, ``members``, ``explain``, ``agents`` and
+``diagnose`` takes what the control socket answers to ``status``, ``members``, ``explain`` and
 ``voters.status``. The rows of ``explain`` are those of ``node.explain()`` (kind "source", "candidate", "disk", "older",
 "full", "trust" or "adapter"), and what the process has noticed (kind "refused", "clock", "misbehaved").
 """
@@ -10,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
+
+from mesh.transport.errors import WrongVersion
 
 Row = Mapping[str, Any]
 
@@ -29,7 +31,7 @@ OUTCOMES = {
     "invalid": ("this is not an address", "write HOST:PORT, and IPv6 in brackets"),
     "wrong-mesh": ("it belongs to a mesh with another name or administrator", "use the same --mesh on both sides"),
     "wrong-secret": ("it has another secret", "copy the secret file again, or check whether one of the two is --open"),
-    "wrong-version": ("it uses another version of the protocol", "upgrade the older gossamer"),
+    "wrong-version": ("it uses another version of the protocol", WrongVersion.remedy),
     "unexpected-peer": ("another node than the expected one answers there", "addresses have changed; nothing to do"),
     "bad-proof": ("its identity proof is invalid: possibly a man in the middle", "do not trust this network"),
     "not-invited": ("one of the two is not invited", "start it with --invite, and a line from `gossamer invite`"),
@@ -82,7 +84,6 @@ def diagnose(
     status: Row,
     members: Sequence[Row],
     explained: Sequence[Row],
-    agents: Sequence[Row] = (),
     groups: Sequence[Row] = (),
     etcd: Row | None = None,
 ) -> list[Finding]:
@@ -108,7 +109,7 @@ def diagnose(
     findings += _adapters(status.get("adapters", ()))
     findings += _noticed(explained)
     findings += [each for row in explained if row["kind"] == "trust" for each in _trust(row)]
-    findings += _keepers(explained, agents)
+    findings += _keepers(explained)
     findings += _etcd(etcd, groups) if etcd else _voters(groups)
     return findings
 
@@ -241,7 +242,7 @@ def _scout(row: Row, *, found_somebody: bool, refused: bool) -> Iterator[Finding
         yield Finding(level, text, "copy the secret file again; surrounding whitespace does not matter")
     for key, text, remedy in (
         ("other_mesh", "only found meshes with other names", "use the same --mesh on both sides"),
-        ("other_version", "found nodes with another protocol version", "upgrade the older gossamer"),
+        ("other_version", "found nodes with another protocol version", WrongVersion.remedy),
         (
             "not_loopback",
             "found nodes on the network, but this node is limited to this machine",
@@ -318,30 +319,16 @@ def _trust(row: Row) -> Iterator[Finding]:
         yield Finding("bad", f"the invitation of {name} was used by several keys", remedy)
 
 
-def _keepers(explained: Sequence[Row], agents: Sequence[Row]) -> Iterator[Finding]:
+def _keepers(explained: Sequence[Row]) -> Iterator[Finding]:
     """Members that cannot keep the records of tasks."""
     for row in explained:
         if row["kind"] == "full":
             text = f"{row['name']} is full: it cannot write to its disk, so it keeps no new tasks and does not vote"
             yield Finding("bad", text, "free disk space there; it then continues by itself")
-        elif row["kind"] == "older":
-            offered = sorted({name for each in agents if each["node"]["id"] == row["id"] for name in each["tasks"]})
-            yield from _older(row["name"], offered, is_present=row["state"] in ("alive", "suspect"))
-
-
-def _older(name: str, offered: Sequence[str], *, is_present: bool) -> Iterator[Finding]:
-    """Which tasks stay in format 2 because of this member, by the rules of ``TaskStore``."""
-    which = [f"the tasks that it offers ({', '.join(offered)})"] if offered else []
-    if is_present:
-        which += ["tasks that no agent offers yet", "tasks from before the upgrade"]
-    if which:
-        text = (
-            f"{name} runs an older version of gossamer, so some tasks stay in the old form (format 2), without the "
-            "guarantees of a majority: a `once` can run twice during a network partition. "
-            f"These are: {'; '.join(which)}"
-        )
-        remedy = f"upgrade gossamer on {name} and restart it; the tasks are then converted"
-        yield Finding("note", text, remedy)
+        elif row["kind"] == "older" and row["state"] == "refused":
+            yield Finding("bad", f"{row['name']} is refused: it runs a release older than 0.3", WrongVersion.remedy)
+        elif row["kind"] == "older" and row["state"] in ("alive", "suspect"):  # as a node of 0.3 reports it
+            yield Finding("note", f"{row['name']} runs a release older than 0.3", WrongVersion.remedy)
 
 
 def summary_of(group: Row) -> str:

@@ -31,7 +31,7 @@ from mesh.messaging.content.spans import Spans, outside_spans
 from mesh.protocol.effects import Announce
 from mesh.protocol.facts import Fact
 from mesh.protocol.members import MemberState
-from mesh.protocol.record import PROTOCOL_VERSION, Status
+from mesh.protocol.record import Status
 from mesh.state.space import Space
 from mesh.state.store import Store
 from mesh.transport.base import MILLISECOND, SECOND, Hint, Link, Timer
@@ -188,7 +188,6 @@ class Context:
         self._peers: dict[NodeId, Peer] | None = None
         self._last_peers: dict[NodeId, Peer] = {}  # only the members that have changed are made anew
         self._last_refusing: set[NodeId] = set()
-        self._has_older: bool | None = None
         runtime.on_members.add(self._forget_peers)
 
     def clock(self) -> float:
@@ -429,15 +428,12 @@ class Context:
         swim = self._runtime.stack.swim
         return None if (each := swim.table.get(id)) is None else member_of(swim.view(each))
 
-    @property
-    def has_older_members(self) -> bool:
-        """Whether any known member, present or not, speaks an earlier version of the protocol."""
-        if self._has_older is None:
-            self._has_older = any(each.version < PROTOCOL_VERSION for each in self.peers.values())
-        return self._has_older
+    def outdated_nodes(self) -> list[str]:
+        """The names of the running nodes that are refused as members, because their release is too old."""
+        return [record.name for record in self._runtime.stack.swim.outdated.running(self._env.mono())]
 
     def _forget_peers(self) -> None:
-        self._peers = self._has_older = None
+        self._peers = None
 
     def is_present(self, member: NodeId) -> bool:
         """Whether ``member`` is alive, or only suspected."""

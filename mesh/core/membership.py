@@ -20,9 +20,9 @@ from mesh.core.runtime import Runtime
 from mesh.protocol.facts import Dropped, Fact
 from mesh.protocol.members import MemberState, MemberView
 from mesh.protocol.reasons import DropReason
-from mesh.protocol.record import PROTOCOL_VERSION
+from mesh.protocol.record import MemberRecord
 from mesh.transport.base import Discovery
-from mesh.transport.errors import KeyCopied
+from mesh.transport.errors import KeyCopied, WrongVersion
 from mesh.transport.identity import NodeId
 
 
@@ -50,14 +50,17 @@ def member_of(view: MemberView) -> Member:
 
 
 def _limited_members(runtime: Runtime) -> Iterator[dict[str, Any]]:
-    """Rows of ``explain`` for members with an older version of the protocol, or with a full disk."""
-    for each in runtime.stack.swim.table.by_name():
-        record = each.record
-        row = {"id": str(record.node), "name": record.name, "state": each.state.word, "version": record.version}
-        if record.version < PROTOCOL_VERSION:
-            yield {"kind": "older", **row}
-        if record.status == "full" and each.state.is_present:
-            yield {"kind": "full", **row}
+    """Rows of ``explain`` for nodes that are refused because of their release, and for members with a full disk."""
+
+    def row(kind: str, record: MemberRecord, state: str) -> dict[str, Any]:
+        return {"kind": kind, "id": str(record.node), "name": record.name, "state": state, "version": record.version}
+
+    swim = runtime.stack.swim
+    for record in swim.outdated.running(runtime.env.mono()):
+        yield row("older", record, "refused") | {"remedy": WrongVersion.remedy}
+    for member in swim.table.by_name():
+        if member.record.status == "full" and member.state.is_present:
+            yield row("full", member.record, member.state.word)
 
 
 class FactReader(Reader[Fact]):

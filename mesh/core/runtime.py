@@ -54,7 +54,6 @@ from mesh.protocol.antientropy import SWEEP
 from mesh.protocol.facts import Dropped, EventLoopBlocked, Fact, MemberDown, PeerMisbehaved, PeerRefused
 from mesh.protocol.members import MEMBERS_FEW
 from mesh.protocol.reasons import DropReason
-from mesh.protocol.record import PROTOCOL_VERSION
 from mesh.protocol.stack import Stack
 from mesh.state.base.services import Network, Services
 from mesh.state.holders.directory import SPACE as DIRECTORY
@@ -63,7 +62,7 @@ from mesh.state.spaces import Spaces
 from mesh.transport.address import for_others
 from mesh.transport.base import MILLISECOND, SECOND, Env, Hint, Lane, Storage, Thread, Timer
 from mesh.transport.dialer import Dialer
-from mesh.transport.errors import KeyCopied, PeerFault
+from mesh.transport.errors import KeyCopied, PeerFault, WrongVersion
 from mesh.transport.frame import KIND_TOPIC, is_signed_frame, kind_of
 from mesh.transport.identity import Identity, Mesh, NodeId
 from mesh.transport.link import EstablishedLink, ignore
@@ -192,11 +191,12 @@ class Runtime:
             services.rights.on_denied, services.is_shut_out = guard.report, lambda: guard.is_shut_out
         self.delivery = Delivery(
             env, identity, mesh, storage, config.messaging, durable=durable, dialer=self.dialer,
-            neighbours=self.neighbours, is_current=self._is_current, run=incarnation,
+            neighbours=self.neighbours, run=incarnation,
             incarnation_of=self._incarnation_of,
             spaces=self.spaces, registry=registry, is_present=self.stack.is_present, called=self.stack.called,
             dial=self._dial, deliver=self._deliver, tell=self.tell, on_fault=self._on_fault, drop=drop,
         )  # fmt: skip
+        self.dialer.on_outdated = lambda peer: self.stack.swim.outdated.on_handshake(peer, env.mono())
         self._on_demand = self.delivery.out.link_soon
         self._on_demand.on_ready.add(lambda peer: self.serving.go(peer))
         self.delivery.out.retransmission.on_silent = lambda peer: self.feed(do.Unreachable(peer))
@@ -436,7 +436,9 @@ class Runtime:
         """An evicted link becomes one on demand, so that no message on it is lost."""
         if (link := self.dialer.links.get(peer)) is None:
             return
-        if cause != "evicted" or not self._is_current(peer):
+        if cause == WrongVersion.reason:
+            self.dialer.refuse_version(link)
+        elif cause != "evicted" or peer not in self.stack.swim.table:
             link.close(cause)
         elif not link.is_on_demand:
             if self.stack.overlay.cause(peer, "closed") == "evicted":
@@ -452,9 +454,6 @@ class Runtime:
         self.delivery.gone(down.member)
         if down.cause != "left" and down.member not in self.neighbours:  # one that leaves may still be answering
             self._close_link(down.member, "timeout")
-
-    def _is_current(self, peer: NodeId) -> bool:
-        return (member := self.stack.swim.table.get(peer)) is not None and member.record.version >= PROTOCOL_VERSION
 
     def _incarnation_of(self, peer: NodeId) -> int:
         return 0 if (member := self.stack.swim.table.get(peer)) is None else member.incarnation
@@ -520,7 +519,10 @@ class Runtime:
         if link.is_on_demand and message.relayed:
             self._on_demand.heard(peer, is_use=True)
         if message.__class__ is Relayed:
-            self.delivery.relay.on_message(peer, message, raw)  # goes on as it came, with all that is new in it
+            # Members of 0.3 still relay for a refused node. That was reported once, and not for each message.
+            outdated = self.stack.swim.outdated
+            if NodeId(message.sender) not in outdated and NodeId(message.to) not in outdated:
+                self.delivery.relay.on_message(peer, message, raw)  # goes on as it came, with all that is new in it
         else:
             self._deliver(peer, message)
         self._lives(peer)
@@ -639,8 +641,8 @@ class Runtime:
         return self.delivery.out.is_near(peer) or self.stack.swim.table.get(peer) is not None
 
     def _dial(self, peer: NodeId) -> bool:
-        """Whether a link to ``peer`` is dialled now. An older member knows only links of the overlay."""
-        if self.stack.overlay.serves(peer) and self._is_current(peer) and (member := self.stack.swim.table.get(peer)):
+        """Whether a link to ``peer`` is dialled now."""
+        if self.stack.overlay.serves(peer) and (member := self.stack.swim.table.get(peer)):
             return self.dialer.demand(peer, member.record.addresses)
         if not self.stack.overlay.may_dial(peer):
             return False

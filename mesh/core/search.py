@@ -13,7 +13,6 @@ from mesh.base.messages import Note
 from mesh.core.runtime import Runtime
 from mesh.core.timers import STALL_NS
 from mesh.protocol.members import Member
-from mesh.protocol.record import PROTOCOL_VERSION
 from mesh.transport.base import SECOND, Timer
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import request_need
@@ -130,7 +129,7 @@ class Search:
     def _takes_part(self, member: Member) -> bool:
         """A member that cannot ask or answer counts as established."""
         guard, record = self._runtime.guard, member.record
-        return record.version >= PROTOCOL_VERSION and (guard is None or guard.allows(record.node, request_need(NOTE)))
+        return guard is None or guard.allows(record.node, request_need(NOTE))
 
     def _on_note(self, peer: NodeId, body: bytes) -> None:
         is_settled = not self.is_joining(SETTLE_S) if self._met_at is None else not self.is_looking()

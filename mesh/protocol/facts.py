@@ -10,6 +10,7 @@ from typing import Any, ClassVar
 
 from gossamer.moved import warn_renamed
 from mesh.protocol.reasons import DropReason
+from mesh.transport.errors import WrongVersion
 from mesh.transport.identity import NodeId, Origin
 
 
@@ -174,6 +175,10 @@ class PeerRefused(Fact):
     address: str
     reason: str
     peer: NodeId | None = None
+
+    def line(self) -> str:
+        remedy = f" ({WrongVersion.remedy})" if self.reason == WrongVersion.reason else ""
+        return Fact.line(self) + remedy
 
 
 @dataclass(frozen=True, slots=True)

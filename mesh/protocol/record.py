@@ -23,6 +23,7 @@ from mesh.transport.identity import SIGNATURE_BYTES, Identity, Mesh, NodeId, Sui
 
 PURPOSE = b"member"
 PROTOCOL_VERSION = 2  # 2: the member keeps records that name their keepers, and announces its status
+OLDEST_VERSION = 2  # that of 0.3; a node with an earlier one is refused
 RECORD_BYTES_MAX = 4096  # as in ``messages.Records``
 ADDRESSES_MAX = 32  # interfaces of one host: more are not advertised
 SHARED_MAX = 2048  # records that nodes in one process, as in a simulated world, read and check once; 8 MB at most

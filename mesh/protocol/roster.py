@@ -19,7 +19,7 @@ from typing import TypeAlias
 
 from mesh.base.messages import RECORDS_MAX, LinkMessage, Records, Rumour
 from mesh.protocol.effects import CloseLink, Connect, Effect, Emit, Send, SetTimer
-from mesh.protocol.facts import Dropped, MemberSuspect, PeerMisbehaved
+from mesh.protocol.facts import Dropped, MemberSuspect, PeerMisbehaved, PeerRefused
 from mesh.protocol.members import (
     ALIVE,
     DOWN,
@@ -32,10 +32,11 @@ from mesh.protocol.members import (
     MemberTable,
     State,
 )
+from mesh.protocol.outdated import OutdatedNodes
 from mesh.protocol.reasons import DropReason
-from mesh.protocol.record import INCARNATION_MAX, MemberRecord, Status, decode, sign
+from mesh.protocol.record import INCARNATION_MAX, OLDEST_VERSION, MemberRecord, Status, decode, sign
 from mesh.transport.base import MILLISECOND
-from mesh.transport.errors import PeerFault
+from mesh.transport.errors import PeerFault, WrongVersion
 from mesh.transport.identity import Identity, Mesh, NodeId
 
 GATHER = ("swim", "gather")
@@ -68,6 +69,7 @@ class Roster:
         self._record = self._sign(incarnation, left=False, addresses=())
         self.me = identity.id
         self.table = MemberTable(self._record, members_max, 0)
+        self.outdated = OutdatedNodes(self.table)
         self.peers: Collection[NodeId] = ()
         self.admits: Callable[[MemberRecord], bool] | None = None
         self._greeted: dict[NodeId, None] = {}  # new neighbours that have not said yet whether they know the same
@@ -261,6 +263,8 @@ class Roster:
                 out += self._refute(record.incarnation, now)
                 if not (record.left or set(record.addresses) <= set(self._record.addresses)):
                     out.append(Connect(self.me, record.addresses))  # an earlier life of ours, or a copy of our key
+            elif record.version < OLDEST_VERSION and not record.left:
+                out += self._refuse(peer, record, now)
             elif news := self._learn(record, LEFT if record.left else ALIVE, "", now):
                 out += news
                 if record.raw in self.table.raws:
@@ -270,6 +274,18 @@ class Roster:
         if old:
             out += self._correct(peer, [(each.node, each.incarnation, LEFT if each.left else ALIVE) for each in old])
         return out + self._hand_on_soon(fresh, peer) if fresh else out
+
+    def _refuse(self, peer: NodeId, record: MemberRecord, now: int) -> list[RosterEffect]:
+        """A node of a release before 0.3 runs. One that has ended is listed as usual, since it may return upgraded."""
+        out: list[RosterEffect] = []
+        member = self.table.get(record.node)
+        is_stale = member is not None and record.rank <= member.record.rank
+        if not is_stale and self.outdated.add(record, peer, now):
+            address = next(iter(record.addresses), record.name)
+            out.append(Emit(PeerRefused(address, WrongVersion.reason, record.node)))
+        if record.node == peer:
+            out.append(CloseLink(peer, WrongVersion.reason))
+        return out
 
     def _learn(self, record: MemberRecord, state: State, cause: str, now: int) -> list[RosterEffect]:
         """Take a checked record. Empty: no news."""
@@ -284,7 +300,10 @@ class Roster:
                 ]  # and not forwarded: what is not kept would flood for ever
             out.append(self.forget(oldest))
         changed = self.table.learn(record, state, "left" if record.left else cause, now)
-        return [] if changed is None else [*out, changed]
+        if changed is None:
+            return []
+        self.outdated.on_stopped(record.node)  # if it was one of those, it has ended or was upgraded
+        return [*out, changed]
 
     def on_rumour(self, peer: NodeId, rumour: Rumour, now: int, *, heard: bool) -> list[RosterEffect]:
         """Somebody is said to be suspect or down. ``heard``: this node itself had a sign of life of it just now."""
@@ -292,6 +311,8 @@ class Roster:
         state = DOWN if rumour.down else SUSPECT
         if node == self.me:
             return self._on_own_rumour(peer, rumour, now)
+        if state is DOWN and not rumour.record:
+            self.outdated.on_stopped(node)
         member = self.table.get(node)
         if rumour.record and (member is None or member.incarnation < rumour.incarnation):
             return self._on_whole_rumour(peer, rumour, state, now)
@@ -329,6 +350,8 @@ class Roster:
         if record.node != rumour.member or record.incarnation != rumour.incarnation or record.left:
             fault = PeerMisbehaved(peer, "a rumour and the record it brings are about the same life")
             return [Emit(fault), CloseLink(peer, "banned")]
+        if record.version < OLDEST_VERSION and state.is_present:
+            return self._refuse(peer, record, now)
         out = self._learn(record, state, _cause_of(rumour), now)
         if not out or record.node not in self.table:
             return out

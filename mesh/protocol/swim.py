@@ -113,6 +113,7 @@ class Swim:
             identity, mesh, name=name, incarnation=incarnation, durable=durable, members_max=config.members_max
         )
         self.table = self._roster.table
+        self.outdated = self._roster.outdated
         self._prober = Prober(self.table, config.prober, rng)
         self._watches = self._roster.peers = self._prober.watches
         self._late_ns = config.prober.late_ms * MILLISECOND
@@ -290,6 +291,8 @@ class Swim:
     def _on_dial_refused(self, member: NodeId, refused: bool, now: int) -> list[SwimEffect]:
         if member in self._watches:
             return []
+        if refused:
+            self.outdated.on_stopped(member)
         return self._settle(self._inquiries.on_dialled(member, refused), now)
 
     def _inquire(self, member: Member, now: int, *, redial: bool) -> list[SwimEffect]:

@@ -14,7 +14,6 @@ from mesh.state.base.services import Services
 from mesh.state.holders.directory import SPACE as DIRECTORY
 from mesh.state.holders.directory import may_be_partial
 from mesh.state.holders.holders import STAY_NS, Holders
-from mesh.state.holders.placement import SINCE_VERSION
 from mesh.state.members.confirm import Confirmations
 from mesh.state.members.decisions import SPACE as DECISIONS
 from mesh.state.members.decisions import Decisions
@@ -101,13 +100,6 @@ class OpenSpaces:
             raise ValueError(f"replicas must be 1 to {REPLICAS_MAX}, or None for all members, got {replicas}")
         if not may_be_partial(stream):
             raise ValueError(f"every member needs the space {name!r}: omit replicas, or choose another name")
-        if stream in self._replicas and stream not in self._holdings and self._replicas[stream].doc.clock:
-            for each in self._services.network.table:
-                if each.record.version < SINCE_VERSION and self._quorum.counts(each.record.node):
-                    raise ValueError(
-                        f"space {name!r} is on all members, and {each.record.name!r} would no longer get its changes: "
-                        "it runs an older release. Upgrade it first, or choose another name"
-                    )
 
     def held(self, name: str) -> Space | None:
         """The copy that this node has, without opening it."""

@@ -74,7 +74,7 @@ class BlobDamaged(MeshError):
 
 
 class BlobNotDeleted(MeshError):
-    """``nodes`` run a release that cannot delete ``blob``, or cannot write to their disks. Nothing was changed."""
+    """``nodes`` cannot write to their disks, so ``blob`` was not deleted. Nothing was changed."""
 
     def __init__(self, blob: str, nodes: Sequence[NodeId], why: str) -> None:
         super().__init__(f"{blob} was not deleted: {names_of(nodes)} {why}, then delete it again")

@@ -49,7 +49,7 @@ def _rebind_function(function: FunctionType, answers: Answers) -> None:
     """Its default arguments, and what it closes over, as a dataclass' ``default_factory``."""
     if any(id(each) in answers for each in function.__defaults__ or ()):
         function.__defaults__ = tuple(answers.get(id(each), each) for each in function.__defaults__ or ())
-    if function.__kwdefaults__:
+    if function.__kwdefaults__ and any(id(value) in answers for value in function.__kwdefaults__.values()):
         function.__kwdefaults__ = {name: answers.get(id(each), each) for name, each in function.__kwdefaults__.items()}
     for cell in function.__closure__ or ():
         with suppress(ValueError):  # still empty

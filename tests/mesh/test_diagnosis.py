@@ -133,10 +133,3 @@ def test_a_skewed_clock_is_told() -> None:
 def test_every_word_of_the_transport_has_a_meaning() -> None:
     words = {each.value for each in DialFault} | {each.reason for each in HandshakeError.__subclasses__()}
     assert words <= set(OUTCOMES)
-
-
-def test_an_older_member_that_is_away_counts_only_for_the_tasks_that_it_offers() -> None:
-    row = {"kind": "older", "id": "cal-id", "name": "cal", "state": "down", "version": 1}
-    assert len(diagnose({"id": "me"}, (ME, BOB), [row])) == 1
-    *_, found = diagnose({"id": "me"}, (ME, BOB), [row], [{"node": {"id": "cal-id"}, "tasks": {"pay": {}}}])
-    assert found.text.endswith("These are: the tasks that it offers (pay)")

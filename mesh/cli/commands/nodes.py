@@ -256,10 +256,8 @@ def doctor(data: Path | None, mesh: str | None, as_json: bool) -> int:
 
     with client_of(data, mesh) as client:
         status_fields, listed, explained = client.ask("status"), client.ask("members"), client.ask("explain")
-        has_older = any(each["kind"] == "older" for each in explained)
-        agents = client.ask("agents") if has_older else []
         groups, etcd = consensus_of(client)
-    findings = diagnose(status_fields, listed, explained, agents, groups, etcd)
+    findings = diagnose(status_fields, listed, explained, groups, etcd)
     rows = [{"is": each.level, "what": each.text, "remedy": each.remedy} for each in findings]
     full = {"well": all(each.level != "bad" for each in findings), "findings": rows, "explain": explained}
     out = Output(json=as_json)

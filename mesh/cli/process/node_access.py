@@ -17,7 +17,7 @@ from mesh.control.errors import UnknownRequest
 from mesh.integrations.gateway.base.mesh_access import CALL_S, Described, Event, Offer, all_offers
 from mesh.integrations.gateway.base.values import with_parts
 from mesh.integrations.mcp.tool_access import Question, TaskInfo
-from mesh.work.agents.extension import LASTING_SPACE
+from mesh.work.agents.extension import FORMER_SPACE
 from mesh.work.agents.records import Capability
 from mesh.work.agents.results import Marked
 from mesh.work.tasks.errors import UnknownTask
@@ -106,7 +106,7 @@ class ControlAccess:
                 async for each in changes:
                     yield each
         except UnknownRequest:
-            async with aclosing(self._stream("watch", space=LASTING_SPACE)) as changes:
+            async with aclosing(self._stream("watch", space=FORMER_SPACE)) as changes:
                 async for each in changes:
                     yield each
 

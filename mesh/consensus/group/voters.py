@@ -27,7 +27,6 @@ CHANGE_S = 30.0
 ASK_S = 1.0  # for the answer of one member
 MEET_S = 2.0  # a founding waits this long for members that are just starting
 AGAIN_S = 0.05
-FIRST_VERSION = 2  # of the protocol that has voters
 
 
 class Ask(Protocol):
@@ -251,7 +250,6 @@ class Voters:
         for is_unfit, why in (
             (self._context.is_revoked(peer.id), "it was revoked. Invite it again, with a new data directory"),
             (not peer.is_present, "it is not online. Start it first"),
-            (peer.version < FIRST_VERSION, "it runs an older release. Upgrade it first"),
             (not self._context.allows(peer.id, VOTE), "it is a reader. Invite it as a writer"),
             (not peer.has_disk, "it has no disk. Start it with a data directory"),
         ):

@@ -1,7 +1,7 @@
 """Stores the state of conversations, so that the next turn may come through any gateway.
 
 A client may use one context for several agents, and each has its own value there. The first one is stored under the id
-of the conversation, where gateways of release 0.2 read and write it, and the others under ``ID/AGENT``.
+of the conversation, where gateways of 0.2 have stored it, and the others under ``ID/AGENT``.
 """
 
 from __future__ import annotations

@@ -163,8 +163,8 @@ class _Turns:
 class _Queue(EventQueue):
     """Forwards an executor's events to all watchers of the task.
 
-    ``is_plain``: a gateway of release 457a18f may read them. It knows no whole task, and no question before the end of
-    a turn.
+    ``is_plain``: the task has no envelope, since a member or a gateway of 0.2 has submitted it. Its events then have
+    no whole task, and no question before the end of a turn.
     """
 
     def __init__(self, ctx: TaskContext, context_id: str, *, is_plain: bool) -> None:

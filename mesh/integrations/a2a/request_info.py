@@ -198,7 +198,7 @@ def arguments_for(offer: Offer, params: Any, context: Any, context_id: str) -> d
     message = params.message
     if takes_messages(offer):
         arguments = {MESSAGE: message.SerializeToString(), "context_id": context_id}
-        if offer.card and not info_of(context).access.has_older_members(offer.name):
+        if offer.card:
             arguments[ENVELOPE] = envelope_of(params, context)
         return arguments
     try:

@@ -176,10 +176,9 @@ async def _answer(task: TaskHandle, params: Any, context: Any, by: str) -> Begin
     status, before = task.known, task.known.seq
     if (asked := next_question(status) or next(reversed(status.questions.values()), None)) is None:
         raise NotAsked(task.id)
-    is_mixed = info_of(context).access.has_older_members(status.task.name)  # they neither note nor read the following
     if unpacked(asked.data) is not None:
-        value = packed(params.message) | ({} if is_mixed else {ENVELOPE: envelope_of(params, context)})
-    elif asked is next_question(status) and not is_mixed and not was_shown(task, asked.name):
+        value = packed(params.message) | {ENVELOPE: envelope_of(params, context)}
+    elif asked is next_question(status) and not was_shown(task, asked.name):
         raise NotAsked(task.id, "the question that you have seen is closed. Get the task to see what it asks now")
     else:
         given = to_answer(parts_of(params.message), asked.returns)

@@ -66,4 +66,4 @@ class NodeToolAccess(NodeAccess):
 
     async def was_shown(self, id: str, question: str) -> bool:
         task = await self.task(id)
-        return was_shown(task, question) or self.has_older_members(task.known.task.name)  # their gateways note nothing
+        return was_shown(task, question)

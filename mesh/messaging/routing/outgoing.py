@@ -37,18 +37,19 @@ SOON_MAX = 4096  # messages of ``send_soon`` that wait for one peer: a correct o
 class Outgoing:
     """Sends the link messages of all components of one node.
 
-    ``neighbours`` are the links of the overlay. ``is_current``: whether a member speaks this version of the protocol.
+    ``neighbours`` are the links of the overlay.
     ``dial`` asks for a link to a member; False: it cannot be had. ``deliver`` gets the messages that came without a
     link. ``on_space`` is called when the way to a peer, or to this node itself, has space again in all lanes.
     """
 
     def __init__(
         self, env: Env, identity: Identity, mesh: Mesh, *, dialer: Dialer, neighbours: Mapping[NodeId, EstablishedLink],
-        is_present: Callable[[NodeId], bool], is_current: Callable[[NodeId], bool], dial: Callable[[NodeId], bool],
+        is_present: Callable[[NodeId], bool], dial: Callable[[NodeId], bool],
         deliver: Handler, on_space: Callable[[NodeId], None], drop: Drops, run: int,
         incarnation_of: Callable[[NodeId], int],
     ) -> None:  # fmt: skip
-        self._me, self._links, self._is_current = identity.id, dialer.links, is_current
+        self._me = identity.id
+        self._links = dialer.links
         self.link_soon = LinkOnDemand(env, dialer, dial)
         self.link_soon.on_ready.add(on_space)
         self._cache = self.link_soon.cache
@@ -87,7 +88,7 @@ class Outgoing:
         lane = message.lane if lane is None else lane
         if message.__class__ is Send:
             way, is_relayed = (peer, lane, urgent), not self.is_near(peer)
-            if (is_relayed or way in self._numbering.series) and self._is_current(peer):
+            if is_relayed or way in self._numbering.series:
                 queue = partial(self._queue, peer, lane, urgent, ttl_ns)
                 ahead_ms = self.retransmission.ahead_ms(*way)
                 return self._numbering.send(way, message, queue, is_relayed=is_relayed, ahead_ms=ahead_ms)
@@ -111,12 +112,12 @@ class Outgoing:
         if not isinstance(message, ArrivalsAsk | Arrivals):  # these are relayed even where there is a link
             self.link_soon.bypassed(sender)
         self._deliver(sender, message)
-        if isinstance(message, Request) and self._is_current(sender) and not self._is_closed:
+        if isinstance(message, Request) and not self._is_closed:
             self.retransmission.watch(sender, message.number)
 
     def _on_relayed(self, peer: NodeId, message: Repaired, lane: Lane, urgent: bool, number: int, ttl_ns: int) -> None:
         is_heartbeat = isinstance(message, StreamItem) and not message.seq
-        if self._is_current(peer) and not self._is_closed and not is_heartbeat:
+        if not self._is_closed and not is_heartbeat:
             self.retransmission.keep(peer, message, lane, urgent, number, expires=bool(ttl_ns))
 
     def soon_fill(self) -> tuple[int, int]:
@@ -145,7 +146,7 @@ class Outgoing:
         """Wait for space on the way to ``peer``, then queue ``message``; it expires at ``until``, in event loop time.
         Raises ``NotReached``, and ``Closed`` when the node stops meanwhile: nothing was sent."""
         is_large = not self.is_near(peer) and isinstance(message, Repaired) and len(message.body) > FLOODED_BYTES_MAX
-        if is_large and self._is_current(peer) and not self._is_closed:
+        if is_large and not self._is_closed:
             self.retransmission.find_path(peer)
         while not self._is_closed:
             has_space = self.is_near(peer) or self.retransmission.has_space(peer, lane, urgent)

@@ -26,7 +26,6 @@ from mesh.messaging.topics.topiclogs import TopicLogs
 from mesh.messaging.topics.window import Window
 from mesh.protocol.members import LEFT, MemberTable
 from mesh.state.holders.directory import Directory
-from mesh.state.holders.placement import SINCE_VERSION
 from mesh.transport.base import MILLISECOND, SECOND, Env, Lane, Timer
 from mesh.transport.frame import SignedFrame, parse, span_of
 from mesh.transport.identity import NodeId
@@ -128,10 +127,9 @@ class DirectSender:
     def _may_go_direct(self) -> bool:
         if self._table.others < DIRECT_ABOVE or self._is_stopping or not self._reach.is_informed():
             return False
-        if self._has_unlisted is None:  # an older release lists no subscription, and a full disk no new one
+        if self._has_unlisted is None:  # a member with a full disk lists no new subscription
             self._has_unlisted = any(
-                (each.record.version < SINCE_VERSION or each.record.status == "full") and self._counts(each.record.node)
-                for each in self._table
+                each.record.status == "full" and self._counts(each.record.node) for each in self._table
             )
         return not self._has_unlisted
 

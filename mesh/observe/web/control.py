@@ -19,8 +19,6 @@ from mesh.core.node import CoreNode
 from mesh.observe.web.excerpts import excerpt
 from mesh.observe.web.extension import WebExtension
 from mesh.state.space import Space
-from mesh.work.agents.control import agent_fields
-from mesh.work.agents.extension import AgentsExtension
 from mesh.work.tasks.control import task_fields
 from mesh.work.tasks.extension import TasksExtension
 
@@ -50,10 +48,8 @@ class Findings(ControlRequest, frozen=True, tag="findings"):
 
     async def answer(self, node: CoreNode) -> Any:
         status, members, explained = [await each.answer(node) for each in (Status(), Members(), Explain())]
-        has_older = any(each["kind"] == "older" for each in explained)
-        agents = [*map(agent_fields, AgentsExtension.of(node).list())] if has_older else []
         groups = await VotersStatus().answer(node)
-        return [asdict(each) for each in diagnose(status, members, explained, agents, groups)]
+        return [asdict(each) for each in diagnose(status, members, explained, groups)]
 
 
 class Readiness(ControlRequest, frozen=True, tag="readiness"):

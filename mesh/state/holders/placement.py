@@ -12,8 +12,6 @@ from hashlib import blake2b
 from mesh.protocol.members import Member, MemberTable
 from mesh.transport.identity import NodeId
 
-SINCE_VERSION = 2  # of the protocol: earlier members know no audiences
-
 
 def choose_keepers(
     stream: str, replicas: int, keepers: Collection[NodeId], table: MemberTable, may_keep: Callable[[NodeId], bool]
@@ -25,7 +23,7 @@ def choose_keepers(
 
     def is_able(member: Member) -> bool:
         record = member.record
-        is_willing = member.state.is_present and record.version >= SINCE_VERSION and not record.status
+        is_willing = member.state.is_present and not record.status
         return is_willing and may_keep(record.node)
 
     def rank(member: Member) -> tuple[bool, bool, bytes]:

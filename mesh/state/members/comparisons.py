@@ -31,7 +31,6 @@ from mesh.transport.base import MILLISECOND, SECOND, Timer
 from mesh.transport.identity import NodeId, Origin, fingerprint
 from mesh.transport.spool import Bytes
 
-SINCE_VERSION = 2  # of the protocol
 STEP_NS = 20 * MILLISECOND  # between two spaces of a round
 HASHED_BYTES_S = 50_000  # of one space, on average: about 1 % of the processor, however often peers ask
 
@@ -103,9 +102,7 @@ class Comparisons:
 
     def _partner(self, replica: Replica) -> NodeId | None:
         def is_able(node: NodeId) -> bool:
-            member = self._services.network.table.get(node)
-            is_current = member is not None and member.record.version >= SINCE_VERSION
-            return is_current and self._services.network.table.is_present(node) and self._writes(node, replica)
+            return self._services.network.table.is_present(node) and self._writes(node, replica)
 
         able = [node for node in self._holders(replica.name) if is_able(node)]
         return min(able, key=lambda node: fingerprint(self._salt, node), default=None)

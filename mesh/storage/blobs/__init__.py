@@ -1,6 +1,6 @@
-"""Storage for tasks and large values: records and blobs, each replicated on a few members.
+"""Large values, each stored on a few members under the hash of its content.
 
-A space is held by every member. A record is held by its *keepers*: the members with a disk that rank first in the
+A space is held by every member. A blob is held by its *keepers*: the members with a disk that rank first in the
 rendezvous hash of its id.
 """
 

@@ -16,16 +16,17 @@ from typing import TypeAlias
 from mesh.base.durations import to_seconds
 from mesh.core.node import CoreNode
 from mesh.core.stale_handles import require_current
-from mesh.storage.blobs.base import COPIES, UNOWNED
 from mesh.storage.blobs.chunks import Fingerprint, is_name
 from mesh.storage.blobs.download import Download
+from mesh.storage.blobs.extension import LIST
+from mesh.storage.blobs.listing import list_all
 from mesh.storage.blobs.log import BLOB, FIRST, FOREVER_MS, TOMBSTONE_MS, is_tombstone, tombstone
 from mesh.storage.blobs.lookup import Lookup, locate
 from mesh.storage.blobs.shard import Shard
 from mesh.storage.blobs.sources import Bytes, File, Readable, Source, Staged, Work, as_stream, evenly
 from mesh.storage.blobs.temporary import OutputFile
 from mesh.storage.blobs.upload import Upload
-from mesh.storage.blobs.wire import DONE, Extend, Header
+from mesh.storage.blobs.wire import COPIES, DONE, UNOWNED, Extend, Header
 from mesh.storage.errors import BlobDamaged, BlobNotDeleted, KeepersUnreachable
 from mesh.trust.policy import WRITE_BLOBS
 
@@ -69,7 +70,6 @@ class Blobs:
     async def _wait_for_mesh(self) -> None:
         require_current(self._context, self._taken_for)
         await self._context.wait_for_mesh()
-        await self._shard.placement.probed()
         require_current(self._context, self._taken_for)  # the mesh may have brought the news
 
     # -- putting -----------------------------------------------------------------------------------------------------
@@ -142,11 +142,6 @@ class Blobs:
             if unreached and not found.headers:
                 raise KeepersUnreachable(id, unreached)
             return False
-        older = {each.id: each for each in self._context.peers.values() if each.version == 1}
-        may_hold = [*found.complete, *(each for each in unreached if each in older and older[each].has_disk)]
-        if unable := [each for each in dict.fromkeys(may_hold) if each in older]:
-            why = "may hold it, and run a release that cannot delete blobs. Upgrade or retire them"
-            raise BlobNotDeleted(id, unable, why)
         # The epoch comes from the copies and not from a clock, so it is below that of every later put.
         epoch = max((each.epoch for each in found.headers.values()), default=UNOWNED)[0] + 1, ""
         now, best = self._context.now_ms(), found.best
@@ -198,10 +193,10 @@ class Blobs:
 
     async def __aiter__(self) -> AsyncIterator[BlobRef]:
         await self._wait_for_mesh()
-        found, _ = await self._shard.records.list(BLOB)
-        for each in found:
-            if each.is_closed:
-                yield BlobRef(each.id, each.head["size"], 0)
+        headers, _ = await list_all(self._context, LIST, BLOB)
+        for header in headers:
+            if header.closed_ms:
+                yield BlobRef(header.id, header.head["size"], 0)
 
 
 def for_namespace(blobs: Blobs, namespace: str) -> Blobs:

@@ -10,7 +10,7 @@ from msgspec import Meta
 
 from mesh.core.control_request import ControlRequest, ControlStream, ControlUpload, Name, NotSo
 from mesh.core.node import CoreNode
-from mesh.storage.blobs.extension import KeepersExtension
+from mesh.storage.blobs.extension import BlobsExtension
 from mesh.trust.policy import WRITE_BLOBS
 
 if TYPE_CHECKING:
@@ -23,12 +23,12 @@ class BlobRequest(ControlRequest, frozen=True, kw_only=True):
     namespace: Name = "default"
 
     def blobs(self, node: CoreNode) -> Blobs:
-        keepers = KeepersExtension.of(node).within(self.namespace)
+        keepers = BlobsExtension.of(node).within(self.namespace)
         if (guard := keepers.context.guard) is not None and not isinstance(self, ControlStream):
             keepers.context.require(WRITE_BLOBS, guard.actor)
         if self.namespace != "default" and keepers.context.namespace is None:
             raise NotSo(f"the namespace {self.namespace!r} is not private, so it has no blobs of its own")
-        return keepers.shards.blobs
+        return keepers.blobs
 
 
 class BlobPut(BlobRequest, frozen=True, tag="blob-put"):

@@ -1,4 +1,4 @@
-"""The rules of a record's log: which writes a keeper accepts.
+"""The rules of a blob's log: which writes a keeper accepts.
 
 An entry belongs to the epoch that wrote it. Copies can differ after a partition in which both sides wrote. One of them
 then wins as a whole: a closed one first, then the one whose last entry has the higher epoch, then the longer one. This
@@ -7,8 +7,7 @@ order in which copies are compared.
 
 A blob is a record of an empty entry and its parts. Its id is the hash of its data, so all complete copies are equally
 good. Each put raises its epoch. A delete leaves a tombstone with an epoch just above the highest that it saw: this
-removes the copies of earlier puts, and none of a later one. A tombstone has the form of an upload that has only begun,
-so that members of protocol version 1 find no data there, and upload it again.
+removes the copies of earlier puts, and none of a later one. A tombstone has the form of an upload that has only begun.
 
 A put that replaces a tombstone carries the delete on, in the ``head`` of its copies. Copies from before the delete add
 nothing to them, and they become the tombstone again when they expire.
@@ -20,8 +19,7 @@ from collections.abc import Iterable
 from hashlib import blake2b
 from typing import Any
 
-from mesh.storage.blobs.base import UNOWNED, Epoch
-from mesh.storage.blobs.wire import Append, Header, Line, Version
+from mesh.storage.blobs.wire import UNOWNED, Append, Epoch, Header, Line, Version
 
 BLOB = "blob"  # the kind of a blob's record
 FOREVER_MS = (1 << 53) - 1
@@ -95,31 +93,17 @@ def supersedes(one: Header, other: Header) -> bool:
 def local_until(copy: Header | Version | Append, sender_ms: int, now_ms: int) -> int:
     """``copy.until_ms`` by the receiver's clock, so that only the remaining time passes between two nodes.
 
-    A sender whose clock was set back passes on no more time than it was given. ``sender_ms`` is 0 if it is unknown.
+    A sender whose clock was set back passes on no more time than it was given.
     """
-    if not sender_ms or copy.until_ms in (0, FOREVER_MS):
+    if copy.until_ms in (0, FOREVER_MS):
         return copy.until_ms
     return min(max(1, now_ms + copy.until_ms - max(sender_ms, copy.closed_ms)), FOREVER_MS)
 
 
-def joined_notes(
-    one: dict[str, tuple[int, bytes]], other: dict[str, tuple[int, bytes]]
-) -> dict[str, tuple[int, bytes]]:
-    """Return the notes of both. Of two with the same name, the earlier one wins."""
-    notes = dict(one)
-    for name, note in other.items():
-        notes[name] = min(notes.get(name, note), note)
-    return notes
-
-
 def version(header: Header) -> Version:
     """Summarize a copy, so that another keeper can compare it with its own."""
-    notes = 0
-    if header.notes:
-        names = "\0".join(sorted(header.notes)).encode()
-        notes = int.from_bytes(blake2b(names, digest_size=6).digest(), "big")
     log = header.last, header.seq, header.chain
-    return Version(header.id, header.closed_ms, *log, header.epoch, notes, header.until_ms, header.size)
+    return Version(header.id, header.closed_ms, *log, header.epoch, 0, header.until_ms, header.size)
 
 
 def lacks(mine: Header | None, theirs: Version) -> bool:
@@ -137,6 +121,5 @@ def lacks(mine: Header | None, theirs: Version) -> bool:
     return (
         (offered > rank(mine) and not is_complete(mine))
         or theirs.epoch > mine.epoch
-        or theirs.notes not in (0, version(mine).notes)
         or (mine.closed_ms > 0 and theirs.until_ms > mine.until_ms + SLACK_MS)
     )

@@ -6,10 +6,9 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from mesh.storage.blobs.base import COPIES
 from mesh.storage.blobs.log import is_complete, is_tombstone, supersedes
 from mesh.storage.blobs.shard import Shard
-from mesh.storage.blobs.wire import Answer, Header, Read
+from mesh.storage.blobs.wire import COPIES, Answer, Header, Read
 from mesh.storage.errors import BlobDamaged, KeepersUnreachable, UnknownBlob
 from mesh.transport.identity import NodeId
 

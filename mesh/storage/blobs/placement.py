@@ -1,58 +1,30 @@
-"""Chooses the keepers of a record among the online members, by rendezvous hashing.
-
-Source: Thaler and Ravishankar 1998, "Using name-based mappings to increase hit rates".
-"""
+"""Chooses the keepers of a blob among the online members."""
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable, Iterable
-from contextlib import suppress
-from hashlib import blake2b
+from collections.abc import Callable
 
 from mesh.base.callbacks import Callbacks
-from mesh.base.errors import MeshError, NoHandler
 from mesh.core.extension import Context, Peer
-from mesh.core.node import CoreNode
-from mesh.storage.blobs.wire import Names, encode
 from mesh.storage.errors import KeepersUnreachable
+from mesh.storage.placement import ranked
 from mesh.transport.identity import NodeId
 
-REMEMBERED_MAX = 10_000  # records whose keepers are cached, until a member joins or leaves
+REMEMBERED_MAX = 10_000  # blobs whose keepers are cached, until a member joins or leaves
 UNSETTLED_S = 30.0  # how long copies may take to reach their keepers after members rejoined (guess)
-PROBE_S = 5.0  # for the answer to a probe, and before the next one
-
-
-def ranked(id: str, members: Iterable[tuple[NodeId, bool]], copies: int) -> list[NodeId]:
-    """Return at most ``copies`` keepers of ``id``, by rank. ``members`` are pairs of a node and whether it has a disk.
-
-    A member without a disk is chosen only if none has one. All nodes that know the same members get the same result.
-    When a member joins or leaves, only the records that it keeps change their keepers.
-    """
-    known = [*members]
-    able = [node for node, has_disk in known if has_disk] or [node for node, _ in known]
-    key = id.encode()
-    if len(able) > 1:
-        able.sort(key=lambda node: blake2b(key, digest_size=8, key=node).digest(), reverse=True)
-    return able[:copies]
 
 
 class Placement:
-    """The members as one node sees them. ``on_change`` is called when they may have changed.
+    """The members as one node sees them. ``on_change`` is called when they may have changed."""
 
-    Protocol version 1 covers a release without keepers, so each such member is probed with an empty request.
-    """
-
-    def __init__(self, node: CoreNode, context: Context) -> None:
-        self._node, self._context = node, context
+    def __init__(self, context: Context) -> None:
+        self._context = context
         self.on_change = Callbacks[Callable[[], object]]()
         self._is_current = False
         self._here: dict[NodeId, Peer] = {}
         self._pool: dict[NodeId, Peer] = {}
         self._joined_at: dict[NodeId, float] = {}  # when each new or restarted member came online
         self._keepers: dict[tuple[str, int], list[NodeId]] = {}
-        self._probes: dict[tuple[NodeId, int], asyncio.Event] = {}  # by incarnation; set after the first attempt
-        self._too_old: set[NodeId] = set()
         self.end = context.on_members(self._changed)
 
     def _changed(self) -> None:
@@ -65,8 +37,7 @@ class Placement:
         present = [
             each for each in self._context.peers.values() if each.is_present and self._context.may_write(each.id)
         ]
-        self._probe_all([each for each in present if each.version == 1])
-        here, now = {each.id: each for each in present if each.id not in self._too_old}, self._context.clock()
+        here, now = {each.id: each for each in present}, self._context.clock()
         self._joined_at = {id: at for id, at in self._joined_at.items() if id in here}
         for id, each in here.items():
             if id not in self._here or self._here[id].incarnation != each.incarnation:
@@ -128,7 +99,7 @@ class Placement:
         pool = self.pool
         return member in pool and (pool[member].status != "full" or all(it.status == "full" for it in pool.values()))
 
-    # -- records -----------------------------------------------------------------------------------------------------
+    # -- blobs -------------------------------------------------------------------------------------------------------
 
     def order(self, id: str) -> list[NodeId]:
         """The pool, by its rank for ``id``."""
@@ -157,40 +128,3 @@ class Placement:
             sides[each.id in self._joined_at].append((each.id, each.has_disk))
         others = ranked(id, sides[0], copies) + ranked(id, sides[1], copies)
         return [*dict.fromkeys(keepers + others)]
-
-    # -- older members -----------------------------------------------------------------------------------------------
-
-    async def probed(self) -> None:
-        """Wait until each member of version 1 was probed once. This takes at most ``PROBE_S``."""
-        self._refresh()
-        for each in [*self._probes.values()]:
-            await each.wait()
-
-    def _probe_all(self, members: list[Peer]) -> None:
-        self._too_old &= {each.id for each in members}
-        before, self._probes = self._probes, {}
-        for key in [(each.id, each.incarnation) for each in members]:
-            self._probes[key] = before.get(key) or asyncio.Event()
-            if key not in before:
-                self._context.spawn(self._probe(key, self._probes[key]), "probe of an older member")
-
-    async def _probe(self, key: tuple[NodeId, int], asked: asyncio.Event) -> None:
-        member = key[0]
-        try:
-            while self._probes.get(key) is asked:
-                with suppress(MeshError):
-                    if await self._is_too_old(member) != (member in self._too_old):
-                        self._too_old ^= {member}
-                        self._changed()
-                    return
-                asked.set()
-                await asyncio.sleep(PROBE_S)
-        finally:
-            asked.set()
-
-    async def _is_too_old(self, member: NodeId) -> bool:
-        try:
-            await self._context.request(member, Names("records").ask, encode([]), timeout=PROBE_S)
-        except NoHandler:
-            return True
-        return False

@@ -18,7 +18,7 @@ Outcome: TypeAlias = Answer | MeshError
 
 
 class QuestionBatcher(Batcher[Question, Answer]):
-    """Batches the questions of one shard. ``here`` answers for this node, and others answer the request ``name``."""
+    """Batches the questions about blobs. ``here`` answers for this node, and others answer the request ``name``."""
 
     def __init__(
         self, context: Context, name: str, here: Callable[[list[Question], NodeId], Awaitable[list[Answer]]]
@@ -26,15 +26,11 @@ class QuestionBatcher(Batcher[Question, Answer]):
         super().__init__(context, name, here, decode_answers)
         self._timer: asyncio.TimerHandle | None = None
 
-    async def ask_all(
-        self, members: Sequence[NodeId], question: Question, first: Question | None = None
-    ) -> dict[NodeId, Answer]:
-        """Return the answers of the members that answer. ``first`` replaces the question to the first member."""
-        raw, answers = encode(question), dict[NodeId, Answer]()
-        waiting = [
-            (member, self.ask(member, first) if first is not None and not at else self.ask(member, question, raw))
-            for at, member in enumerate(members)
-        ]
+    async def ask_all(self, members: Sequence[NodeId], question: Question) -> dict[NodeId, Answer]:
+        """Return the answers of the members that answer."""
+        raw = encode(question)
+        answers: dict[NodeId, Answer] = {}
+        waiting = [(member, self.ask(member, question, raw)) for member in members]
         for _, answer in reversed(waiting):  # the last one was asked last: then most others have answered too
             if not answer.done():
                 await answer

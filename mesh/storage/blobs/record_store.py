@@ -1,4 +1,4 @@
-"""The records that this node stores for the mesh, on disk, and open ones also in memory.
+"""The blobs that this node stores for the mesh, on disk, and open ones also in memory.
 
 A change is in memory at once and on disk soon after. Its answer is sent only then. All changes that are made during one
 commit go into the next.
@@ -12,9 +12,8 @@ from __future__ import annotations
 
 import logging
 from collections import defaultdict
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from functools import partial
 from typing import Any
 
 from mesh.base.errors import StorageFault
@@ -35,19 +34,18 @@ log = logging.getLogger("gossamer.keepers")
 
 
 class RecordStore:
-    """Stores the records of one shard.
+    """Stores each blob as a record.
 
-    ``on_written`` is called after each commit with the changed headers, and with all written values by key. ``life``
-    must differ at each start. ``on_damage`` is called with the id of a record that is found damaged.
+    ``on_written`` is called after each commit with the changed headers. ``life`` must differ at each start.
+    ``on_damage`` is called with the id of a record that is found damaged.
     """
 
     def __init__(
-        self, store: Store, on_written: Callable[[dict[str, Header], dict[str, Any]], object], life: int,
-        bytes_max: int | None = None,
-    ) -> None:  # fmt: skip
+        self, store: Store, on_written: Callable[[Iterable[Header]], object], life: int, bytes_max: int
+    ) -> None:
         self._store, self._on_written, self._life, self._bytes_max = store, on_written, life, bytes_max
         self._size = 0
-        self.sizes: dict[str, int] = {}  # bytes by record, if the store has a limit
+        self.sizes: dict[str, int] = {}  # bytes by record
         self.used: dict[str, float] = {}  # when one was last read or written since the start, in loop time
         self._resized: set[str] = set()  # since the last commit began …
         self._committing: set[str] = set()  # … and in it
@@ -62,7 +60,6 @@ class RecordStore:
         self.buffer = WriteBuffer(store, self._on_commit, self._on_lost)
         self._commits = 0
         self._is_loaded = False
-        self.former: set[str] = set()  # records that were open on disk at the start
         self.closed = 0  # closed records …
         self._closed_ids, self._has_all_ids = IdFilter(), False  # … and their ids, once all on disk were counted
         self.forgotten_ms = 0  # records that expire before this time were removed for lack of space
@@ -72,34 +69,32 @@ class RecordStore:
         async for row in self._rows("o/"):
             if row.header.id not in self._open:
                 self._open[row.header.id] = row.header
-                self.former.add(row.header.id)
                 if row.lines:
                     self._small[row.header.id] = row.lines
         self._is_loaded = True
 
     async def count(self) -> None:
-        """Count the closed records and, if the store has a limit, the bytes of all records."""
+        """Count the closed records, and the bytes of all records."""
         self.closed = 0
         with suppress(StorageFault):
             async for key, _ in self._store.scan("c/"):
                 self.closed += 1
                 self._closed_ids.add(key.removeprefix("c/"))
             self._has_all_ids = self._is_loaded
-        if self._bytes_max is not None:
-            async for header in self.headers():
-                if header.id not in self.sizes:
-                    self._resize(header.id, header)
+        async for header in self.headers():
+            if header.id not in self.sizes:
+                self._resize(header.id, header)
 
     # -- capacity ------------------------------------------------------------------------------------------------------
 
     def has_space(self, more: int, share: float = 1.0) -> bool:
         """Whether ``more`` bytes fit into that share of the limit."""
-        return self._bytes_max is None or self._size + more <= self._bytes_max * share
+        return self._size + more <= self._bytes_max * share
 
     @property
     def excess(self) -> int:
         """The bytes by which closed records exceed ``NEARLY`` of the limit. Uploads may fail, so they do not count."""
-        if self._bytes_max is None or self.has_space(0, NEARLY):
+        if self.has_space(0, NEARLY):
             return 0
         return max(0, self._size - sum(each.size for each in self._open.values()) - int(self._bytes_max * NEARLY))
 
@@ -109,8 +104,6 @@ class RecordStore:
             self.used[id] = now
 
     def _resize(self, id: str, header: Header | None) -> None:
-        if self._bytes_max is None:
-            return
         self._size -= self.sizes.pop(id, 0)
         if header is None:
             self.used.pop(id, None)
@@ -150,10 +143,6 @@ class RecordStore:
         """Return the records that are not closed."""
         return iter([*self._open.values()])
 
-    def opened(self, id: str) -> Header | None:
-        """The record, if it is open and kept here."""
-        return self._open.get(id)
-
     async def headers(self) -> AsyncIterator[Header]:
         """All records, as they are on disk, without those that are damaged."""
         for prefix in ("o/", "c/"):
@@ -182,10 +171,6 @@ class RecordStore:
             if len(self._small_read) > READ_MAX:
                 del self._small_read[next(iter(self._small_read))]
         return row.header
-
-    def small(self, id: str) -> Sequence[Line]:
-        """All entries of an open record, if they are few and small; else none."""
-        return self._small.get(id, ())
 
     async def find_line(self, id: str, seq: int) -> Line | None:
         """Return one entry if it is stored and intact, even if the header is damaged. Call ``header`` first."""
@@ -235,8 +220,6 @@ class RecordStore:
             for seq in range(header.seq + 1, had + 1):
                 self.buffer.set(_key(id, seq), REMOVED)
         row = encode(Row(header, small))
-        if not had and header.kind != BLOB:
-            self.damaged.discard(id)
         if not header.closed_ms:
             if had and id not in self._open:  # a better copy replaces a closed one
                 self._remove_closed(id)
@@ -281,7 +264,7 @@ class RecordStore:
     def expire(self, header: Header, now_ms: int) -> None:
         """Remove a record whose time is over. A blob that replaced a tombstone leaves that tombstone."""
         self.remove(header)
-        if header.kind == BLOB and (number := last_delete(header)):
+        if number := last_delete(header):
             deleted = Header(BLOB, header.id, header.copies, (number, ""))
             self.put(tombstone(deleted, now_ms + TOMBSTONE_MS), 0, 0, [FIRST])
             self.on_tombstone()
@@ -349,7 +332,7 @@ class RecordStore:
         self._ends.clear()
         self._committing, self._resized = self._resized, set()
         changed, self._changed = self._changed, {}
-        return partial(self._on_written, changed)
+        return lambda written: self._on_written(changed.values())
 
     async def _on_lost(self, _: StorageFault) -> None:
         """Discard the changes of a failed commit, and those that depend on them."""

@@ -11,20 +11,16 @@ import asyncio
 import math
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Iterable
-from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
 from msgspec.structs import replace
 
-from mesh.base.errors import Closed, HandlerFailed, MeshError, StorageFault
+from mesh.base.errors import HandlerFailed, MeshError, StorageFault
 from mesh.core.extension import Context
-from mesh.messaging.content.received import Request
-from mesh.storage.blobs.base import COPIES
 from mesh.storage.blobs.keeper import PAGE_BYTES_MAX, Keeper
 from mesh.storage.blobs.log import (
-    BLOB,
     FIRST,
     is_complete,
     is_deleted,
@@ -38,7 +34,7 @@ from mesh.storage.blobs.log import (
 from mesh.storage.blobs.placement import Placement
 from mesh.storage.blobs.questions import QuestionBatcher
 from mesh.storage.blobs.record_store import RecordStore
-from mesh.storage.blobs.wire import DONE, FULL, Answer, Extend, Header, Offer, Read, encode
+from mesh.storage.blobs.wire import COPIES, DONE, FULL, Answer, Extend, Header, Offer, Read, encode
 from mesh.transport.identity import NodeId
 
 OFFERED_AT_ONCE = 500  # versions in one offer: about 100 KiB
@@ -46,7 +42,7 @@ PUSHED_AT_ONCE = 32
 FAILURES_MAX = 3  # of a push: the copy there may change meanwhile
 PAUSE_PER_RECORD_S = 0.0003  # pause between sweeps, per record: about ten times the cost of checking it
 RETRY_S = (1.0, 60.0)  # after a sweep that did not reach a member; the pause doubles
-SWEEP_EVERY_S = 60.0  # for blobs: a copy may be lost, and space be freed, without a change of members …
+SWEEP_EVERY_S = 60.0  # a copy may be lost, and space be freed, without a change of members …
 SWEEP_SHARE = 100  # … but the interval is at least this many pauses
 STALLED_S = 5.0  # a hand-over ends after this long without progress (guess: others evict copies within 2 s)
 HAND_OVER_PAUSE_S = 0.25
@@ -82,7 +78,7 @@ class Sweep:
 
 
 class Repair:
-    """Repairs the copies of one shard. With ``is_periodic``, it also sweeps while the members stay the same."""
+    """Repairs the copies of one node."""
 
     def __init__(
         self,
@@ -91,10 +87,9 @@ class Repair:
         keeper: Keeper,
         questions: QuestionBatcher,
         placement: Placement,
-        *,
-        is_periodic: bool,
     ) -> None:
-        self._context, self._me, self._is_periodic = context, context.id, is_periodic
+        self._context = context
+        self._me = context.id
         self._store, self._keeper, self._questions, self._placement = store, keeper, questions, placement
         self._swept: set[tuple[NodeId, int]] = set()  # the members at the last sweep, with their incarnations
         self._due = self._paused_until = 0.0
@@ -102,13 +97,6 @@ class Repair:
         self._progress = 0  # grows with each page that is known to have arrived
 
     # -- one record --------------------------------------------------------------------------------------------------
-
-    async def on_push(self, request: Request[tuple[str, list[bytes]]]) -> list[bytes]:
-        """Send a record to the given members, and return those that have it now."""
-        id, members = request.body
-        with suppress(Closed):  # this node is stopping
-            return [each for each in members if await self._push(id, NodeId(each)) is Outcome.HELD]
-        return []
 
     async def _push(self, id: str, member: NodeId) -> Outcome:
         """Make the copy of ``member`` at least as good as the one here."""
@@ -137,7 +125,6 @@ class Repair:
                 if is_tombstone(mine) or is_complete(theirs):
                     return Outcome.HELD
                 if rank(theirs) >= rank(mine):
-                    await self._adopt(mine, theirs)
                     return Outcome.HELD
         if isinstance(answer, Answer):
             return Outcome.REFUSED if answer.code == FULL else Outcome.PENDING
@@ -155,13 +142,6 @@ class Repair:
 
     async def _chain(self, header: Header, seq: int) -> bytes:
         return (await self._store.line(header.id, seq)).chain if seq else b""
-
-    async def _adopt(self, mine: Header, theirs: Header) -> None:
-        """Take the owner and the notes of another member's copy."""
-        if theirs.epoch > mine.epoch or theirs.notes != mine.notes:
-            joined = replace(mine, epoch=theirs.epoch, notes=theirs.notes)
-            with suppress(StorageFault):
-                await self._keeper.ask([Extend(joined, mine.seq, mine.chain, [])], self._me)
 
     # -- many records ------------------------------------------------------------------------------------------------
 
@@ -196,9 +176,6 @@ class Repair:
         if not isinstance(answer, Answer):
             return [Outcome.SILENT] * len(headers)
         wanted, expected, refused = {*answer.wanted}, {*answer.expected}, {*answer.refused}
-        peer = self._context.peers.get(member)
-        if sweep.is_hand_over and peer is not None and peer.version == 1:  # it gives no reason for declining
-            wanted |= expected
         outcomes, pushes, accepts = [Outcome.HELD] * len(headers), [], self._placement.accepts(member)
         for at in sorted(at for at in wanted | expected if 0 <= at < len(headers)):
             if at in refused or not (accepts or is_tombstone(headers[at])):
@@ -283,8 +260,7 @@ class Repair:
         finally:
             now = self._context.clock()
             self._paused_until = now + PAUSE_PER_RECORD_S * count
-            if self._is_periodic:
-                self._due = min(self._due, now + max(SWEEP_EVERY_S, SWEEP_SHARE * PAUSE_PER_RECORD_S * count))
+            self._due = min(self._due, now + max(SWEEP_EVERY_S, SWEEP_SHARE * PAUSE_PER_RECORD_S * count))
             if not sweep.is_settled:
                 self._due = min(self._due, now + self._pause_s)
             self._pause_s = RETRY_S[0] if sweep.is_settled else min(2 * self._pause_s, RETRY_S[1])
@@ -359,7 +335,7 @@ def _copies(header: Header) -> int:
 
 
 def _is_upload(header: Header) -> bool:
-    return header.kind == BLOB and not header.closed_ms and not is_tombstone(header)
+    return not header.closed_ms and not is_tombstone(header)
 
 
 def _is_obsolete(mine: Header, theirs: Header) -> bool:

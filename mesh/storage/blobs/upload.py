@@ -7,14 +7,13 @@ from collections.abc import AsyncGenerator, Mapping
 from contextlib import aclosing
 from functools import partial
 
-from mesh.storage.blobs.base import COPIES, UNOWNED
 from mesh.storage.blobs.chunks import Fingerprint, pack
 from mesh.storage.blobs.log import BLOB, FIRST, FOREVER_MS, is_complete, is_tombstone, with_delete
 from mesh.storage.blobs.lookup import PAUSES_S, Lookup
 from mesh.storage.blobs.repair import renewal
 from mesh.storage.blobs.shard import Shard
 from mesh.storage.blobs.sources import Source
-from mesh.storage.blobs.wire import DONE, FENCED, FULL, Answer, Append, Create, Extend, Header
+from mesh.storage.blobs.wire import COPIES, DONE, FENCED, FULL, UNOWNED, Answer, Append, Create, Extend, Header
 from mesh.storage.errors import BlobsFull, KeepersUnreachable
 from mesh.transport.identity import NodeId
 

@@ -1,10 +1,9 @@
-"""The messages to keepers and their answers, and the format of records on disk.
+"""The messages to keepers and their answers, and the format of a blob on disk: a record with its parts as entries.
 
 Bodies stay as the writer encoded them: a keeper hashes and stores them, and only a reader decodes them.
 
-Members of protocol version 1 read these messages too. They ignore fields that are appended to a message, and refuse a
-whole request that has a question of an unknown kind. Wall times are by the sender's clock, which it sends as ``now_ms``
-(0 from version 1); see ``log.local_until``.
+Fields are positional, so those that blobs leave empty keep their places. Wall times are by the sender's clock, which it
+sends as ``now_ms``; see ``log.local_until``.
 """
 
 from __future__ import annotations
@@ -14,20 +13,10 @@ from typing import Annotated, Any, TypeAlias
 import msgspec
 from msgspec import Meta, Struct
 
-from mesh.storage.blobs.base import UNOWNED, Epoch
+COPIES = 3
 
-
-class Names:
-    """The names of a shard's requests and of its store on disk.
-
-    ``ask`` carries questions, which are answered one by one. ``push`` makes a member send its copy to others. ``list``
-    streams all headers of a kind.
-    """
-
-    def __init__(self, shard: str) -> None:
-        self.ask, self.push, self.list = f"mesh/{shard}", f"mesh/{shard}/push", f"mesh/{shard}/list"
-        self.store = f"mesh.{shard}"
-
+Epoch = tuple[int, str]  # compared as a pair: a number, and the id of the node that writes in it
+UNOWNED: Epoch = (0, "")
 
 Word: TypeAlias = Annotated[str, Meta(min_length=1, max_length=128)]
 Number: TypeAlias = Annotated[int, Meta(ge=0, lt=1 << 53)]
@@ -40,7 +29,7 @@ class Header(Struct, array_like=True, gc=False):
 
     ``epoch`` identifies the owner, and ``last`` is the epoch of the last entry. ``chain`` is a hash of all entries, so
     equal chains mean equal logs. ``closed_ms`` is the wall time of closing, or 0 while the record is open. ``until_ms``
-    is when a closed record expires. ``size`` is the bytes of its entries. ``notes`` has the time and body of each note.
+    is when a closed record expires. ``size`` is the bytes of its entries. ``notes`` is empty.
 
     The ``epoch`` of a blob is that of its latest put. An open record with ``until_ms`` is a deleted blob's tombstone.
     """
@@ -85,19 +74,10 @@ class Create(Struct, array_like=True, frozen=True, tag=1, gc=False):
     size: Number = 0
 
 
-class Claim(Struct, array_like=True, frozen=True, tag=2, gc=False):
-    """Make ``epoch`` the owner. With ``is_read``, the answer includes the entries."""
-
-    id: Word
-    epoch: Epoch
-    is_read: bool = False
-
-
 class Append(Struct, array_like=True, frozen=True, tag=3, gc=False):
     """Append entries after ``after``, where the chain was ``chain`` (empty if the writer does not know it).
 
-    ``closed_ms`` above 0 closes the record. ``is_first`` means that the writer did not claim its epoch, so it must not
-    take over from another owner.
+    ``closed_ms`` above 0 closes the record. ``is_first`` is unused.
     """
 
     id: Word
@@ -111,32 +91,16 @@ class Append(Struct, array_like=True, frozen=True, tag=3, gc=False):
     is_first: bool = False
 
 
-class Note(Struct, array_like=True, frozen=True, tag=4, gc=False):
-    """Add a note, unless there is one of that name."""
-
-    id: Word
-    name: Word
-    body: Body
-    ms: Number
-
-
 class Read(Struct, array_like=True, frozen=True, tag=5, gc=False):
     """Read the record with its entries after ``after``, or without entries if that is -1.
 
-    ``watch`` requests one ``Changed`` at the next change. ``is_single`` limits the answer to one entry.
+    ``watch`` is unused. ``is_single`` limits the answer to one entry.
     """
 
     id: Word
     after: int
     watch: bool = False
     is_single: bool = False
-
-
-class Changed(Struct, array_like=True, frozen=True, tag=6, gc=False):
-    """A keeper notifies a watcher that the record changed. ``row`` is an encoded ``Row``, if it was closed."""
-
-    id: Word
-    row: bytes = b""
 
 
 class Extend(Struct, array_like=True, frozen=True, tag=7, gc=False):
@@ -176,7 +140,7 @@ class Offer(Struct, array_like=True, frozen=True, tag=8, gc=False):
     is_hand_over: bool = False
 
 
-Question: TypeAlias = Create | Claim | Append | Note | Read | Changed | Extend | Offer
+Question: TypeAlias = Create | Append | Read | Extend | Offer
 
 DONE, MISSING, FENCED, BEHIND, CLOSED, DIFFERS, FULL = range(7)  # 7 is ``batcher.LATER``
 

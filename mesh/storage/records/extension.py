@@ -24,6 +24,7 @@ class RecordsExtension(Extension):
     def __init__(self) -> None:
         self._records: Records | None = None
         self.on_change: Callable[[str], object] = lambda key: None  # the copy under that key has changed here
+        self.has_old: Callable[[], bool] = lambda: False  # this node has tasks that wait for their import
         self.on_keeper: Callable[[Keeper], object] = lambda keeper: None  # it was created, and has not run yet
 
     def open(self, context: Context) -> None:
@@ -65,8 +66,7 @@ class RecordsExtension(Extension):
             from mesh.storage.records.records import Records
 
             context = self.context
-            old = context.store("mesh.records")
-            self._records = Records(context, lambda: not old.is_empty)
+            self._records = Records(context, self.has_old)
             self._records.on_change.add(self.on_change)
             self.on_keeper(self._records.keeper)
         return self._records

@@ -94,7 +94,6 @@ class Keeper:
         self.on_status: Callable[[str], object] = lambda key: None  # a copy was loaded, or may have been verified
         self.on_behind: Compare = lambda key, members=(), is_new=False: None  # a copy is missing, or may lack lines
         self.on_learner: Callable[[str], object] = lambda key: None  # this node will become a keeper of its copy
-        self.on_twin: Callable[[str], object] = lambda id: None  # it has fetched a second record under one id
         self.unverified: set[str] = set()
         self.doubted: set[str] = set()  # see ``log.is_doubted``
         self.damaged: dict[str, int] = {}  # by key, the number of a line that cannot be read

@@ -11,14 +11,13 @@ from math import inf
 from typing import NamedTuple
 
 from mesh.core.extension import Context, Peer
-from mesh.storage.blobs.placement import ranked
 from mesh.storage.errors import KeepersUnreachable
+from mesh.storage.placement import ranked
 from mesh.storage.records.log import is_majority, is_majority_of
 from mesh.storage.records.wire import Config
 from mesh.transport.identity import NodeId
 
 COPIES = 3
-VERSION = 2  # of the protocol: members below it cannot store these records
 MINORITY_S = 30.0  # a minority continues after the other keepers were silent for this long
 UNKNOWN_S = 10.0  # or this long after the start of its node, for keepers that it has not heard of since
 REPLACE_S = 60.0  # a keeper that is silent, or cannot write, is replaced after this long
@@ -121,7 +120,7 @@ class Members:
 
     def present(self) -> list[bytes]:
         """Return all members that are present, and can hold records."""
-        return [bytes(peer.id) for peer in self._permitted_peers() if peer.is_present and peer.version >= VERSION]
+        return [bytes(peer.id) for peer in self._permitted_peers() if peer.is_present]
 
     def _permitted_peers(self) -> Collection[Peer]:
         """Return the members that have the right to write."""
@@ -190,7 +189,7 @@ class Members:
             now = self._context.clock()
             full = [peer.id for peer in peers.values() if peer.status == "full"]
             self._full_since = {node: self._full_since.get(node, now) for node in full}
-            present = [peer for peer in peers.values() if peer.is_present and peer.version >= VERSION]
+            present = [peer for peer in peers.values() if peer.is_present]
             staying = [peer for peer in present if peer.status != "stopping" and self._context.may_keep(peer.id)]
             # Full disks and suspected members still count here, or a short fault would put new records in memory only.
             candidates = [peer for peer in staying if peer.has_disk] or staying

@@ -99,7 +99,6 @@ class Reconciler:
         complete = [header for header in await self._store.find(id) if header.head]
         if len(complete) > 1:
             self._context.emit(TaskDuplicated(id))
-            self._keeper.on_twin(id)
 
     # -- dropping ----------------------------------------------------------------------------------------------------
 

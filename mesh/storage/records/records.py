@@ -37,7 +37,7 @@ from mesh.storage.records.log import (
     pages,
     rank,
 )
-from mesh.storage.records.members import VERSION, Members
+from mesh.storage.records.members import Members
 from mesh.storage.records.reader import Reader
 from mesh.storage.records.repair import Repair
 from mesh.storage.records.watches import Watches
@@ -296,7 +296,7 @@ class Records:
         is_alone = keepers == (members.me,) and all(
             peer.id == members.me or peer.status == "stopping"
             for peer in self._context.root.peers.values()
-            if peer.is_present and peer.version >= VERSION
+            if peer.is_present
         )
         # A script that has not reached its mesh would report success, and lose the task when it exits.
         if is_alone and self._context.joins and not self._context.peers[self._context.id].has_disk:

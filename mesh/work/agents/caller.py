@@ -31,7 +31,7 @@ from mesh.trust.policy import Need
 from mesh.work.agents.conversation import Conversation
 from mesh.work.agents.directory import Directory, Offer
 from mesh.work.agents.errors import NoProvider, ProvidersBusy
-from mesh.work.agents.large_values import SINCE_VERSION, Transfer, Transfers, as_message, pack
+from mesh.work.agents.large_values import Transfer, Transfers, as_message, pack
 from mesh.work.agents.metrics import AgentMetrics
 from mesh.work.agents.provider_choice import LIMIT_USUAL, SECOND, Provider, Scheduler
 from mesh.work.agents.records import Entry, may_call
@@ -141,7 +141,7 @@ class Caller:
             started_ns, transfer = self._record_start(offer), self._transfers.open()
             try:
                 name = handler_name(entry.namespace, entry.name, capability.name)
-                body = self._body(selector, arguments, node, transfer)
+                body = self._body(selector, arguments, transfer)
                 answer = msgspec.convert(await self._node.request(node, name, body, timeout=left, key=key), Answer)
                 if answer.code == SENT:
                     answer = msgspec.structs.replace(answer, value=_received(transfer, offer))
@@ -296,15 +296,14 @@ class Caller:
 
     # -- asking ------------------------------------------------------------------------------------------------------
 
-    def _body(self, selector: Selector, arguments: Any, provider: NodeId, transfer: Transfer) -> list[Any] | Encoded:
-        """Large arguments go into ``transfer``, unless the provider is too old to fetch them: then sending fails."""
-        peer, replace = self._context.peers.get(provider), msgspec.structs.replace
-        is_current = peer is not None and peer.version >= SINCE_VERSION
+    def _body(self, selector: Selector, arguments: Any, transfer: Transfer) -> list[Any] | Encoded:
+        """Large arguments go into ``transfer``."""
+        replace = msgspec.structs.replace
         ask = Ask(
             plain(arguments),
             is_external=selector.is_external,
             acting_for=selector.acting_for,
-            transfer=transfer.id if is_current else 0,
+            transfer=transfer.id,
             is_parts=None if selector.is_external else is_parts(arguments),  # a client's are plain values already
         )
         if (conversation := selector.conversation) is not None:
@@ -317,12 +316,10 @@ class Caller:
                 observed=plain(conversation.observed),
                 interrupted=conversation.interrupted,
             )
-        if is_current:
-            if (message := as_message(as_body(ask))) is not None:
-                return message
-            transfer.arguments = pack(ask.arguments, "the arguments")
-            ask = replace(ask, arguments=None, is_large=True)
-        return as_body(ask)
+        if (message := as_message(as_body(ask))) is not None:
+            return message
+        transfer.arguments = pack(ask.arguments, "the arguments")
+        return as_body(replace(ask, arguments=None, is_large=True))
 
     def _value(self, offer: Offer, selector: Selector, answer: Answer) -> Any:
         """Return the function's result. Raises ``BodyInvalid``."""
@@ -431,7 +428,7 @@ class Answers:
             self._offer = node, entry, capability = caller._next(self._selector, tries)
             name = handler_name(entry.namespace, entry.name, capability.name)
             self._transfer = caller._transfers.open()
-            body = caller._body(self._selector, self._arguments, node, self._transfer)
+            body = caller._body(self._selector, self._arguments, self._transfer)
             self._items = caller._node.stream(node, name, body)
             self._started_ns, self._loop = caller._record_start(self._offer), asyncio.get_running_loop()
         try:

@@ -6,8 +6,7 @@ describes wrote it. Each private namespace has such a space of its own.
 
 A space keeps something of every node that ever wrote to it, and each new member fetches that. So once most writers have
 gone, one member drops the space, and each node writes its record to the next generation. That takes one write for each
-live node after at least as many have gone. Older members cannot follow a drop: they have a space that is never dropped,
-which the others write to only when they have met such a member.
+live node after at least as many have gone.
 """
 
 from __future__ import annotations
@@ -27,16 +26,14 @@ from mesh.base.errors import MeshError
 from mesh.core.extension import Context, Peer
 from mesh.transport.base import Timer
 from mesh.transport.identity import NodeId, Origin
-from mesh.work.agents.extension import LASTING_SPACE, SPACE, directory_spaces
+from mesh.work.agents.extension import SPACE, directory_spaces
 from mesh.work.agents.records import AgentRecord, Capability, Entry, State, decode, encode
 
-SINCE_VERSION = 2  # of the protocol, for ``SPACE``
 GONE_LOGS_MIN = 32  # fewer logs of nodes that have gone are not worth a new generation (a guess: they take 30 kB)
 ABSENT_S = 60.0  # a node that is down for longer counts as gone (a guess: most cuts and restarts are shorter)
 LISTED_S = 600.0  # agents of an unresponsive node stay listed this long (a guess: a restart takes less)
 RETENTION_S = 3600.0  # their record is removed after this time; a node that returns writes its own again
 PRUNE_EVERY_S = 60.0
-LOOK_AFTER_S = 0.005  # changes of members come in bursts
 WRITE_AGAIN_S = 1.0  # delay before this node rewrites its record after another node changed it, or a write failed
 
 log = logging.getLogger("gossamer.agents")
@@ -47,13 +44,12 @@ _node_of = lru_cache(4096)(NodeId.parse)
 
 
 class Section:
-    """One space of the directory. ``on_read`` receives each node whose record was read.
+    """One space of the directory. ``on_read`` receives each node whose record was read."""
 
-    This node writes its record once ``is_needed``, or while the space has an earlier one of it.
-    """
-
-    def __init__(self, context: Context, name: str, on_read: Callable[[NodeId], None], *, is_needed: bool) -> None:
-        self.context, self.name, self._on_read, self.is_needed = context, name, on_read, is_needed
+    def __init__(self, context: Context, name: str, on_read: Callable[[NodeId], None]) -> None:
+        self.context = context
+        self.name = name
+        self._on_read = on_read
         self._me = context.id
         self._own: list[Entry] = []
         self.entries: dict[NodeId, list[Entry]] = {}
@@ -93,10 +89,7 @@ class Section:
 
     def _is_outdated(self) -> bool:
         """Whether the record of this node differs from its agents."""
-        stored = self.entries.get(self._me)
-        return (
-            (stored or []) != self._own and (self.is_needed or stored is not None) and self.context.may_write(self._me)
-        )
+        return self.entries.get(self._me, []) != self._own and self.context.may_write(self._me)
 
     def _repair_soon(self) -> None:
         if self._repairing is None and self._is_outdated():
@@ -112,7 +105,7 @@ class Section:
     def write(self) -> None:
         self._reopen()
         key = str(self._me)
-        if self._own and (self.is_needed or self.space.get(key) is not None):
+        if self._own:
             self.space.register(key).set(encode(self._own))
         elif self.space.get(key) is not None:
             self.space.delete(key)
@@ -185,18 +178,12 @@ class Directory:
         self._sections: dict[tuple[Context, str], Section] = {}
         self._is_closed = False
         self._on_rights()
-        self._ends = [context.on_rights.add(self._on_rights)]
-        self._looking: Timer | None = None
-        self._ends.append(context.on_members(self._on_members))
-        self._look_for_older()
+        self._unwatch = context.on_rights.add(self._on_rights)
 
     def close(self) -> None:
         """Stop following changes."""
         self._is_closed = True
-        for end in self._ends:
-            end()
-        if self._looking is not None:
-            self._looking.cancel()
+        self._unwatch()
         for each in self._sections.values():
             each.close()
         self.watchers()
@@ -222,8 +209,7 @@ class Directory:
     def _on_rights(self) -> None:
         root = self._context
         self._sections = {
-            each: self._sections.get(each) or Section(*each, self._merge, is_needed=each != (root, LASTING_SPACE))
-            for each in directory_spaces(root)
+            each: self._sections.get(each) or Section(*each, self._merge) for each in directory_spaces(root)
         }
         for node in [*self._entries, *(node for each in self._sections.values() for node in each.entries)]:
             self._merge(node)
@@ -231,24 +217,10 @@ class Directory:
             with suppress(MeshError):  # writing to disk failed: it is tried again
                 each.publish(self._own)
 
-    def _on_members(self) -> None:
-        if self._looking is None and not self._sections[self._context, LASTING_SPACE].is_needed:
-            self._looking = self._context.call_later(LOOK_AFTER_S, self._look_for_older)
-
-    def _look_for_older(self) -> None:
-        """Publish this node's agents to older members, too, from the time that one is present."""
-        self._looking, lasting = None, self._sections[self._context, LASTING_SPACE]
-        if any(each.version < SINCE_VERSION and each.is_present for each in self._context.peers.values()):
-            with suppress(MeshError):  # writing to disk failed: retry at the next change of members
-                lasting.is_needed = True
-                lasting.write()
-            lasting.is_needed = self._me in lasting.entries or not lasting.listed(self._me, self._own)
-
     def _merge(self, node: NodeId) -> None:
-        """Of two records of a node, that in ``LASTING_SPACE`` counts: every release keeps it up to date."""
         self._entries.pop(node, None)
-        latest = {each.context: each for each in self._sections.values() if node in each.entries}
-        if found := [it for each in latest.values() for it in each.listed(node, each.entries[node])]:
+        sections = [section for section in self._sections.values() if node in section.entries]
+        if found := [entry for section in sections for entry in section.listed(node, section.entries[node])]:
             self._entries[node] = found
         self._offers = None
         self.watchers()

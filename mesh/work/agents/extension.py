@@ -7,6 +7,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any
 
 from mesh.base.durations import to_seconds
+from mesh.base.errors import MeshError
 from mesh.core.extension import Context, Extension
 from mesh.work.agents.metrics import AgentMetrics
 
@@ -21,12 +22,13 @@ if TYPE_CHECKING:
 CALL_S = 30.0
 LOOK_AFTER_S = 10.0  # after members have changed: by then this node has their directory (a guess)
 SPACE = "mesh.providers"
-LASTING_SPACE = "mesh.agents"  # of older members, and of a private namespace, whose spaces cannot be dropped
+FORMER_SPACE = "mesh.agents"  # the directory of 0.2, which 0.3 still reads
+PRIVATE_SPACE = "mesh.agents"  # in a private namespace, whose spaces cannot be dropped
 
 
 def directory_spaces(root: Context) -> list[tuple[Context, str]]:
     """The spaces in which agents are listed."""
-    return [(root, SPACE), *((each, LASTING_SPACE) for each in (root, *root.private.values()))]
+    return [(root, SPACE), *((inside, PRIVATE_SPACE) for inside in root.private.values())]
 
 
 class AgentsExtension(Extension):
@@ -49,12 +51,12 @@ class AgentsExtension(Extension):
     def start(self) -> None:
         for each in self.added:
             self.host.add(each)
-        if not self.added and self.context.peers[self.context.id].has_disk:
+        if self.context.peers[self.context.id].has_disk:
             self._unwatch = self.context.on_members(self._look_soon)
             self._look()
 
     def _look_soon(self) -> None:
-        if self._looking is None and self._host is None:
+        if self._looking is None:
             self._looking = self.context.call_later(LOOK_AFTER_S, self._look)
 
     def _look(self) -> None:
@@ -62,6 +64,12 @@ class AgentsExtension(Extension):
         self._looking, me, spaces = None, str(self.context.id), directory_spaces(self.context)
         if self._host is None and any(each.has_space(name) and each.space(name).get(me) for each, name in spaces):
             self.host.publish()
+        # A member of 0.3 would prefer a record from before the upgrade to the current one.
+        if self.context.has_space(FORMER_SPACE) and self.context.space(FORMER_SPACE).get(me) is not None:
+            try:
+                self.context.space(FORMER_SPACE).delete(me)
+            except MeshError:  # writing to disk failed
+                self._look_soon()
 
     def close(self) -> None:
         self._unwatch()

@@ -23,7 +23,6 @@ from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import NodeId
 
 VALUE_BYTES_MAX = 4 << 20  # as MessagePack: of the arguments of a call, its result, or one item of its stream
-SINCE_VERSION = 2  # of the protocol; an older provider would run the function without its large arguments
 CHUNK_BYTES = 128 << 10
 AGAIN_S = 0.1  # before a result is offered again to a caller that receives too many at once; a guess
 ARGUMENTS, RESULT = "mesh/call-arguments", "mesh/call-result"

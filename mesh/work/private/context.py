@@ -108,10 +108,6 @@ class PrivateContext(Context):
             self._inside = {id: each for id, each in self.root.peers.items() if self._is_inside(id)}
         return self._inside
 
-    @property
-    def has_older_members(self) -> bool:
-        return False
-
     def is_present(self, member: NodeId) -> bool:
         return member in self.peers and super().is_present(member)
 

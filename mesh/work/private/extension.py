@@ -6,7 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from mesh.core.extension import Context, Extension
-from mesh.storage.blobs.extension import KeepersExtension
+from mesh.storage.blobs.extension import BlobsExtension
 from mesh.storage.records.extension import RecordsExtension
 from mesh.trust.privacy import may_read
 from mesh.trust.statements import Certificate, Signed
@@ -17,7 +17,7 @@ from mesh.work.tasks.extension import TasksExtension
 if TYPE_CHECKING:
     from mesh.work.private.context import PrivateContext
 
-KINDS = (QuotaExtension, KeepersExtension, RecordsExtension, TasksExtension)
+KINDS = (QuotaExtension, BlobsExtension, RecordsExtension, TasksExtension)
 
 
 class PrivacyExtension(Extension):

@@ -113,7 +113,7 @@ class HandOver:
         return able[0].id if able else None
 
     async def _offer(self, heir: NodeId) -> bool:
-        """Whether ``heir`` took the rights. An older version has no handler for this."""
+        """Whether ``heir`` took the rights."""
         with suppress(MeshError):
             return bool(await self._context.request(heir, INHERIT, None, timeout=HEIR_S))
         return False

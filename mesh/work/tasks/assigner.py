@@ -24,13 +24,10 @@ from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
 from mesh.messaging.content.received import Request
-from mesh.storage.blobs.base import Record
-from mesh.storage.blobs.base import Records as Format2Records
-from mesh.storage.records.members import UNKNOWN_S, VERSION
+from mesh.storage.records.members import UNKNOWN_S
 from mesh.storage.records.wire import CREATED, Header, Row, encode
 from mesh.transport.identity import NodeId
 from mesh.work.agents.directory import Directory
-from mesh.work.tasks import format_2
 from mesh.work.tasks.audit_entries import audit_end
 from mesh.work.tasks.decisions import Assign, Decision, Finish, Owner, Situation, decide
 from mesh.work.tasks.end_log import log_end
@@ -62,7 +59,7 @@ node_id = lru_cache(4096)(NodeId.parse)
 
 @dataclass(slots=True)
 class Open:
-    """A task that this node coordinates. ``header``: None in format 2. ``given``: the node that has accepted it, and
+    """A task that this node coordinates. ``given``: the node that has accepted it, and
     has not written that yet. ``died``: what became of such a node, if it began without a claim. ``lost``: the epoch of
     an owner that does not run it. ``released``: since when it waits after a release. ``not_before``: until when a node
     may have begun it unknown to this one. ``look``: when to judge it again, by the shared clock in ms, or in seconds of
@@ -70,7 +67,7 @@ class Open:
 
     id: str
     head: Head
-    header: Header | None
+    header: Header
     given: NodeId | None = None
     is_granted: bool = False
     is_busy: bool = False  # this node is writing to it
@@ -89,7 +86,7 @@ class Open:
         """What it needs. The version "" is the function without one, which a task keeps once it has begun."""
         head = self.head
         version = "" if head.version is None and head.starts else head.version
-        return head.namespace, head.name, version, self.header is not None, head.agent
+        return head.namespace, head.name, version, head.agent
 
     @property
     def is_early(self) -> bool:
@@ -111,7 +108,6 @@ class Assigner:
         self._cancel_children, self._metrics = cancel_children, metrics
         self._node, self._context, self._store, self._directory = node, context, store, directory
         self._records, self._members = store.records, store.records.members
-        self._old: Format2Records | None = None
         self._open: dict[str, Open] = {}
         self.queue = Queue()
         self._free: dict[Agent, int] = {}  # slots, as last heard
@@ -129,13 +125,6 @@ class Assigner:
         self._ends = [self._records.on_change.add(self._on_copy), context.on_members(self._on_members)]
         self._ends.append(directory.watchers.add(self._on_agents))
         context.serve(FREE, self._on_free)
-
-    def watch_old(self, records: Format2Records) -> None:
-        """This node keeps tasks of format 2."""
-        if self._old is None:
-            self._old = records
-            self._ends.append(records.on_change(format_2.KIND, self._on_old_record))
-            self._on_members()
 
     def close(self) -> None:
         """The node stops."""
@@ -155,7 +144,7 @@ class Assigner:
                 async with asyncio.timeout(wait_s if self._open else None):
                     await self._wake.wait()
             self._wake.clear()
-            if len(self._incarnations) > MEMBERS_FEW and not (self._records.keeper.store.open or self._old):
+            if len(self._incarnations) > MEMBERS_FEW and not self._records.keeper.store.open:
                 continue
             if self._has_other_members:
                 self._has_other_members = False
@@ -178,24 +167,17 @@ class Assigner:
             self._drop(key)
             return
         task = self._open.get(key)
-        is_same = task is not None and task.header is not None and task.header.head == row.header.head
-        self._track(key, row.header.id, task.head if task and is_same else decode_head(row.header.head), row.header)
+        is_same = task is not None and task.header.head == row.header.head
+        self._track(key, task.head if task and is_same else decode_head(row.header.head), row.header)
 
-    def _on_old_record(self, record: Record) -> None:
-        head = None if record.is_closed else format_2.head_of(record)
-        if head is None:
-            self._drop(record.id)
-        else:
-            self._track(record.id, record.id, head, None)
-
-    def _track(self, key: str, id: str, head: Head, header: Header | None) -> None:
+    def _track(self, key: str, head: Head, header: Header) -> None:
         task = self._open.get(key)
         if task is None:
-            task = self._open[key] = Open(id, head, header, released=self._context.clock())
+            task = self._open[key] = Open(header.id, head, header, released=self._context.clock())
             self._wake.set()
             if head.owner:
                 self._asked_at = -ASK_EVERY_S
-            elif header is not None and (header.config.keepers[0] != self._members.me or header.term != CREATED):
+            elif header.config.keepers[0] != self._members.me or header.term != CREATED:
                 task.not_before = task.released + GRANT_S  # another node may have been its coordinator
         elif head is not task.head:
             if head.epoch > task.head.epoch or (head.count != task.head.count and (head.left or head.state in ENDED)):
@@ -226,13 +208,8 @@ class Assigner:
             self._forget(node)
         if not self._incarnations.items() <= before.items():  # it may have restarted, and know nothing of its tasks
             self._asked_at, self._arrived = -ASK_EVERY_S, self._context.clock()
-        old = self._old
-        for key in [key for key, each in self._open.items() if each.header is None and not (old and old.acts_for(key))]:
-            self._drop(key)
         for key in [*self._records.keeper.store.open]:
             self._on_copy(key)
-        for record in [each for each in old.list_local(format_2.KIND) if old.acts_for(each.id)] if old else ():
-            self._on_old_record(record)
 
     def _forget(self, node: NodeId) -> None:
         self._announced.pop(node, None)
@@ -305,7 +282,7 @@ class Assigner:
         known = Situation(
             owner=owner,
             now_ms=now_ms or 0,
-            is_committed=header is None or header.committed >= header.seq,
+            is_committed=header.committed >= header.seq,
             still_silent=sum(self._owner(node_id(each)) != "alive" for each in {*head.silent} - {head.owner}),
             is_delayed=is_delayed,
             can_run=head.request != "cancel" or task.kind in self._agents() or self._is_stopping(),
@@ -315,9 +292,7 @@ class Assigner:
         decision = decide(head, known)
         if is_delayed or head.request == "cancel" or self._is_orphaned(task, owner, decision):
             task.look_s = now_s
-        if header is None and head.state not in ENDED and self._store.may_migrate(head.namespace, head.name):
-            self._write(key, task, self._store.migrate(task.id))
-        elif self._is_orphaned(task, owner, decision) and now_s - self._arrived > ORPHAN_S and header is not None:
+        if self._is_orphaned(task, owner, decision) and now_s - self._arrived > ORPHAN_S:
             self._write(key, task, self._mark_orphaned(header, head))
         elif isinstance(decision, Assign):
             if (
@@ -362,9 +337,6 @@ class Assigner:
             return True
         if task.head.owner and is_new and members.peer(node_id(task.head.owner)) is None:
             return True
-        if header is None:
-            is_former = self._old is not None and self._old.is_former(key)
-            return (is_former and is_new) or format_2.minority_wait_s(self._context, members, key) > 0
         if not self._records.keeper.may_continue(key):
             return True
         if not members.missing(header.config):
@@ -403,11 +375,7 @@ class Assigner:
 
     async def _finish(self, task: Open, decision: Finish) -> None:
         head, entry = task.head, decision.entry
-        journal = (
-            self._store.old_journal(task.id, head.epoch + 1)
-            if task.header is None
-            else self._store.journal(task.header)
-        )
+        journal = self._store.journal(task.header)
         if entry is not None:
             agents = [each for each in self._directory.records() if each.namespace == head.namespace]
             offered = [offer.keep_ms for each in agents for offer in each.tasks if offer.name == head.name]
@@ -415,19 +383,16 @@ class Assigner:
             entry = replace(entry, at_ms=await self._records.clock.now_ms(), keep_ms=keep_ms)
 
         def is_as_judged() -> bool:
-            status = journal.status
-            if task.header is None:
-                return status.is_over == (head.state in ENDED)
-            return status.head().count == head.count
+            return journal.status.head().count == head.count
 
         if entry is not None and head.has_attached and head.state not in ENDED:
-            if task.header is not None and self._members.missing(task.header.config):
+            if self._members.missing(task.header.config):
                 return  # the end of a minority must not cancel anything
             parent = History(self._store, task.id)
             await parent.refresh()
             if parent.status.count == head.count:
                 await self._cancel_children(parent.status)
-            elif task.header is not None:  # it has changed since, or its head lags behind
+            else:  # it has changed since, or its head lags behind
                 await journal.finish(None, lambda: False)
                 return
         if await journal.finish(entry, is_as_judged) and entry is not None and head.state not in ENDED:
@@ -448,18 +413,18 @@ class Assigner:
         batches: dict[NodeId, list[Offer]] = defaultdict(list)
         while found := self.queue.pop(lambda kind: any(self._slots(each) > 0 for each in agents.get(kind, ()))):
             (_, _, key), kind = found
-            agent, task, row = self._choose(agents[kind], key), self._open[key], None
+            agent = self._choose(agents[kind], key)
+            task = self._open[key]
             task.agent = agent
             (self._free if self._slots(agent) > 0 else self._freed)[agent] -= 1
-            if task.header is not None:
-                row = keeper.store.open.get(key) if may_grant and key in keeper.fresh else None
-                keeper.fresh.discard(key)
-                row = row if row is not None and row.lines else Row(replace(task.header, head=b"", notes={}), [])
-            task.given, task.is_granted = agent[0], row is not None and bool(row.lines)
-            version = kind[2] if self._context.peers[agent[0]].version >= VERSION else kind[2] or None
-            raw = b"" if row is None else encode(row)
+            row = keeper.store.open.get(key) if may_grant and key in keeper.fresh else None
+            keeper.fresh.discard(key)
+            if row is None or not row.lines:
+                row = Row(replace(task.header, head=b"", notes={}), [])
+            task.given = agent[0]
+            task.is_granted = bool(row.lines)
             batches[agent[0]].append(
-                Offer(key, kind[0], agent[2], kind[1], version, task.head.epoch + 1, task.cause, b"", raw)
+                Offer(key, kind[0], agent[2], kind[1], kind[2], task.head.epoch + 1, task.cause, b"", encode(row))
             )
         waiting: dict[NodeId, dict[Kind, Order]] = defaultdict(dict)
         for order, kind in self.queue.kinds():
@@ -502,9 +467,8 @@ class Assigner:
                 ):
                     agent = record.node.id, record.namespace, record.name, name
                     self._limits[agent] = record.limit or AT_ONCE
-                    for has_keepers in (False, True) if peer.version >= VERSION else (False,):
-                        for wanted in (None, record.name):
-                            found[record.namespace, name, version, has_keepers, wanted].append(agent)
+                    for wanted in (None, record.name):
+                        found[record.namespace, name, version, wanted].append(agent)
             self._offers = dict(found)
         for agent, limit in self._limits.items():
             self._free.setdefault(agent, limit)
@@ -513,7 +477,7 @@ class Assigner:
     async def _offer(self, node: NodeId, offers: list[Offer]) -> None:
         """Let a node take them, or some, or none."""
         firsts = self._announced.get(node, {}).items()
-        waiting = [(kind[0], f"{kind[4]}/{kind[1]}" if kind[4] else kind[1], order) for kind, order in firsts]
+        waiting = [(kind[0], f"{kind[3]}/{kind[1]}" if kind[3] else kind[1], order) for kind, order in firsts]
         body = msgspec.to_builtins(Offers(offers, waiting), builtin_types=(bytes,))
         try:
             taken = msgspec.convert(await self._context.request(node, OFFER, body, timeout=ANSWER_S), Taken)
@@ -526,7 +490,7 @@ class Assigner:
         for each in offers:
             task = self._open.get(each.id)
             if task is not None and each.id not in taken.ids and task.given == node:
-                if task.is_granted and task.header is not None and not task.header.promised:
+                if task.is_granted and not task.header.promised:
                     self._records.keeper.fresh.add(each.id)  # the ballot was not used
                 task.given = None
                 self._judge(each.id, task)
@@ -536,7 +500,7 @@ class Assigner:
         owned: dict[NodeId, list[str]] = defaultdict(list)
         for key, task in self._open.items():
             head, header = task.head, task.header
-            is_settled = head.state in ENDED and (header is None or header.committed >= header.seq)
+            is_settled = head.state in ENDED and header.committed >= header.seq
             owner = task.given or (node_id(head.owner) if head.owner and not head.left and not is_settled else None)
             if owner is not None and self._owner(owner) == "alive":
                 owned[owner].append(key)

@@ -289,7 +289,7 @@ class Attempt:
             self.too_long = error
             running = (each.name for each in reversed(self._branches) if not each.waits and each.name[:1] != TIMER)
             self.running_step = next(running, "")
-            if self._is_last and self.status.overdue is None and not self.journal.is_format_2:
+            if self._is_last and self.status.overdue is None:
                 self.add(Overdue(str(error), self.running_step[:STEP_CHARS_MAX]))  # its clean-up may have effects
             self.interrupt("timeout")
 
@@ -323,7 +323,7 @@ class Attempt:
     def _is_withheld(self, operation: Operation) -> bool:
         """Whether a replay for the clean-up stands before this outcome, as the function did. Else it could leave a
         ``try``, and the cancel would end its ``finally`` block."""
-        return self.why is None and not self.journal.is_format_2 and self.status.is_withheld(operation.name)
+        return self.why is None and self.status.is_withheld(operation.name)
 
     def update(self) -> None:
         """Something has changed: a request came, the node wants to stop, or operations began or ceased to wait."""
@@ -392,7 +392,7 @@ class Attempt:
         scope = SCOPE.set(None)
         if name:
             operation.order = self._order_in(operation.parent)
-            operation.order.begin(operation, is_recorded=self.why is None and not self.journal.is_format_2)
+            operation.order.begin(operation, is_recorded=self.why is None)
         return Finally(operation, lambda: self._end_operation(operation, scope))
 
     def _end_operation(self, operation: Operation, scope: Token[object]) -> None:
@@ -548,7 +548,7 @@ class Attempt:
         return write.result()
 
     async def load(self, operation: Operation, stored: Raw) -> bytes:
-        """A recorded value. Raises ``Fatal`` for one of format 2 whose blob is gone."""
+        """A recorded value. Raises ``Fatal`` for an imported one whose blob is gone."""
         if large_of(stored) is None:
             return bytes(stored)
         with self.waiting(operation):
@@ -590,7 +590,7 @@ class Attempt:
         await self.resume(operation)
         self._unpause()
         branch = None if self.is_plain else asyncio.current_task()
-        is_alone = operation.parent is None and order.has_one_call and not self.journal.is_format_2
+        is_alone = operation.parent is None and order.has_one_call
         await self._line_of(operation).enter(self._tickets[operation], branch, order.scope, is_alone=is_alone)
         if self.why is not None:
             await self._let_cancel_arrive(operation)

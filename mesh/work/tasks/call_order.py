@@ -102,9 +102,8 @@ class CallOrder:
     def cancel(self, operation: Operation, at_ms: int) -> Cancelled:
         """The entry for a call that the function cancels now."""
         after_ms, age_ms = self.times_ms()
-        after = None if self.has_one_call or self._journal.is_format_2 else self._last
-        if not self._journal.is_format_2:
-            self._record_pace()
+        after = None if self.has_one_call else self._last
+        self._record_pace()
         return Cancelled(operation.name, age_ms, at_ms, after_ms, after, self._step)
 
     def saw(self, operation: Operation) -> None:

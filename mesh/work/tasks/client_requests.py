@@ -20,7 +20,6 @@ from mesh.work.tasks.control import task_need
 from mesh.work.tasks.engine import Engine
 from mesh.work.tasks.entries import Command, decode, encode
 from mesh.work.tasks.extension import TasksExtension
-from mesh.work.tasks.format_2 import Format2Source
 from mesh.work.tasks.handle import new_source
 from mesh.work.tasks.history import History
 from mesh.work.tasks.journal import Source
@@ -71,8 +70,6 @@ class Reader:
             return Reader(self._engine, self._id, self.source.again()).view()
         self._is_paging = True  # and it stays so if this is cancelled
         entries = await self.source.page() if self.source.is_behind else []
-        if isinstance(self.source, Format2Source) and self.source.is_migrated:
-            self.source, entries = await self._engine.store.find(self._id), None
         self._is_paging, self.pages = False, self.pages + 1
         return self.view(None if entries is None else [b"" if each is None else encode(each) for each in entries])
 

@@ -258,10 +258,7 @@ class TaskContext(BaseTaskContext):
         def naming() -> str:
             if name is not None:
                 return attempt.names.use(name, STEP.get(), is_timer=True)
-            by_position = attempt.journal.is_format_2
-            return attempt.names.sleep(
-                round(duration * 1000), STEP.get(), place, attempt.status, by_position=by_position
-            )
+            return attempt.names.sleep(round(duration * 1000), STEP.get(), place, attempt.status)
 
         return self._operate(naming, lambda it: operations.sleep(attempt, it, duration, place))
 

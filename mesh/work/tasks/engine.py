@@ -9,11 +9,9 @@ from typing import TYPE_CHECKING, Any
 from msgspec import Raw
 from msgspec.structs import replace
 
-from mesh.base.errors import MeshError
 from mesh.consensus.extension import ConsensusExtension
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
-from mesh.storage.blobs.base import Records as Format2Records
 from mesh.storage.records.records import Records
 from mesh.storage.records.wire import Config
 from mesh.trust.policy import WRITE_RECORDS, Need
@@ -25,7 +23,6 @@ from mesh.work.tasks.audit_entries import caller_fields
 from mesh.work.tasks.children import cancel_children
 from mesh.work.tasks.entries import Submitted
 from mesh.work.tasks.errors import KeyTaken
-from mesh.work.tasks.format_2 import Format2Source
 from mesh.work.tasks.handle import TaskHandle
 from mesh.work.tasks.listing import TaskList, list_tasks
 from mesh.work.tasks.metrics import TaskMetrics
@@ -45,8 +42,8 @@ CLOCK_S = 0.5  # how long a task without `delay`, `at` or `ttl` waits for the sh
 
 
 class Engine(Reasons):
-    """``old`` returns the records of format 2. Each private namespace has an engine of its own, to which this one
-    passes its tasks: ``engine_of`` returns that of a context."""
+    """Each private namespace has an engine of its own, to which this one passes its tasks: ``engine_of`` returns that
+    of a context."""
 
     def __init__(
         self,
@@ -54,7 +51,6 @@ class Engine(Reasons):
         context: Context,
         records: Records,
         directory: Directory,
-        old: Callable[[], Format2Records],
         metrics: TaskMetrics,
         engine_of: Callable[[Context], Engine],
     ) -> None:
@@ -64,7 +60,7 @@ class Engine(Reasons):
         self.spawn, self.name, self.now_ms = context.spawn, node.name, records.clock.now_ms
         self.is_running = True
         self._rng = context.rng("tasks")
-        self.store = TaskStore(node, context, records, directory, old, lambda each: engine_of(each).store)
+        self.store = TaskStore(node, context, records, lambda each: engine_of(each).store)
         self._engine_of = engine_of
         self.worker = Worker(node, context, self)
         self.assigner = Assigner(node, context, self.store, directory, self.cancel_children, metrics)
@@ -117,6 +113,7 @@ class Engine(Reasons):
             each.cancel()
         self.assigner.close()
         self.worker.close()
+        self.store.close()
 
     def require_right(self, namespace: str) -> None:
         """Raises ``AccessDenied`` if this node may not read that namespace."""
@@ -171,9 +168,6 @@ class Engine(Reasons):
             at_ms, start_ms, until_ms = plan.at_ms, plan.start_ms, plan.until_ms
         else:
             at_ms, start_ms, until_ms = await self._times(submission)
-        version = submission.version
-        if version == "" and plan is None and self.store.needs_format_2(namespace, name):
-            version = None  # an older member cannot ask for the function without a version
         entry = Submitted(
             name=name,
             namespace=namespace,
@@ -181,7 +175,7 @@ class Engine(Reasons):
             at_ms=at_ms,
             by=submission.by or self.name,
             priority=submission.priority,
-            version=version,
+            version=submission.version,
             until_ms=until_ms,
             stored_about=Raw(submission.stored_about),
             ttl_ms=submission.ttl_ms,
@@ -201,7 +195,7 @@ class Engine(Reasons):
             registry=self._registry_for(submission),
             keepers=keepers,
         )
-        if is_new or isinstance(source, Format2Source):  # that format does not report whether a record is new
+        if is_new:
             self.metrics.submitted.add()
             self.store.audit.record(
                 "task.submitted",
@@ -254,13 +248,10 @@ class Engine(Reasons):
             self._registry = KeyRegistry(self._context, self.store.records, backend, self._rough_now_ms)
         return self._registry
 
-    async def plan(self, submission: Submission) -> Plan | None:
-        """Decide where and when, without creating anything. None if the task needs format 2, which has no such record.
-        The submission has a key or an id."""
+    async def plan(self, submission: Submission) -> Plan:
+        """Decide where and when, without creating anything. The submission has a key or an id."""
         name, namespace, key = submission.name, submission.namespace, submission.key
         at_ms, start_ms, until_ms = await self._times(submission)
-        if self.store.needs_format_2(namespace, name):
-            return None
         id = submission.id or "" if key is None else id_of(namespace, name, key)
         return Plan(self.store.records.place(id), at_ms, start_ms, until_ms)
 
@@ -270,11 +261,6 @@ class Engine(Reasons):
         is_timed = submission.ttl_ms or submission.delay_ms or submission.start_ms is not None
         now_ms = await (self.now_ms() if is_timed else self._rough_now_ms())
         start_ms = max(now_ms + submission.delay_ms, submission.start_ms or 0)
-        if (start_ms > now_ms or submission.agent) and self.store.needs_format_2(submission.namespace, submission.name):
-            raise MeshError(
-                f"a member of an older version may run the task {submission.name!r}, and would ignore `delay`, `at` "
-                "and `agent`; nothing was submitted. Upgrade it: `gossamer doctor` names such members"
-            )
         at_ms = now_ms if submission.at_ms is None else submission.at_ms
         until_ms = start_ms + submission.ttl_ms if submission.ttl_ms else None
         return at_ms, start_ms if start_ms > now_ms else None, until_ms

@@ -2,7 +2,7 @@
 
 An entry is an array that begins with its tag. Readers skip tags and trailing fields that they do not know, so a new
 field goes at the end. ``stored`` is one encoded value (``values``), or a reference to a large one.
-``is_parts``: whether that value was a ``Part`` or a list of them; None if 457a18f wrote the entry.
+``is_parts``: whether that value was a ``Part`` or a list of them; None if 0.2 wrote the entry.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ CANCEL = f"{TIMER}cancel/"  # and of a cancel among the calls
 
 
 class Large(msgspec.Struct, frozen=True, array_like=True):
-    """Where a large value is: in ``count`` lines of the record from ``first`` on, or in a blob (format 2)."""
+    """Where a large value is: in ``count`` lines of the record from ``first`` on, or in a blob, as 0.2 did."""
 
     size: int
     first: int = 0
@@ -396,7 +396,7 @@ class Ended(Entry, frozen=True, tag="ended"):
 
 
 class Requested(Entry, frozen=True, tag="requested"):
-    """A request to the owner. ``number``: its place among those of a record of format 2."""
+    """A request to the owner. ``number``: its place among those of an imported task."""
 
     do: Literal["pause", "resume", "cancel", "retry"]
     by: str = ""
@@ -415,7 +415,7 @@ class Resolved(Entry, frozen=True, tag="resolved"):
 
 
 class Migrated(Entry, frozen=True, tag="migrated"):
-    """The last entry of a record of format 2: the task continues in a record with named keepers, behind this entry."""
+    """0.3 has imported the entries before this one. Its members recognize duplicates by that."""
 
 
 Command: TypeAlias = Answered | Requested | Resolved

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 from mesh.base.errors import Closed
 from mesh.core.extension import Context, Extension
 from mesh.messaging.content.received import Request
-from mesh.storage.blobs.extension import KeepersExtension
 from mesh.storage.records.extension import RecordsExtension
 from mesh.work.agents.extension import AgentsExtension
 from mesh.work.tasks.metrics import TaskMetrics
@@ -17,6 +16,9 @@ from mesh.work.tasks.metrics import TaskMetrics
 if TYPE_CHECKING:
     from mesh.work.agents.runner import Runner
     from mesh.work.tasks.engine import Engine
+
+IMPORT_ASK = "mesh/records"  # see ``importer``
+IMPORT_STORE = "mesh.records"
 
 
 class TasksExtension(Extension):
@@ -29,9 +31,10 @@ class TasksExtension(Extension):
 
     def open(self, context: Context) -> None:
         super().open(context)
-        context.extension(KeepersExtension).on_task = self._on_old_task
         context.extension(RecordsExtension).on_change = self._on_task
         if context.namespace is None:
+            context.extension(RecordsExtension).has_old = self._has_pending_import
+            context.serve(IMPORT_ASK, self._on_import_request)
             self._metrics = TaskMetrics(context.metrics, self._engines)
             self._runners: dict[Runner, None] = {}
             AgentsExtension.of(context.node).task_runner = self
@@ -42,6 +45,18 @@ class TasksExtension(Extension):
             from mesh.work.tasks.wire import FORWARD
 
             context.serve(FORWARD, self._on_forward)
+
+    def start(self) -> None:
+        if not self.context.store(IMPORT_STORE).is_empty:
+            _ = self.engine.store.importer
+
+    def _has_pending_import(self) -> bool:
+        return self._engine is not None and self._engine.store.has_pending_import
+
+    async def _on_import_request(self, request: Request[bytes]) -> bytes:
+        with suppress(Closed):
+            return await self.engine.store.importer.answer(request)
+        return b""  # this node stops, as the asker sees soon
 
     async def _on_forward(self, request: Request[AsyncIterator[bytes]]) -> list[Any]:
         from mesh.work.tasks.forwarding import answer
@@ -86,10 +101,8 @@ class TasksExtension(Extension):
 
             context, node = self.context, self.context.node
             directory, records = AgentsExtension.of(node).host.directory, context.extension(RecordsExtension).records
-            keepers, metrics = context.extension(KeepersExtension), TasksExtension.of(node)._metrics
-            self._engine = Engine(
-                node, context, records, directory, lambda: keepers.shards.records, metrics, _engine_of
-            )
+            metrics = TasksExtension.of(node)._metrics
+            self._engine = Engine(node, context, records, directory, metrics, _engine_of)
         return self._engine
 
     def _on_task(self, key: str) -> None:
@@ -97,11 +110,6 @@ class TasksExtension(Extension):
         if self._engine is None:
             with suppress(Closed):
                 _ = self.engine
-
-    def _on_old_task(self) -> None:
-        """The same for a task in a record of format 2."""
-        with suppress(Closed):
-            self.engine.assigner.watch_old(self.engine.store.old())
 
     async def drain(self, grace_s: float) -> None:
         if self._engine is not None:

@@ -436,7 +436,7 @@ def new_source(task: TaskHandle) -> Source:
 async def _loaded(event: TaskEvent, source: Source) -> TaskEvent:
     try:
         return replace(event, value=values.decode(await source.load(event.value)))
-    except UnknownBlob:  # of format 2, and expired
+    except UnknownBlob:  # of an imported task, and expired
         return replace(event, value=shown(event.value))
 
 

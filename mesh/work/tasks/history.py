@@ -6,7 +6,6 @@ import asyncio
 from typing import Protocol
 
 from mesh.work.tasks.entries import Command, Ended
-from mesh.work.tasks.format_2 import Format2Source
 from mesh.work.tasks.journal import Source
 from mesh.work.tasks.status import Status, TaskEvent
 
@@ -65,8 +64,6 @@ class History:
             source = self.source
             if source.is_behind:
                 entries = await source.page()
-                if isinstance(source, Format2Source) and source.is_migrated:
-                    self.source, entries = await self._store.find(self.status.id), None
                 if entries is None:
                     self.status, self._end = Status(self.status.id, self.status.events), None
                     return True

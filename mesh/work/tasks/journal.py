@@ -1,4 +1,4 @@
-"""The interfaces between a task and the record that holds its journal, whichever format that has."""
+"""The interfaces between a task and the record that holds its journal."""
 
 from __future__ import annotations
 
@@ -100,8 +100,6 @@ class Journal(ABC):
     futures of its writes then stay pending.
     """
 
-    is_format_2 = False
-
     def __init__(self, id: str) -> None:
         self.status = Status(id)
         self.on_update: Callable[[], object] = _nothing
@@ -125,10 +123,6 @@ class Journal(ABC):
         """See ``Source``."""
 
     @abstractmethod
-    def next_epoch(self) -> int:
-        """The number under which this node would own the task."""
-
-    @abstractmethod
     def lacks_majority(self) -> bool:
         """Whether too few keepers are present for a decision."""
 
@@ -140,7 +134,8 @@ class Journal(ABC):
     async def _watch(self) -> None:
         """Notice what others write, until this is cancelled."""
 
-    async def replace_dead_keepers(self) -> None:  # noqa: B027 - only records with named keepers have any
+    @abstractmethod
+    async def replace_dead_keepers(self) -> None:
         """Try to replace keepers whose process has ended."""
 
     def add(self, entry: AnyEntry) -> None:
@@ -179,8 +174,9 @@ class Journal(ABC):
         if self._is_head_stale():
             await self._write_last(None, decision=False)
 
+    @abstractmethod
     def _is_head_stale(self) -> bool:
-        return False
+        """Whether the head of the record lags behind its entries."""
 
     async def _write_last(self, entry: AnyEntry | None, *, decision: bool) -> bool:
         lost: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()

@@ -353,7 +353,7 @@ async def filled_in(
     """What ``build`` makes of a value. What a ``default_factory`` adds to it is recorded under ``name``."""
     raw = await attempt.load(operation, attempt.status.filled.get(name, stored))
     filled = values.with_defaults(raw, build)
-    if filled is not raw and not attempt.journal.is_format_2:
+    if filled is not raw:
         await attempt.write(operation, Filled(name, Raw(filled)))
     return build(filled)
 
@@ -384,7 +384,7 @@ async def ask(attempt: Attempt, operation: Operation, text: str, data: Any, retu
         if name not in attempt.status.outcomes:
             await attempt.write(operation, TimedOut(name, attempt.own.wall_ms()))  # an answer may still come first
         outcome = await outcome_of(attempt, operation)
-        if isinstance(outcome.entry, Answered) and not attempt.journal.is_format_2:
+        if isinstance(outcome.entry, Answered):
             attempt.add(AnswerSeen(name, attempt.own.wall_ms()))
         return outcome
 
@@ -400,7 +400,7 @@ async def ask(attempt: Attempt, operation: Operation, text: str, data: Any, retu
             value = await _read_value(attempt, operation, outcome.entry.stored, Any if returns is None else returns)
         except values.ValueUnfit as wrong:  # a check that its schema cannot express, or other code than asked it
             asked = attempt.status.questions.get(name)
-            if attempt.journal.is_format_2 or asked is None or asked.returns != schema:
+            if asked is None or asked.returns != schema:
                 attempt.unfit = f"the answer to {name!r} does not fit the code here: {wrong}"
                 await attempt.stop_here("moved")
             await attempt.write(operation, Cleared(name, "answer", f"the answer was refused: {wrong}"[:1000]))

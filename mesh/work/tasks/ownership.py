@@ -96,7 +96,7 @@ class Ownership:
             self._record_queued(False)
 
     def _record_queued(self, is_queued: bool) -> None:
-        if is_queued != self._is_queued and not self.journal.is_format_2:
+        if is_queued != self._is_queued:
             self._is_queued = is_queued
             self.flush_reports()
             self.journal.add(Queued(is_queued))

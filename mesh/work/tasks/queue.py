@@ -10,8 +10,8 @@ from mesh.work.tasks.wire import Order
 
 STALE_MAX = 256
 
-# Namespace, name, version, whether its record names its keepers, and the agent that it is for.
-Kind = tuple[str, str, str | None, bool, str | None]
+# Namespace, name, version, and the agent that it is for.
+Kind = tuple[str, str, str | None, str | None]
 
 
 class Queue:

@@ -23,6 +23,7 @@ from mesh.storage.records.reader import Entry, Reader
 from mesh.storage.records.records import Records
 from mesh.storage.records.wire import CREATED, LINE_BYTES_MAX, Config, Header, Kind, Row, Term, Watch
 from mesh.work.tasks import values
+from mesh.work.tasks.duplicates import find_all, is_dropped
 from mesh.work.tasks.entries import (
     Answered,
     AnyEntry,
@@ -66,13 +67,14 @@ def add_lines(bodies: Bodies, write: Write, after: int, term: Term) -> AnyEntry:
 
 
 class RecordSource:
-    """See ``journal.Source``. ``get_blob`` loads the large values of a task that was stored in format 2."""
+    """See ``journal.Source``. ``get_blob`` loads the large values of an imported task."""
 
     def __init__(self, records: Records, reader: Reader, get_blob: GetBlob, context: Context | None = None) -> None:
         self._records, self.reader, self._get_blob, self._context = records, reader, get_blob, context
         self.namespace = records.namespace
         self._last = 0  # the line of the last entry
         self._is_stale = False
+        self._has_moved = False  # to another record, which is read from its beginning
         self._first: list[AnyEntry | None] = []
 
     def begin(self, bodies: Bodies) -> None:
@@ -82,7 +84,7 @@ class RecordSource:
 
     @property
     def is_behind(self) -> bool:
-        return bool(self._first) or self.reader.is_behind
+        return bool(self._first) or self._has_moved or self.reader.is_behind
 
     @property
     def notes(self) -> dict[str, Any]:
@@ -99,9 +101,26 @@ class RecordSource:
             self.reader.follow(other.reader)
 
     async def poll(self) -> None:
-        await self.reader.poll()
+        try:
+            await self.reader.poll()
+        except UnknownRecord:
+            if not await self._move():
+                raise
 
     async def page(self) -> list[AnyEntry | None] | None:
+        try:
+            entries = None if self._has_moved else await self._page()
+            if entries and isinstance(entries[-1], Ended) and is_dropped(entries[-1]):
+                await self._move()
+        except UnknownRecord:
+            if not await self._move():
+                raise
+        if self._has_moved:
+            self._has_moved = False
+            return None
+        return entries
+
+    async def _page(self) -> list[AnyEntry | None] | None:
         if self._first:
             first, self._first = self._first, []
             return first
@@ -116,7 +135,25 @@ class RecordSource:
     async def wait(self, *, for_end: bool) -> None:
         if self._context is not None and self._context.guard is not None:
             self._context.guard.require_member("wait for a task")  # no change would reach this node
-        await self.reader.wait(Watch.COMMIT if for_end else Watch.CHANGE)
+        try:
+            await self.reader.wait(Watch.COMMIT if for_end else Watch.CHANGE)
+        except UnknownRecord:
+            if not await self._move():
+                raise
+
+    async def _move(self) -> bool:
+        """If this record was a duplicate, continue in the one that counts; whether there is one."""
+        header = self.reader.header
+        if not header.head:
+            return False
+        records, _ = await find_all(self._records, header.id)
+        for record in records:
+            if record.header.key != header.key and record.is_of(decode_head(header.head).at_ms):
+                self.reader = self._records.reader(record.header)
+                self._first = []
+                self._has_moved = True
+                return True
+        return False
 
     def holds_end(self) -> tuple[bool, bool]:
         header = self.reader.header
@@ -197,9 +234,6 @@ class RecordJournal(Journal):
 
     async def load(self, stored: Raw) -> bytes:
         return await self._source.load(stored)
-
-    def next_epoch(self) -> int:
-        return self.status.epoch[0] + 1
 
     def lacks_majority(self) -> bool:
         return bool(self._members.missing(self.config))

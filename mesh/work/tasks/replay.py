@@ -201,18 +201,17 @@ class Names:
         step.names.clear()
         step.sleeps.clear()
 
-    def sleep(
-        self, duration_ms: int, parent: Operation | None, place: str, status: Status, *, by_position: bool
-    ) -> str:
+    def sleep(self, duration_ms: int, parent: Operation | None, place: str, status: Status) -> str:
         """The operation of a sleep without a name: its enclosing step, its duration, and its count among equal ones
-        since the last checkpoint. Format 2 has only the position.
+        since the last checkpoint. In an imported journal it has only its position.
 
         If there is none such, it is the next recorded sleep of a similar duration at the same ``place`` in the code,
         since a duration often has jitter.
         """
         self.slept += 1
-        if by_position or TIMER + str(self.slept) in status.timers:
-            return TIMER + str(self.slept)
+        numbered = TIMER + str(self.slept)
+        if numbered in status.timers or numbered in status.outcomes:
+            return numbered
         step = f"in/{parent.name if parent else ''}"
         operation = self._next(f"{TIMER}{step}/{duration_ms}/")
         if operation not in status.timers and operation not in status.outcomes:

@@ -42,7 +42,6 @@ from mesh.work.tasks.entries import (
     large_of,
 )
 from mesh.work.tasks.errors import Fatal, Uncertain, UnfitValue
-from mesh.work.tasks.format_2 import NEWER_FORM
 from mesh.work.tasks.ownership import Ownership
 from mesh.work.tasks.replay import STEP_CHARS_MAX
 from mesh.work.tasks.spans import task_span
@@ -148,7 +147,7 @@ class Run:
                     return False
         status = self.status
         is_taken = status.epoch[0] >= self.offer.epoch and status.epoch[1] != self._me and not status.left
-        return not status.is_over and (self._journal.is_format_2 or not is_taken or status.is_retried)
+        return not status.is_over and (not is_taken or status.is_retried)
 
     async def _own(self, *, must_record_start: bool) -> None:
         own, journal, cause = self.own, self._journal, self.offer.cause
@@ -156,15 +155,10 @@ class Run:
         function = choose(self._functions, version or None, has_started=self.status.starts > 0 or version == "")
         if function is None:
             return
-        if journal.is_format_2 and not self.status.starts and await self._engine.store.is_in_new_form(self.status.id):
-            await self._finish(
-                Ended("failed", self._context.now_ms(), error=NEWER_FORM)
-            )  # an older member repeated a key
-            return
         journal.is_exclusive = function.exclusive
         try:
             given = arguments = await self._load(self.status.filled.get("", self.status.task.stored))
-            if function.parameters.has_structures and not journal.is_format_2:
+            if function.parameters.has_structures:
                 given = b"\x80" if given == bytes(NOTHING) else given  # no arguments are an empty dict
                 arguments = values.with_defaults(given, lambda raw: function.parameters.build(values.decode(raw)))
             else:
@@ -174,7 +168,7 @@ class Run:
             return
         if cause in ("closed", "lost"):  # the task may have caused that, and may end this process too
             await journal.replace_dead_keepers()
-        own.epoch = journal.next_epoch()
+        own.epoch = self.status.epoch[0] + 1
         started = Started(self._context.now_ms(), cause, function.version, own.epoch, self._me, function.offer.keep_ms)
         if must_record_start or function.exclusive:
             self._watch_after(SLOW_WRITE_S)  # until then the write itself shows what others have written

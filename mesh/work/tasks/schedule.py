@@ -82,7 +82,7 @@ class Schedule:
 
     def _update_since(self, began_ms: int) -> int:
         """Since when the mesh has had this schedule, which this node has had since ``began_ms``. While nodes have
-        different ones, each stores its own in turn. 457a18f stored none, and is assumed to have had this one."""
+        different ones, each stores its own in turn. 0.2 stored none, and is assumed to have had this one."""
         if self._get(self._digest_key) not in (None, self._digest):
             self._set(self._since_key, began_ms)
         self._set(self._digest_key, self._digest)

@@ -130,7 +130,7 @@ class Status:
     ``sealed_keep_ms``, ``head``, ``show``, ``refusal``, ``has_failed``, ``apply``, ``child_records``, ``attached``,
     ``retries``, ``failed_tries``, ``timed``, ``omitted``, ``omitted_owner``, ``is_joining``, ``is_stale``,
     ``digests``, ``is_backing_off``, ``is_queued``, ``retry_text``, ``overdue``, ``paces``, ``held_from``,
-    ``is_withheld``.
+    ``is_withheld``, ``onces``, ``results``.
     """
 
     id: str
@@ -164,6 +164,8 @@ class Status:
     unnamed: dict[str, None] = field(default_factory=dict)  # timers and waits for children without a name of their own
     failed_tries: dict[str, tuple[int, TryFailed]] = field(default_factory=dict)  # of open steps: how many, the last
     child_records: ChildRecords = field(default_factory=ChildRecords)
+    onces: int = 0  # starts of a ``once``. Unlike ``begun`` and ``outcomes``, these two counts never fall
+    results: int = 0  # finished steps, answers and checkpoints
     retries: int = 0  # how often it was sent again
     timed: list[AnyEntry] = field(default_factory=list)  # the last entries, for the timeline
     omitted: int = 0  # such entries before these
@@ -190,7 +192,7 @@ class Status:
     is_queued: bool = False
     is_paused: bool = False
     is_orphaned: bool = False  # its owner no longer runs it
-    is_migrated: bool = False  # from format 2
+    is_migrated: bool = False  # see ``Migrated``
     is_retried: bool = False  # it was sent again, and has not started since
     retry_text: str = ""  # of the event of the next start, while ``is_retried``
     was_resolved: bool = False  # the last retry came with a ``Resolved``
@@ -321,7 +323,7 @@ class Status:
 
     @property
     def wishes(self) -> int:
-        """The name that 457a18f had for the number of the last request at its end."""
+        """The name that 0.2 had for the number of the last request at its end."""
         return 0 if self.end is None else self.end.requests
 
     @property
@@ -435,7 +437,7 @@ class Status:
         elif not self.is_final and isinstance(entry, Ended):
             self.is_final = True  # a failed task has had a part of its time, or all
             self.keep_ms = max(1, (self.ended_ms or 0) + (self.keep_ms or KEEP_MS) - entry.at_ms)
-        elif not self.is_final and isinstance(entry, Started):  # format 2 keeps the request for a retry elsewhere
+        elif not self.is_final and isinstance(entry, Started):  # 0.2 wrote no entry for the retry
             self._retry(CAUSES["retry"])
             self._apply(entry)
 
@@ -459,6 +461,7 @@ class Status:
             case Ended():
                 self._end(entry)
             case StepCompleted(name=name):
+                self.results += 1
                 self._settle(name, entry, name)
                 if name:
                     self.calls.pop(name, None)
@@ -474,6 +477,7 @@ class Status:
                     self._work_event("")
             case OnceStarted(name=name):
                 self.begun.add(name)
+                self.onces += 1
                 self.frontier = name
                 self._work_event(name)
             case Asked(name=name):
@@ -503,6 +507,7 @@ class Status:
             case Cleared():
                 self._clear(entry)
             case Checkpoint():
+                self.results += 1
                 self._checkpoint(entry)
             case Progress():
                 self.progress = self.progress if entry.progress is None else entry.progress
@@ -569,6 +574,7 @@ class Status:
     def _apply_command(self, command: Command) -> None:
         match command:
             case Answered(name=name, by=by):
+                self.results += 1
                 self._settle(name, command, f"answered by {by}" if by else "", command)
             case Resolved(name=name):
                 self.outcomes.pop(name, None)
@@ -685,7 +691,7 @@ class Status:
         self.digests.update(entry.digests)
         self.deaths, self.silent, self.releases = 0, (), 0
         for each in [*self.unnamed]:
-            if each not in self.waits or each[1:].isdecimal():  # format 2 numbers them
+            if each not in self.waits or each[1:].isdecimal():  # 0.2 numbered them
                 for known in (self.outcomes, self.cancelled, self.timers, self.waits, self.unnamed):
                     known.pop(each, None)
                 for pace in self.paces.values():

@@ -1,44 +1,38 @@
-"""Finds, creates and lists the journals of tasks, in whichever format they are, and migrates those of format 2."""
+"""Finds, creates and lists the journals of tasks."""
 
 from __future__ import annotations
 
 import asyncio
 import builtins
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable
 from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 
-from msgspec import Raw
 from msgspec.structs import replace
 
 from mesh.audit.extension import AuditExtension
-from mesh.base.errors import MeshError, StorageFault
-from mesh.core.extension import JOIN_S, Context
+from mesh.base.errors import MeshError
+from mesh.core.extension import Context
 from mesh.core.node import CoreNode
-from mesh.storage.blobs.base import Records as Format2Records
-from mesh.storage.blobs.extension import KeepersExtension
-from mesh.storage.errors import KeepersUnreachable, RecordFenced, UnknownRecord
+from mesh.storage.blobs.extension import BlobsExtension
+from mesh.storage.errors import KeepersUnreachable, UnknownRecord
 from mesh.storage.records.labels import Query
-from mesh.storage.records.log import birth_of
-from mesh.storage.records.members import VERSION
 from mesh.storage.records.records import CREATE_S, Records
+from mesh.storage.records.records import Found as Search
 from mesh.storage.records.wire import CREATED, Header, Place
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import WRITE_RECORDS, Need
-from mesh.work.agents.directory import Directory
-from mesh.work.tasks import format_2
 from mesh.work.tasks.audit_entries import audit_command
-from mesh.work.tasks.entries import Command, Ended, Migrated, Requested, Submitted, encode
+from mesh.work.tasks.entries import Command, Requested, Submitted, encode
 from mesh.work.tasks.failed_tasks import FailedTasks
-from mesh.work.tasks.format_2 import Format2Journal, Format2Source
 from mesh.work.tasks.forwarding import Steer, forward
 from mesh.work.tasks.head import Head, decode_head
-from mesh.work.tasks.journal import Source, Write, prepare
+from mesh.work.tasks.journal import Source, prepare
 from mesh.work.tasks.record_journal import Bodies, RecordJournal, RecordSource, add_lines
 from mesh.work.tasks.status import Status
 
 if TYPE_CHECKING:
+    from mesh.work.tasks.importer import Importer
     from mesh.work.tasks.key_registry import KeyRegistry
 
 COMMAND_S = 10.0  # how long a command waits for a majority
@@ -55,7 +49,7 @@ class Found(NamedTuple):
 
 
 class TaskStore:
-    """``old`` returns the records of format 2; it is called only where some may exist.
+    """The journals of tasks, from one node.
 
     ``store_of`` returns the store of a private namespace. The public store also finds, lists and steers their tasks,
     as far as its caller may see them.
@@ -66,94 +60,33 @@ class TaskStore:
         node: CoreNode,
         context: Context,
         records: Records,
-        directory: Directory,
-        old: Callable[[], Format2Records],
         store_of: Callable[[Context], TaskStore],
     ) -> None:
         self._store_of = store_of
-        self._node, self._context, self._directory = node, context, directory
-        self.records, self.old, self.audit = records, old, AuditExtension.of(node)
+        self._node = node
+        self._context = context
+        self.records = records
+        self.audit = AuditExtension.of(node)
+        self._importer: Importer | None = None
         self._rng = context.rng("journals")
-        records.keeper.on_twin = lambda id: context.spawn(self.drop_second_migration(id), "twin of a task")
         context.spawn(FailedTasks(context, records, self.journal).run(), "failed tasks")
 
-    # -- formats -----------------------------------------------------------------------------------------------------
+    def close(self) -> None:
+        if self._importer is not None:
+            self._importer.close()
 
-    def older_members(self) -> builtins.list[NodeId]:
-        """The present members that know only format 2."""
-        return [id for id, each in self._context.peers.items() if each.version < VERSION and each.is_present]
+    @property
+    def importer(self) -> Importer:
+        """Created when this node first meets a task of an earlier release."""
+        if self._importer is None:
+            from mesh.work.tasks.importer import Importer
 
-    def _offered_by(self, namespace: str, name: str) -> set[bool]:
-        """True if an older member offers the task, False if one of this version does."""
-        peers = self._context.peers
-        return {
-            peers[each.node.id].version < VERSION
-            for each in self._directory.records()
-            if each.namespace == namespace and each.node.id in peers and any(offer.name == name for offer in each.tasks)
-        }
+            self._importer = Importer(self._context, self)
+        return self._importer
 
-    def needs_format_2(self, namespace: str, name: str) -> bool:
-        """Whether a new task may have to run on an older member."""
-        if not self._context.has_older_members:
-            return False
-        offered = self._offered_by(namespace, name)
-        return True in offered or (not offered and bool(self.older_members()))
-
-    def may_migrate(self, namespace: str, name: str) -> bool:
-        """Whether no older member could be running or waiting for such a task."""
-        return not self._context.has_older_members or not (
-            self.older_members() or True in self._offered_by(namespace, name)
-        )
-
-    async def is_in_new_form(self, id: str) -> bool:
-        """Whether a record with named keepers has this id."""
-        return (await self.records.find(id)).header is not None
-
-    async def migrate(self, id: str) -> None:
-        """Copy a task of format 2 into a record with named keepers, and close the old one. Repeating it is harmless.
-
-        The old record names no keepers, so those that are reached become them. It stays as a tombstone, which a member
-        that returns with an older copy meets first. An older version reads it as a failure that names the remedy.
-        """
-        await asyncio.sleep(self._context.began + JOIN_S - self._context.clock())
-        old = self.old()
-        try:
-            number = (await old.read(id, -1)).epoch[0] + 1
-            record, epoch = await format_2.claim(old, id, (number, str(self._node.id)))
-        except RecordFenced:
-            return  # another node is at it
-        if record.is_closed:
-            return
-        entries = [each for each in map(format_2.read_entry, record.entries) if each is not None]
-        status = Status(id)
-        for entry in entries:
-            status.apply(entry)
-        entries += [
-            *format_2.new_answers(record.notes, status),
-            *format_2.new_requests(record.notes, status),
-            Migrated(),
-        ]
-        writes = [*map(prepare, entries)]
-        source, _, is_new = await self._create(id, writes, is_unique=True, is_new=True, with_old=False)
-        for name, note in record.notes.items() if is_new else ():
-            if not name.startswith(("wish/", "answer/")):
-                await source.note(name, note)
-        with suppress(RecordFenced):
-            ended = [] if status.is_over else [Ended("failed", self._context.now_ms(), error=format_2.NEWER_FORM)]
-            lines, head = [Raw(encode(each)) for each in (*ended, Migrated())], {"keep_s": format_2.MIGRATED_KEEP_S}
-            await old.append(id, lines, epoch=epoch, after=record.seq, head=head, close=True)
-
-    async def drop_second_migration(self, id: str) -> None:
-        """A member that was alone may have migrated its old copy of a task that others had migrated too. End the copy
-        that came later, or that is still open while the other one has ended."""
-        with suppress(MeshError, StorageFault):
-            twins = [each for each in await self.records.keeper.store.find(id) if each.head]
-            twins = [each for each in twins if decode_head(each.head).is_migrated]
-            twins.sort(key=lambda each: (not each.is_sealed, birth_of(each.key)))
-            for each in twins[1:]:
-                if not each.is_sealed:
-                    error = "it was migrated twice, and the other copy counts"
-                    await self.journal(each).finish(Ended("canceled", self._context.now_ms(), error=error, keep_ms=1))
+    @property
+    def has_pending_import(self) -> bool:
+        return self._importer is not None and self._importer.has_pending
 
     # -- finding -----------------------------------------------------------------------------------------------------
 
@@ -161,7 +94,7 @@ class TaskStore:
         return RecordSource(self.records, self.records.reader(header), self._get_blob, self._context)
 
     async def _get_blob(self, name: str) -> bytes:
-        return await KeepersExtension.of(self._node).shards.blobs.get(name)
+        return await BlobsExtension.of(self._node).blobs.get(name)
 
     def _private(self, namespace: str | None = None) -> builtins.list[TaskStore]:
         context = self._context
@@ -188,11 +121,7 @@ class TaskStore:
     async def _find(self, id: str) -> Source:
         if not isinstance(id, str) or not 0 < len(id) <= ID_CHARS_MAX or not id.isprintable() or "/" in id:
             raise UnknownRecord(str(id))
-        found = await self.records.find(id)
-        if found.header is None and (found.has_old or self.older_members()):
-            if (old := await self._find_old(id)) is not None:
-                return old
-            found = await self.records.find(id)  # it may have been migrated meanwhile
+        found = await self._search(id)
         if found.header is None:
             raise self.records.members.unreachable(id, found.silent) if found.silent else UnknownRecord(id)
         source = self._source(found.header)
@@ -208,12 +137,13 @@ class TaskStore:
         context = self._context
         return context.may_see(head.namespace) and context.may_see(head.namespace, context.id)
 
-    async def _find_old(self, id: str) -> Format2Source | None:
-        with suppress(UnknownRecord, KeepersUnreachable):
-            record = await self.old().read(id)
-            if (head := format_2.head_of(record)) is not None and self._may_see(head):
-                return Format2Source(self._node, self.old(), record)
-        return None
+    async def _search(self, id: str, *, everywhere: bool = False) -> Search:
+        """As ``Records.find``, but a task that waits for its import is not taken for absent."""
+        found = await self.records.find(id, everywhere=everywhere)
+        if found.has_old and (found.header is None or not found.header.head):
+            await self.importer.fetch(id)
+            found = await self.records.find(id, everywhere=everywhere)
+        return found
 
     async def list(self, query: Query) -> tuple[builtins.list[Found], builtins.list[NodeId], bool]:
         """The newest tasks for ``query``, the members that did not answer, and whether its limit may have cut the list.
@@ -233,15 +163,20 @@ class TaskStore:
 
     async def _list(self, query: Query) -> tuple[builtins.list[Found], builtins.list[NodeId], bool]:
         listed = await self.records.listing.ask_all(query)
-        found = [Found(each.id, decode_head(each.head), each.key in listed.provisional) for each in listed.headers]
-        silent, is_cut = listed.silent, 0 < query.limit <= len(found)
-        if listed.has_old or self.older_members():
-            records, others = await self.old().list(format_2.KIND)
-            ids, oldest_ms = {each.id for each in found}, found[-1].head.at_ms if is_cut else 0
-            heads = [(each.id, format_2.head_of(each)) for each in records if each.id not in ids]
-            found += [Found(id, head) for id, head in heads if head is not None and head.at_ms >= oldest_ms]
-            silent += [each.id for each in others if each.id in self.older_members() or each.state != "alive"]
-        return found, silent, is_cut
+        pending: dict[str, Head] = {}
+        silent: builtins.list[NodeId] = []
+        if listed.has_old:
+            pending, silent = await self.importer.heads()
+            listed = await self.records.listing.ask_all(query)  # with those that were imported meanwhile
+        found = [
+            Found(header.id, decode_head(header.head), header.key in listed.provisional) for header in listed.headers
+        ]
+        is_cut = 0 < query.limit <= len(found)
+        oldest_ms = found[-1].head.at_ms if is_cut else 0
+        for task in found:
+            pending.pop(task.id, None)
+        found += [Found(id, head) for id, head in pending.items() if head.at_ms >= oldest_ms]
+        return found, listed.silent + silent, is_cut
 
     # -- creating ----------------------------------------------------------------------------------------------------
 
@@ -261,53 +196,24 @@ class TaskStore:
         members that are down, unless a schedule says that it is new. ``registry`` decides where it is created."""
         write = prepare(entry)
         await self._context.wait_for_mesh()
-        if place is not None or not self.needs_format_2(entry.namespace, entry.name):
-            return await self._create(
-                id,
-                [write],
-                is_unique=is_unique,
-                is_new=is_scheduled,
-                with_old=True,
-                place=None if registry else place,
-                registry=registry,
-                keepers=() if registry else keepers,
-            )
-        if is_unique and (found := await self.records.find(id, everywhere=True)).header is not None:
-            return self._source(found.header), await self.records.copies_of(found.header), False
-        record = await format_2.create(self._node, self.old(), id, write)
-        return Format2Source(self._node, self.old(), record), max(1, record.copies), False
-
-    async def _create(
-        self,
-        id: str,
-        writes: Sequence[Write],
-        *,
-        is_unique: bool,
-        is_new: bool,
-        with_old: bool,
-        place: Place | None = None,
-        registry: KeyRegistry | None = None,
-        keepers: tuple[bytes, ...] = (),
-    ) -> tuple[Source, int, bool]:
-        records, bodies, status = self.records, Bodies(), Status(id)
-        for write in writes:
-            status.apply(add_lines(bodies, write, 0, CREATED))
+        if registry:
+            place = None
+            keepers = ()
+        records = self.records
+        bodies = Bodies()
+        status = Status(id)
+        status.apply(add_lines(bodies, write, 0, CREATED))
         head, deadline, pause = encode(status.head()), self._context.clock() + CREATE_S, AGAIN_S
         while True:
-            found = await records.find(id, everywhere=True) if is_unique else None
+            found = await self._search(id, everywhere=True) if is_unique else None
             if found is not None and found.header is not None:
                 if copies := await records.copies_of(found.header):
                     source = self._source(found.header)
                     await source.poll()
                     return source, copies, False
-            elif found is not None and with_old and (found.has_old or self.older_members()):
-                with_old = False  # once: the next round finds it if it was migrated meanwhile
-                if (old := await self._find_old(id)) is not None:
-                    return old, 1, False
-                continue
             elif found is not None and found.silent and await records.members.wait_for_remembered():
                 continue
-            elif found is not None and found.likely and not is_new:
+            elif found is not None and found.likely and not is_scheduled:
                 names = [*map(records.members.name, found.likely)]
                 why = f"a task under this key would be on {', '.join(names)}"
                 if records.members.is_present(found.likely[0]):
@@ -335,10 +241,6 @@ class TaskStore:
         """A writer for that record."""
         return RecordJournal(self.records, header, self._rng, self._get_blob, is_owner=is_owner)
 
-    def old_journal(self, id: str, epoch: int) -> Format2Journal:
-        """A writer for a record of format 2, which claims it under that number."""
-        return Format2Journal(self._node, self._context, self.old(), self.records.members, id, epoch)
-
     async def command(self, source: Source, status: Status, command: Command, what: str) -> None:
         """Return when a majority has ``command``, and it had its effect. Raises why it had none, or ``NoQuorum``."""
         if isinstance(source, RecordSource) and source.namespace and source.namespace != self._context.namespace:
@@ -351,24 +253,9 @@ class TaskStore:
         if not self._context.allows(self._context.id, WRITE_RECORDS):
             await forward(self._context, Steer(status.id, command, what))
             return
-        await self._command(source, status, command, what)
-        audit_command(self.audit, status, command)
-
-    async def _command(self, source: Source, status: Status, command: Command, what: str) -> None:
-        id = status.id
-        if isinstance(source, Format2Source):
-            if (refusal := status.refusal(command)) is not None:
-                raise refusal
-            if not self.may_migrate(status.task.namespace, status.task.name):
-                await format_2.send_command(self.old(), id, command)
-                return
-            while isinstance(source, Format2Source) and not source.record.is_closed:
-                await self.migrate(id)
-                source = await self.find(id)
-            if isinstance(source, Format2Source):
-                raise UnknownRecord(id)
         assert isinstance(source, RecordSource)
         await self._decide(source.reader.header, command, what)
+        audit_command(self.audit, status, command)
 
     async def _decide(self, header: Header, command: Command, what: str) -> None:
         has_sent, journal = False, self.journal(header, is_owner=False)

@@ -25,9 +25,9 @@ Waiting: TypeAlias = tuple[str, str, Order]  # namespace and name of a task; "AG
 
 
 class Offer(msgspec.Struct, array_like=True, frozen=True):
-    """A task, for the agent ``agent``. ``id``: the key of its record, or the id of one of format 2. ``epoch``: the
-    number of its next owner. ``cause``: what became of the last one, "" if there was none. ``line``: only 457a18f
-    sends one. ``row``: the encoded header of the record, empty for format 2; with its lines it grants the first ballot.
+    """A task, for the agent ``agent``. ``id``: the key of its record. ``epoch``: the number of its next owner.
+    ``cause``: what became of the last one, "" if there was none. ``line`` is unused. ``row``: the encoded header of the
+    record; with its lines it grants the first ballot.
     """
 
     id: Id

@@ -95,13 +95,16 @@ class Worker:
         return msgspec.to_builtins(Taken(taken, self._free()))
 
     def _take(self, offer: Offer, *, is_own: bool) -> bool:
+        if not offer.row:  # from a member of 0.3, for a task that has no record yet
+            self._store.importer.add(offer.id)
+            return True
         versions = self._functions.get((offer.namespace, offer.agent, offer.name), {})
         functions = [function for function, _ in versions.values()]
         function = choose(functions, offer.version or None, has_started=offer.version == "")
         if function is None or self._is_stopping or (slots := versions[function.version][1]).free < 1:
             return False
-        row = decode_row(offer.row) if offer.row else None
-        journal = self._journal(offer, row)
+        row = decode_row(offer.row)
+        journal = self._journal(row)
         is_granted = journal.status.count > 0
         slots.take()
         own = Ownership(journal, slots, self._store.records.clock, self._context.now_ms)
@@ -111,19 +114,17 @@ class Worker:
         )
         return True
 
-    def _journal(self, offer: Offer, row: Row | None) -> Journal:
-        if row is None:
-            return self._store.old_journal(offer.id, offer.epoch)
+    def _journal(self, row: Row) -> Journal:
         journal = self._store.journal(row.header)
         if row.lines and not self._store.records.repair.was_frozen:
             journal.begin(row)
         return journal
 
-    async def _run(self, run: Run, offer: Offer, row: Row | None, is_granted: bool, is_own: bool) -> None:
+    async def _run(self, run: Run, offer: Offer, row: Row, is_granted: bool, is_own: bool) -> None:
         try:
             await run.go(is_granted=is_granted, is_own_offer=is_own)
             if run.bug is not None:
-                await self._fail(self._journal(offer, row and Row(row.header, [])), run, run.bug)
+                await self._fail(self._journal(Row(row.header, [])), run, run.bug)
         finally:
             del self.runs[offer.id], self._handles[offer.id]
             self._ended.set()
@@ -211,8 +212,6 @@ class Worker:
             run.update()
             if has_silent:
                 run.on_keeper_down()
-            if run.own.journal.is_format_2 and self._store.may_migrate(run.status.task.namespace, run.status.task.name):
-                run.leave()
 
     def _is_recent(self, since: float) -> bool:
         return self._context.clock() - since < ANSWER_S

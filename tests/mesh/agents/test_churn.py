@@ -7,14 +7,13 @@ from typing import Any
 
 import pytest
 
-from mesh import Agent, Node
+from mesh import Agent
 from mesh.work.agents import directory
 from mesh.work.agents.extension import AgentsExtension
 from sim.node import SimNode
 from sim.scenarios.size import living, load, worker
 from sim.world import World
 from tests.inside import replicas
-from tests.mesh.keepers.conftest import version_1  # noqa: F401
 
 ROUND_S = 1.0
 
@@ -32,11 +31,7 @@ def callable_at(node: SimNode) -> set[str]:
 
 def held(node: SimNode) -> tuple[int, int]:
     """The logs of the directory on ``node``, and their bytes."""
-    spaces = [
-        each
-        for each in replicas(node.inside.spaces).values()
-        if each.title in (directory.SPACE, directory.LASTING_SPACE)
-    ]
+    spaces = [each for each in replicas(node.inside.spaces).values() if each.title == directory.SPACE]
     logs = [log for each in spaces for log in each.logs.values() if log.head.seq]
     return len(logs), sum(each.bytes for each in logs) + sum(each.state.base.size for each in spaces)
 
@@ -127,25 +122,6 @@ def test_a_record_that_is_not_written_again_expires(small: None) -> None:
         assert not one.inside.event_counts["space.removed"]
 
 
-@pytest.mark.usefixtures("version_1")
-def test_an_older_member_that_joins_later_has_its_own_space(small: None) -> None:
-    """It reads and writes ``mesh.agents`` alone, through the object that it got at its start."""
-    with World(0, program=worker) as world:
-        stay = world.spawn(2)
-        world.run_for(1.0)
-        assert not stay[0].node.space("mesh.agents").clock
-        world.run_in(stay[0], stay[0].node.drop_space(directory.SPACE))
-        (old,) = world.spawn(names=["old"], program=Node, secret="the secret of a world")
-        space = old.node.space("mesh.agents")
-        space.register(str(old.node.id)).set([{"name": "veteran", "is_ready": True}])
-        world.run_for(1.0)
-        stay[0].node.add(Agent("late"))
-        come_and_go(world, 4, stay)
-        world.run_for(3 * ROUND_S)
-        assert {each["name"] for it in stay for each in space.get(str(it.node.id))} == {"n1", "n2", "late"}
-        assert callable_at(stay[1]) == {"n1", "n2", "late", "veteran"}
-
-
 def test_a_node_that_stops_removes_its_record_from_the_new_generation() -> None:
     with World(0, program=worker) as world:
         one, other = world.spawn(2)
@@ -192,3 +168,13 @@ def test_a_name_is_not_ambiguous_for_the_killed_runs_of_a_node_without_a_disk() 
         pod.node.on_message(got.append)
         world.run_for(120.0)
         assert len(got) == 1
+
+
+def test_an_upgraded_node_removes_the_record_that_members_of_0_3_would_prefer() -> None:
+    with World(0, program=worker) as world:
+        one, other = world.spawn(2)
+        one.node.space("mesh.agents").register(str(one.node.id)).set([{"name": "veteran", "is_ready": True}])
+        world.run_until(lambda: other.node.space("mesh.agents").live_keys())
+        one.kill()
+        one.restart()
+        world.run_until(lambda: not other.node.space("mesh.agents").live_keys(), within=2.0)

@@ -164,5 +164,5 @@ def group(id: str = "1", leader: str | None = "a", has_quorum: bool = True, **la
     ],
 )
 def test_doctor_has_a_remedy_for_each_trouble_of_voters(groups: list[Any], level: str, words: str) -> None:
-    last = diagnose({"id": "a"}, [], [], [], groups)[-1]
+    last = diagnose({"id": "a"}, [], [], groups)[-1]
     assert last.level == level and words in f"{last.text} {last.remedy}"

@@ -20,10 +20,9 @@ def test_an_older_member_is_named_until_it_is_upgraded(nodes: Nodes) -> None:
     (nodes.folder / "older.py").write_text(OLDER)
     nodes.start("ann", program=None)
     bob = nodes.start("bob", program=str(nodes.folder / "older.py"))
-    until(lambda: nodes.json("agents", "--data", "ann"))
+    until(lambda: "bob is refused" in nodes.run("doctor", "--data", "ann").stdout)
     done = nodes.run("doctor", "--data", "ann")
-    assert done.returncode == 0
-    assert all(words in done.stdout for words in ("bob runs an older", "format 2", "pay", "upgrade gossamer on bob"))
+    assert done.returncode == 1 and "stop all and upgrade all" in " ".join(done.stdout.split())
     bob.terminate()
     bob.wait()
     nodes.start("bob")

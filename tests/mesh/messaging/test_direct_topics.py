@@ -14,7 +14,6 @@ from mesh.protocol.facts import LogForked
 from mesh.transport.frame import GENESIS, KIND_TOPIC, seal
 from sim import World
 from sim.scenarios.few_subscribers import SMALL, Subscriber
-from tests.mesh.keepers.conftest import version_1  # noqa: F401
 from tests.mesh.state.test_partial import frames_for, start
 
 
@@ -155,13 +154,6 @@ def test_a_subscriber_waits_for_the_publisher_when_no_neighbour_has_its_messages
         world.run_for(away_s)
     world.run_until(lambda _: 4 in reader.numbers, within=5.0)
     assert (reader.numbers, reader.messages.dropped) == ([1, 2, 3, 4], 0)
-
-
-@pytest.mark.usefixtures("version_1")
-def test_with_an_older_member_all_topics_go_to_all(world: World) -> None:
-    start(world, 1, names=["old"])
-    publish(world, "a", 1)
-    assert not is_direct(world)
 
 
 def test_two_histories_sent_to_two_subscribers_are_proven_to_all(world: World) -> None:

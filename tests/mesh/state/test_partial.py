@@ -31,7 +31,6 @@ from sim.scenarios.private import NAMESPACE, grant, sign, withdraw
 from sim.scenarios.split import everybody_sees_everybody
 from tests import inside
 from tests.inside import replicas
-from tests.mesh.keepers.conftest import version_1  # noqa: F401
 
 PERIODIC = (Probe, ProbeAck, Shuffle, Digest, Listen)  # what the overlay sends while nothing is written
 FOLDING = NodeConfig(state=CONFIG.state)
@@ -383,18 +382,6 @@ def test_a_new_node_that_writes_at_once_and_omits_replicas_gets_the_same_space(w
     assert opened(world, new).get("n") == 2
     world.run_for(1.0)
     assert holders(world) == [*keepers, new]
-
-
-@pytest.mark.usefixtures("version_1")
-def test_older_members_are_no_keepers_and_keep_their_spaces(world: World) -> None:
-    start(world, 3, names=["a", "old-1", "old-2"])
-    a = world.nodes[0]
-    opened(world, a, 3).counter("n").increment()
-    a.node.counter("n").increment()
-    world.run_for(1.0)
-    assert holders(world) == [a]
-    with pytest.raises(ValueError, match="older release"):
-        a.node.space("main", replicas=1)
 
 
 def test_a_space_with_fixed_members_is_not_even_named_to_others(world: World) -> None:

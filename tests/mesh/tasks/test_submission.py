@@ -9,10 +9,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from gossamer import Agent, MeshError, TaskFailed, TasksFull
+from gossamer import Agent, TaskFailed, TasksFull
 from gossamer.sim import World
 from mesh.work.tasks.extension import TasksExtension
-from mesh.work.tasks.store import TaskStore
 from mesh.work.tasks.submission import Submission, prepare
 from tests.mesh.tasks.support import keepers_of, result_of, start
 
@@ -82,16 +81,6 @@ def test_too_many_delayed_tasks_are_refused_until_some_are_canceled(world: World
     with suppress(TasksFull):  # the estimate is renewed by a submission
         submit(delay=600)
     assert submit(delay=600).state == "pending"
-
-
-@pytest.mark.parametrize("options", [{"delay": 5}, {"at": datetime(2100, 1, 1, tzinfo=UTC)}, {"agent": "worker"}])
-def test_what_an_older_member_would_ignore_is_refused(world: World, monkeypatch, options: dict[str, Any]) -> None:
-    (node,) = start(world, 1, Starts(world))
-    monkeypatch.setattr(TaskStore, "needs_format_2", lambda *_: True)
-    with pytest.raises(MeshError, match=r"older version.*nothing was submitted"):
-        world.run_in(node, node.node.submit("job", **options))
-    assert not world.run_in(node, node.node.tasks())
-    assert world.run(world.run_in(node, node.node.submit("job", delay=0, ttl=60)).result()) == "worker"
 
 
 def test_ttl_counts_from_the_start_time_and_a_delayed_task_can_be_canceled(world: World) -> None:

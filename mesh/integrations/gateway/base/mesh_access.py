@@ -259,7 +259,7 @@ class NodeAccess:
         with self.authorized("task", name):
             return await self._engine.submit(
                 name, arguments, key=key, namespace=scope.namespace, about=about, by=scope.by,
-                agent=self._agent_for(name), version=offer.only_version,
+                agent=self.scope.agent or None, version=offer.only_version,
             )  # fmt: skip
 
     async def result_schema(self, task: TaskHandle) -> dict[str, Any]:
@@ -271,19 +271,6 @@ class NodeAccess:
 
     def _offered_result(self, task: str) -> dict[str, Any]:
         return offer.result if (offer := offers_of(_tasks_of(self._available())).get(task)) else {}
-
-    def _agent_for(self, task: str) -> str | None:
-        """An older member cannot run a task that names its agent, so it is named there only if that matters."""
-        scope = self.scope
-        if not scope.agent or not self.has_older_members(task):
-            return scope.agent or None
-        agents = AgentsExtension.of(self._node).list(namespace=scope.namespace)
-        offering = {agent.name for agent in agents for each in agent.tasks if each.name == task}
-        return None if offering == {scope.agent} else scope.agent
-
-    def has_older_members(self, task: str) -> bool:
-        """Whether a member of release 457a18f may run tasks of this name, or serve them to clients."""
-        return not self._engine.store.may_migrate(self.scope.namespace, task)
 
     async def task(self, id: str) -> TaskHandle:
         """Return a task with its current status. Raises ``UnknownTask``, also if this caller may not see it."""

@@ -10,8 +10,8 @@ from mesh import BlobNotDeleted, KeepersUnreachable, UnknownBlob
 from mesh.storage.blobs.log import FOREVER_MS
 from mesh.storage.blobs.wire import Append, Extend, Read
 from sim import World
-from tests.inside import keeping, record_store
-from tests.mesh.keepers.disks import damage, holders, noise
+from tests.inside import blob_shard, blob_store
+from tests.mesh.blobs.disks import damage, holders, noise
 
 DATA, DAY_S = noise(1), 86_400.0
 
@@ -106,7 +106,7 @@ def test_a_delete_that_no_disk_records_raises(world: World, end: str) -> None:
     (server,) = world.spawn(1)
     world.run(script.node.wait_for_members(2))
     world.run(script.node.blobs.put(DATA))
-    assert all(str(ref) in record_store(each.node, "blobs").sizes for each in world.nodes)
+    assert all(str(ref) in blob_store(each.node).sizes for each in world.nodes)
     getattr(server, end)()
     with pytest.raises(BlobNotDeleted if end == "failing_disk" else KeepersUnreachable):
         world.run(script.node.blobs.delete(ref))
@@ -143,7 +143,7 @@ def test_a_restarted_node_waits_for_the_members_on_its_disk_until_they_are_retir
 
 
 def test_tombstones_are_bounded_in_number_and_in_time(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.storage.blobs.blob_keeper.TOMBSTONES_MAX", 5)
+    monkeypatch.setattr("mesh.storage.blobs.keeper.TOMBSTONES_MAX", 5)
     nodes = world.spawn(3)
     world.run_for(1.0)
     blobs = nodes[0].node.blobs
@@ -152,35 +152,20 @@ def test_tombstones_are_bounded_in_number_and_in_time(world: World, monkeypatch:
         world.run(blobs.delete(each))
         world.run_for(2.0)
     world.run_for(130.0)
-    assert all({*record_store(each.node, "blobs").sizes} == {*refs[-5:]} for each in nodes)
+    assert all({*blob_store(each.node).sizes} == {*refs[-5:]} for each in nodes)
     for each in nodes:
         each.skew(31 * DAY_S)
-    world.run_until(lambda: not any(record_store(each.node, "blobs").sizes for each in nodes), within=5.0)
+    world.run_until(lambda: not any(blob_store(each.node).sizes for each in nodes), within=5.0)
 
 
-@pytest.mark.usefixtures("version_1")
-def test_a_blob_that_an_older_member_holds_is_not_deleted(world: World) -> None:
-    new, old = world.spawn(names=["new", "old"])
-    world.run_for(1.0)
-    ref = world.run(new.node.blobs.put(DATA))
-    with pytest.raises(BlobNotDeleted, match="Upgrade"):
-        world.run(new.node.blobs.delete(ref))
-    old.kill()
-    with pytest.raises(BlobNotDeleted, match="Upgrade"):
-        world.run(new.node.blobs.delete(ref))
-    assert holders(world.nodes, DATA) == world.nodes
-
-
-@pytest.mark.parametrize("is_older", [False, True])
-def test_a_tombstone_stops_a_stale_copy_unless_an_older_member_sends_it(world: World, is_older: bool) -> None:
-    """The older member may have acknowledged a put of it since."""
+def test_a_tombstone_stops_a_stale_copy(world: World) -> None:
     (only,) = world.spawn(1)
     ref = world.run(only.node.blobs.put(DATA))
-    keeper = keeping(only.node).shard("blobs").keeper
+    keeper = blob_shard(only.node).keeper
     (copy,) = world.run(keeper.ask([Read(str(ref), 0)], only.node.id))
     world.run(only.node.blobs.delete(ref))
-    world.run(keeper.ask([Extend(copy.header, 0, b"", copy.lines, 0 if is_older else copy.now_ms)], only.node.id))
-    assert world.run(listed(only.node)) == [str(ref)] * is_older
+    world.run(keeper.ask([Extend(copy.header, 0, b"", copy.lines, copy.now_ms)], only.node.id))
+    assert world.run(listed(only.node)) == []
 
 
 def test_a_blob_that_was_put_again_is_not_reported_as_deleted_while_its_keepers_are_away(world: World) -> None:
@@ -240,7 +225,7 @@ def test_a_put_that_repairs_a_copy_from_before_a_delete_gives_it_the_new_time(wo
     world.run(stays.node.blobs.delete(ref))
     away.restart()
     world.run(away.node.wait_for_members(2))
-    record_store(away.node, "blobs").damaged.add(str(ref))  # as after a read
+    blob_store(away.node).damaged.add(str(ref))  # as after a read
     world.run(stays.node.blobs.put(DATA, keep=20))
     world.run_for(25.0)
     assert not holders(world.nodes, DATA)
@@ -248,7 +233,7 @@ def test_a_put_that_repairs_a_copy_from_before_a_delete_gives_it_the_new_time(wo
 
 @pytest.mark.parametrize("put", ["abandoned", "behind a cut"])
 def test_a_delete_outlasts_a_put_that_fails_or_does_not_see_it(world: World, monkeypatch, put: str) -> None:
-    monkeypatch.setattr("mesh.storage.blobs.blob_keeper.ABANDONED_S", 5.0)
+    monkeypatch.setattr("mesh.storage.blobs.keeper.ABANDONED_S", 5.0)
     stays, away = world.spawn(2)
     world.run_for(1.0)
     ref = world.run(stays.node.blobs.put(DATA))
@@ -256,7 +241,7 @@ def test_a_delete_outlasts_a_put_that_fails_or_does_not_see_it(world: World, mon
     world.run(stays.node.blobs.delete(ref))
     if put == "abandoned":
         part = Append(str(ref), (FOREVER_MS, "gone"), 1, b"", [b"part"], {}, 0, 0)
-        world.run_in(stays, keeping(stays.node).shard("blobs").keeper.ask([part], stays.node.id))
+        world.run_in(stays, blob_shard(stays.node).keeper.ask([part], stays.node.id))
     else:
         stays.kill()
         (other,) = world.spawn(1)

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from mesh import NodeId
-from mesh.storage.blobs.placement import ranked
+from mesh.storage.placement import ranked
 
 NODES = [NodeId(bytes([each]) * 32) for each in range(12)]
 members = st.lists(st.tuples(st.sampled_from(NODES), st.booleans()), unique_by=lambda each: each[0], min_size=1)

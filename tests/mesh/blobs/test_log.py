@@ -14,7 +14,7 @@ from mesh import NodeId
 from mesh.storage.blobs.keeper import Keeper
 from mesh.storage.blobs.log import chained, rank
 from mesh.storage.blobs.record_store import RecordStore
-from mesh.storage.blobs.wire import DONE, FENCED, Answer, Append, Claim, Create, Extend, Note, Question, Read
+from mesh.storage.blobs.wire import DONE, FENCED, Answer, Append, Create, Extend, Question, Read
 
 ME = NodeId(bytes(32))
 EPOCHS = [(number, owner) for number in range(1, 4) for owner in "ab"]
@@ -48,8 +48,8 @@ class Site:
         self.disk = Disk()
 
     async def __aenter__(self) -> Site:
-        self.store = RecordStore(self.disk, lambda changed, written: None, 1)  # type: ignore[arg-type]
-        self.keeper = Keeper(self.store, lambda: 1, lambda id, asker: None, lambda id, row: None)
+        self.store = RecordStore(self.disk, lambda changed: None, 1, 1 << 30)  # type: ignore[arg-type]
+        self.keeper = Keeper(self.store, lambda: 1)
         self.writing = asyncio.create_task(self.store.buffer.run())
         await self.store.load()
         await self.store.count()
@@ -70,13 +70,9 @@ class Site:
 
 steps = st.lists(
     st.one_of(
-        st.tuples(st.just("claim"), st.sampled_from(EPOCHS)),
-        st.tuples(
-            st.just("append"), st.sampled_from(EPOCHS), st.integers(1, 9), st.binary(max_size=400), st.booleans()
-        ),
+        st.tuples(st.just("append"), st.sampled_from(EPOCHS), st.integers(1, 9), st.binary(max_size=400)),
         st.tuples(st.just("again")),
         st.tuples(st.just("restart")),
-        st.tuples(st.just("note"), st.sampled_from("xy"), st.binary(max_size=3)),
     ),
     max_size=30,
 )
@@ -91,19 +87,16 @@ def test_a_keeper_does_what_a_list_does(steps: list[Any]) -> None:
 async def against_a_list(steps: list[Any]) -> None:
     site = await Site().__aenter__()
     await site.ask(Create("k", "r", 3, b"0", {}))
-    epoch, log, notes = (0, ""), [((0, ""), b"0")], dict[str, bytes]()
+    epoch = (0, "")
+    log = [(epoch, b"0")]
     last: Append | None = None
     for kind, *details in steps:
         match kind:
-            case "claim":
-                answer = await site.ask(Claim("r", details[0]))
-                assert answer.code == (FENCED if details[0] < epoch else DONE)
-                epoch = max(epoch, details[0])
             case "append":
-                by, count, body, is_first = details  # such an owner did not claim its epoch
-                is_refused = by < epoch or (is_first and epoch not in ((0, ""), by))
+                by, count, body = details
+                is_refused = by < epoch
                 bodies = [body + bytes([each]) for each in range(count)]
-                last = Append("r", by, len(log), b"", bodies, {}, 0, 0, is_first)
+                last = Append("r", by, len(log), b"", bodies, {}, 0, 0)
                 answer = await site.ask(last)
                 assert answer.code == (FENCED if is_refused else DONE)
                 if not is_refused:
@@ -115,11 +108,6 @@ async def against_a_list(steps: list[Any]) -> None:
             case "restart":
                 await site.__aexit__()
                 await site.__aenter__()
-            case "note":
-                name, body = details
-                answer = await site.ask(Note("r", name, body, 1))
-                assert answer.header is not None
-                assert answer.header.notes[name][1] == notes.setdefault(name, body)
         assert await site.log() == log
     header = await site.store.header("r")
     assert header is not None and header.epoch == epoch and header.size == sum(len(body) for _, body in log)

@@ -1,4 +1,4 @@
-"""Nodes that stop in order give their records and blobs to the members that stay."""
+"""Nodes that stop in order give their blobs to the members that stay."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from hypothesis import strategies as st
 from mesh import KeepersUnreachable, NodeConfig, StateConfig
 from sim import World
 from sim.node import SimNode
-from tests.inside import announce, keeping, records
-from tests.mesh.keepers.disks import damage, holders, noise
+from tests.inside import announce, blob_shard
+from tests.mesh.blobs.disks import damage, holders, noise
 
 DATA = [noise(each, 200_000 if each < 2 else 3000) for each in range(12)]
 
@@ -49,21 +49,17 @@ def test_eight_of_ten_nodes_stop_and_nothing_is_lost(seed: int, delays: list[flo
         world.run_for(3.0)
         one = staying[0].node
         refs = [world.run(one.blobs.put(each, 1 + at % 2)) for at, each in enumerate(DATA)]
-        for at in range(len(DATA)):
-            world.run(records(one).create("test", f"r{at}", at, head={}))
         assert stop(world, dict(zip(leaving, delays, strict=True))) < 3.0
         assert [world.run(one.blobs.get(each)) for each in refs] == DATA
-        assert all(world.run(records(one).read(f"r{at}")).entries[0].body == at for at in range(len(DATA)))
 
 
 def test_a_member_with_a_disk_hands_nothing_to_one_without(world: World, caplog) -> None:
     (server,), (script,) = world.spawn(1), world.spawn(1, data=None)
     world.run_for(1.0)
     ref = world.run(script.node.blobs.put(DATA[0]))
-    world.run(records(script.node).create("test", "r", 0, head={}))
     server.stop()
     assert not warnings(caplog)
-    for call in (script.node.blobs.get(ref), script.node.blobs.delete(ref), records(script.node).read("r")):
+    for call in (script.node.blobs.get(ref), script.node.blobs.delete(ref)):
         with pytest.raises(KeepersUnreachable):
             world.run(call)
     server.restart()
@@ -102,7 +98,7 @@ def test_what_cannot_be_handed_over_stays_and_is_counted(world: World, obstacle:
         obstacle, lambda: None
     )()
     began = world.now
-    world.run_in(leaving, keeping(leaving.node).hand_over(8.0))
+    world.run_in(leaving, blob_shard(leaving.node).hand_over(8.0))
     assert world.now - began < (6.0 if obstacle in ("no room", "failing disk") else 8.1)
     (warning,) = warnings(caplog)
     assert "1 of its blobs (2000013 bytes): they stay on its disk" in warning
@@ -116,7 +112,7 @@ def test_a_slow_hand_over_continues_while_it_makes_progress(world: World, caplog
     world.run(leaving.node.wait_for_members(2))
     other.slow_disk(0.5)
     began = world.now
-    world.run_in(leaving, keeping(leaving.node).hand_over(120.0))
+    world.run_in(leaving, blob_shard(leaving.node).hand_over(120.0))
     assert world.now - began > 6.0 and holders([other], data) and not warnings(caplog)
 
 
@@ -139,9 +135,8 @@ def test_a_member_that_stops_or_is_full_gets_no_new_copy(world: World, status: s
     world.run_for(1.0)
     for at, each in enumerate(DATA):
         assert world.run(world.nodes[at % 3].node.blobs.put(each, 3)).copies == 2
-        assert world.run(records(world.nodes[at % 3].node).create("test", f"r{at}", 0, head={})).copies == 2
     world.run_for(70.0)
-    assert not any(holders([one], each) for each in DATA) and not [*records(one.node).list_local("test")]
+    assert not any(holders([one], each) for each in DATA)
     for each in others:
         each.stop()
     assert world.run(one.node.blobs.put(b"no other member can take it")).copies == 1

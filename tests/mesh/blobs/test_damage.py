@@ -7,10 +7,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from mesh import BlobDamaged, UnknownBlob
-from mesh.storage.blobs.blob_shard import SCRUB_AFTER_S
 from mesh.storage.blobs.chunks import CHUNK_BYTES
+from mesh.storage.blobs.scrubber import SCRUB_AFTER_S
 from sim import World
-from tests.mesh.keepers.disks import HEADER, damage, holders, is_sound, noise
+from tests.mesh.blobs.disks import HEADER, damage, holders, is_sound, noise
 
 DATA = noise(1, 2 * CHUNK_BYTES + 2000)
 PARTS = (2, 3, 4)

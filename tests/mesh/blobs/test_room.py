@@ -9,7 +9,7 @@ import pytest
 from mesh import BlobsFull, NodeConfig, StateConfig
 from sim import World
 from tests.inside import announce
-from tests.mesh.keepers.disks import holders, noise
+from tests.mesh.blobs.disks import holders, noise
 
 MIB = 1 << 20
 SMALL = NodeConfig(state=StateConfig(blob_bytes_max=MIB))
@@ -95,3 +95,12 @@ def test_the_copies_on_a_full_member_stay_there(world: World) -> None:
     announce(nodes[0].node, "full")
     world.run_for(70.0)
     assert [holders(nodes, each) for each in DATA] == before
+
+
+def test_beyond_the_most_blobs_those_that_expire_first_are_removed(world: World, monkeypatch) -> None:
+    monkeypatch.setattr("mesh.storage.blobs.shard.CLOSED_MAX", 3)
+    (only,) = world.spawn(1)
+    for number in range(6):
+        world.run(only.node.blobs.put(noise(number), keep=100.0 * (number + 1)))
+    world.run_for(5.0)
+    assert [number for number in range(6) if holders([only], noise(number))] == [3, 4, 5]

@@ -1,4 +1,4 @@
-"""Each keeper measures the time to keep a record or a blob with its own clock."""
+"""Each keeper measures the time to keep a blob with its own clock."""
 
 from __future__ import annotations
 
@@ -6,10 +6,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from mesh import UnknownBlob, UnknownRecord
+from mesh import UnknownBlob
 from sim import World
-from tests.inside import records
-from tests.mesh.keepers.disks import holders, noise
+from tests.mesh.blobs.disks import holders, noise
 
 DATA, DAY_S = noise(1), 86_400.0
 
@@ -26,19 +25,15 @@ def test_the_time_is_kept_whatever_the_clocks_also_when_copies_move(offsets: lis
         one = nodes[4].node
         ref = world.run(one.blobs.put(DATA, keep=20.0))
         world.run(nodes[0].node.blobs.put(DATA, keep=40.0))
-        world.run(records(one).create("test", "r", 0, head={}))
-        world.run(records(one).append("r", [1], epoch=(1, "a"), after=1, head={"keep_s": 40}, close=True))
         ends = world.now + 40.0
         for each in holders(nodes, DATA):
             each.stop()
             world.run_for(10.0)
         world.run_for(ends - 2.0 - world.now)
-        assert world.run(one.blobs.get(ref)) == DATA and world.run(records(one).read("r")).is_closed
+        assert world.run(one.blobs.get(ref)) == DATA
         world.run_for(8.0)
         with pytest.raises(UnknownBlob):
             world.run(one.blobs.get(ref))
-        with pytest.raises(UnknownRecord):
-            world.run(records(one).read("r"))
 
 
 @pytest.mark.parametrize("jump_s", [DAY_S, 550.0, -DAY_S])

@@ -1,4 +1,4 @@
-"""The shard of blobs. It scrubs its copies periodically, and repairs damaged ones part by part."""
+"""Reads this node's blobs periodically, and repairs damaged ones part by part."""
 
 from __future__ import annotations
 
@@ -8,16 +8,11 @@ from contextlib import suppress
 from itertools import count
 
 from mesh.base.errors import MeshError, StorageFault
-from mesh.core.extension import Context
-from mesh.core.node import CoreNode
-from mesh.storage.blobs.base import COPIES
-from mesh.storage.blobs.blob_keeper import BlobKeeper
 from mesh.storage.blobs.chunks import Fingerprint, unpack
 from mesh.storage.blobs.log import BLOB, FIRST, FOREVER_MS, is_complete, is_tombstone, supersedes
 from mesh.storage.blobs.lookup import Lookup
-from mesh.storage.blobs.placement import Placement
 from mesh.storage.blobs.shard import Shard
-from mesh.storage.blobs.wire import DONE, Answer, Extend, Header, Line, Read
+from mesh.storage.blobs.wire import COPIES, DONE, Answer, Extend, Header, Line, Read
 
 SCRUB_AFTER_S = 60.0  # from the start
 SCRUB_EVERY_S = 6 * 3600.0  # from the end of the last one
@@ -29,87 +24,83 @@ SETTLED_S = 0.2  # before a repair: members often arrive together
 log = logging.getLogger("gossamer.keepers")
 
 
-class BlobShard(Shard):
-    """One node's share of all blobs, of at most ``bytes_max``."""
+class Scrubber:
+    """Keeps the copies in ``shard`` readable."""
 
-    keeper_type = BlobKeeper
-    keeper: BlobKeeper
-
-    def __init__(self, node: CoreNode, context: Context, placement: Placement, bytes_max: int) -> None:
-        super().__init__(node, "blobs", context, placement, bytes_max)
+    def __init__(self, shard: Shard) -> None:
+        self._shard = shard
+        self._context = shard.context
+        self._store = shard.store
         self._has_work = asyncio.Event()
         self._unrepairable: set[str] = set()  # damaged blobs whose failed repair was logged
-        self.store.on_tombstone = self.repair.sweep_soon
-        placement.on_change.add(self._has_work.set)
-        self._tasks += [
-            context.spawn(self._scrub(), "scrub of blobs"),
-            context.spawn(self._restore_all(), "repair of damaged blobs"),
+        shard.store.on_damage = lambda id: self._has_work.set()
+        shard.placement.on_change.add(self._has_work.set)
+        self._tasks = [
+            shard.context.spawn(self._scrub(), "scrub of blobs"),
+            shard.context.spawn(self._restore_all(), "repair of damaged blobs"),
         ]
 
-    def _on_damage(self, id: str) -> None:
-        self._has_work.set()
-
-    async def _prune(self) -> None:
-        await super()._prune()
-        await self.keeper.prune()
+    def close(self) -> None:
+        for task in self._tasks:
+            task.cancel()
 
     async def _scrub(self) -> None:
         """Find damage before the other copies are damaged too. Reads do not suffice, since they use only one keeper."""
         await asyncio.sleep(SCRUB_AFTER_S)
         while True:
             with suppress(MeshError):
-                async for each in self.store.headers():
+                async for each in self._store.headers():
                     await self._verify(each.id)
             await asyncio.sleep(SCRUB_EVERY_S)
 
     async def _verify(self, id: str) -> None:
         for seq in count(1):
-            header = await self.store.header(id)
+            header = await self._store.header(id)
             if header is None or not is_complete(header) or seq > header.seq:
                 return
             try:
-                line = await self.store.line(id, seq)
+                line = await self._store.line(id, seq)
             except StorageFault:  # the store has reported it
                 return
             await asyncio.sleep(max(len(line.body), SCRUB_BYTES_MIN) / SCRUB_BYTES_PER_S)
 
     async def _restore_all(self) -> None:
-        await self._loaded.wait()
+        await self._shard.loaded.wait()
         pause_s = RETRY_S[0]
         while True:
             try:
-                async with asyncio.timeout(pause_s if self.store.damaged else None):
+                async with asyncio.timeout(pause_s if self._store.damaged else None):
                     await self._has_work.wait()
                 pause_s = RETRY_S[0]
             except TimeoutError:
                 pause_s = min(2 * pause_s, RETRY_S[1])
-            if self.store.damaged:
-                await self.context.wait_for_mesh()
+            if self._store.damaged:
+                await self._context.wait_for_mesh()
                 await asyncio.sleep(SETTLED_S)
             self._has_work.clear()
-            for id in sorted(self.store.damaged):
+            for id in sorted(self._store.damaged):
                 with suppress(MeshError):
                     await self._restore(id)
-            for id in sorted(self.store.damaged - self._unrepairable):
+            for id in sorted(self._store.damaged - self._unrepairable):
                 log.warning("%s cannot be repaired now: put the data again, or start the members that are away", id)
-            self._unrepairable = {*self.store.damaged}
+            self._unrepairable = {*self._store.damaged}
 
     async def _restore(self, id: str) -> None:
-        found, header = await Lookup.ask(self, id, self.placement.here), await self.store.header(id)
+        found, header = await Lookup.ask(self._shard, id, self._shard.placement.here), await self._store.header(id)
         if header is not None and is_complete(header):
             if found.best is not None and is_tombstone(found.best) and supersedes(found.best, header):
-                await self.keeper.drop(header)
+                await self._shard.keeper.drop(header)
                 return
-            is_restored = await self._copy(header, self.context.now_ms())
-        elif not is_tombstone(header) and await self.store.has_damaged_header(id):
+            is_restored = await self._copy(header, self._context.now_ms())
+        elif not is_tombstone(header) and await self._store.has_damaged_header(id):
             is_restored = await self._restore_header(id, found)
         else:
-            await self.keeper.discard(id)
+            await self._shard.keeper.discard(id)
             return
         if is_restored:
             log.info("the copy of %s on this disk was repaired", id)
-            self.store.damaged.discard(id)
-            self.repair.sweep_soon()
+            self._store.damaged.discard(id)
+            self._shard.repair.sweep_soon()
 
     async def _restore_header(self, id: str, found: Lookup) -> bool:
         """Take the header of another member, or else rebuild it from the parts."""
@@ -120,12 +111,12 @@ class BlobShard(Shard):
             return False
         rebuilt, best = await self._rebuild(id), found.best
         if best is not None and is_tombstone(best) and (rebuilt is None or supersedes(best, rebuilt)):
-            await self.keeper.discard(id)
+            await self._shard.keeper.discard(id)
             return False
         if rebuilt is None:
             return False
         log.warning("no member has the header of %s: it is now kept in three copies, until it is deleted", id)
-        return await self._copy(rebuilt, self.context.now_ms())
+        return await self._copy(rebuilt, self._context.now_ms())
 
     async def _rebuild(self, id: str) -> Header | None:
         """Rebuild the header from the parts whose hash is ``id``. Returns None unless all of them are found."""
@@ -144,17 +135,17 @@ class BlobShard(Shard):
     async def _copy(self, header: Header, sender_ms: int) -> bool:
         """Complete and repair the local copy from its own parts and those of others. Returns whether that worked."""
         id, chain, is_sound = header.id, b"", True
-        has_header = is_complete(await self.store.header(id))
+        has_header = is_complete(await self._store.header(id))
         for seq in range(1, header.seq + 1):
             line = await self._local(id, seq)
             if line is not None and has_header:
                 continue
             line = line or await self._fetch(id, seq)
-            if has_header != is_complete(await self.store.header(id)):
+            if has_header != is_complete(await self._store.header(id)):
                 return False  # it was removed or replaced meanwhile
             if line is not None:
-                page = Extend(header, seq - 1, chain, [line], sender_ms or self.context.now_ms())
-                (answer,) = await self.keeper.ask([page], self.context.id)
+                page = Extend(header, seq - 1, chain, [line], sender_ms or self._context.now_ms())
+                (answer,) = await self._shard.keeper.ask([page], self._context.id)
                 chain, is_sound = line.chain, is_sound and answer.code == DONE
             is_sound &= line is not None
             if not is_sound and not has_header:
@@ -163,16 +154,16 @@ class BlobShard(Shard):
 
     async def _local(self, id: str, seq: int) -> Line | None:
         await asyncio.sleep(0)
-        await self.store.header(id)
-        return await self.store.find_line(id, seq)
+        await self._store.header(id)
+        return await self._store.find_line(id, seq)
 
     async def _fetch(self, id: str, seq: int) -> Line | None:
         """Fetch an entry from any other member."""
         if seq == 1:
             return FIRST
-        for member in dict.fromkeys(self.placement.order(id) + self.placement.here):
-            if member != self.context.id:
-                answer = await self.questions.ask_unqueued(member, Read(id, seq - 1, is_single=True))
+        for member in dict.fromkeys(self._shard.placement.order(id) + self._shard.placement.here):
+            if member != self._context.id:
+                answer = await self._shard.questions.ask_unqueued(member, Read(id, seq - 1, is_single=True))
                 if isinstance(answer, Answer) and answer.lines:
                     return answer.lines[0]
         return None

@@ -18,7 +18,7 @@ from mesh.storage.blobs.blobs import BlobRef
 from mesh.storage.blobs.chunks import CHUNK_BYTES, pack, unpack
 from mesh.storage.blobs.temporary import OutputFile, descriptor_of, open_beside
 from sim import World
-from tests.inside import record_store, records
+from tests.inside import blob_store
 
 NOISE = random.Random(1).randbytes(8 << 20)
 
@@ -85,10 +85,10 @@ def test_the_only_keeper_may_be_slow() -> None:
             world.run_for(1.0)
             tea = world.run(nodes[0].node.blobs.put(b"tea", copies=1))
             if slow is not None:
-                assert str(tea) not in record_store(nodes[slow].node, "blobs").sizes
+                assert str(tea) not in blob_store(nodes[slow].node).sizes
                 nodes[slow].slow_disk(1.0)
             ref = world.run(put(nodes[0].node, tea))
-            kept = [record_store(each.node, "blobs").sizes.get(str(ref), 0) > len(data) for each in nodes]
+            kept = [blob_store(each.node).sizes.get(str(ref), 0) > len(data) for each in nodes]
             assert sum(kept) == 1
             slow = kept.index(True)
 
@@ -145,12 +145,12 @@ def test_a_copy_is_replaced_when_a_keeper_dies(world: World, mesh) -> None:
     data = NOISE[:500_000]
     ref = world.run(mesh[0].node.blobs.put(data))
     for _ in range(2):  # more deaths than copies
-        keeper = next(each for each in mesh if each.answers and str(ref) in record_store(each.node, "blobs").sizes)
+        keeper = next(each for each in mesh if each.answers and str(ref) in blob_store(each.node).sizes)
         keeper.crash()
         world.run_for(15.0)
     left = [each for each in mesh if each.answers]
     assert all(world.run(each.node.blobs.get(ref)) == data for each in left)
-    assert sum(str(ref) in record_store(each.node, "blobs").sizes for each in left) == 2
+    assert sum(str(ref) in blob_store(each.node).sizes for each in left) == 2
 
 
 def test_two_that_put_the_same_at_once_both_succeed(world: World, mesh) -> None:
@@ -183,12 +183,12 @@ def test_the_only_copy_stays_where_it_is_while_its_keepers_are_full(world: World
     (bare,) = world.spawn(1, data=None)
     ref = world.run(bare.node.blobs.put(NOISE[:500_000]))
     (full,) = world.spawn(1, config=config)
-    record_store(full.node, "blobs").has_space = lambda more, share=1.0: False
+    blob_store(full.node).has_space = lambda more, share=1.0: False
     world.run_for(20.0)
     assert world.run(full.node.blobs.get(ref)) == NOISE[:500_000]
-    del record_store(full.node, "blobs").has_space
-    world.run_until(lambda: str(ref) in record_store(full.node, "blobs").sizes, within=70.0)
-    world.run_until(lambda: str(ref) not in record_store(bare.node, "blobs").sizes, within=60.0)
+    del blob_store(full.node).has_space
+    world.run_until(lambda: str(ref) in blob_store(full.node).sizes, within=70.0)
+    world.run_until(lambda: str(ref) not in blob_store(bare.node).sizes, within=60.0)
     assert world.run(bare.node.blobs.get(ref)) == NOISE[:500_000]
 
 
@@ -278,21 +278,3 @@ def test_a_temporary_file_of_another_process_with_the_same_id_is_left_alone(tmp_
         with open_beside(tmp_path / "file") as file:
             names.add(file.name)
     assert len(names) == 2
-
-
-@pytest.mark.usefixtures("version_1")
-def test_members_of_a_release_without_keepers_are_not_chosen(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
-    with monkeypatch.context() as patch:
-        patch.setattr("mesh.storage.blobs.extension.SHARDS", ())
-        oldest = world.spawn(names=[f"oldest{each}" for each in range(4)])
-    old, new = world.spawn(names=["old", "new"])
-    world.run_for(1.0)
-    began = world.now
-    for number in range(8):
-        assert world.run(records(new.node).create("test", f"r{number}", 0, head={})).copies == 2
-        assert world.run(new.node.blobs.put(b"%d" % number, 3)).copies == 2
-        assert {*records(new.node).keepers(f"r{number}")} == {old.node.id, new.node.id}
-    assert world.now - began < 2.0
-    oldest[0].stop()
-    oldest[0].restart()  # with the next release
-    world.run_until(lambda: len(records(new.node).keepers("r0")) == 3, within=10.0)

@@ -1,0 +1,65 @@
+"""The nodes that are refused because their release is too old for this mesh.
+
+The handshake of 0.2 is the same as today's, so only a node's signed record shows its release. That comes from the node
+itself, or from a member of 0.3, which still admits it.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from mesh.protocol.members import MemberTable
+from mesh.protocol.record import MemberRecord
+from mesh.transport.base import SECOND
+from mesh.transport.identity import NodeId
+
+NODES_MAX = 1024  # further ones are refused too, but not reported
+SILENT_NS = 120 * SECOND  # a refused node dials again within 90 s, so after this time it has stopped or is out of reach
+
+
+@dataclass(slots=True)
+class Sighting:
+    """``witness``: the peer that brought the record; None once the node has stopped."""
+
+    record: MemberRecord
+    witness: NodeId | None
+    at: int
+
+
+class OutdatedNodes:
+    """They are not probed, since they are no members. So whether one still runs is judged from what is heard of it."""
+
+    def __init__(self, table: MemberTable) -> None:
+        self._table = table
+        self._sightings: dict[NodeId, Sighting] = {}
+
+    def __contains__(self, node: NodeId) -> bool:
+        return node in self._sightings and not self._table.is_present(node)
+
+    def add(self, record: MemberRecord, witness: NodeId, now: int) -> bool:
+        """It runs. Returns whether this is the first news of that node."""
+        is_new = record.node not in self._sightings
+        if is_new and len(self._sightings) >= NODES_MAX:
+            return False
+        self._sightings[record.node] = Sighting(record, witness, now)
+        return is_new
+
+    def on_handshake(self, node: NodeId, now: int) -> None:
+        """It was refused again."""
+        if sighting := self._sightings.get(node):
+            sighting.witness = sighting.witness or node
+            sighting.at = now
+
+    def on_stopped(self, node: NodeId) -> None:
+        if sighting := self._sightings.get(node):
+            sighting.witness = None
+
+    def running(self, now: int) -> list[MemberRecord]:
+        """Those that have neither stopped nor been upgraded, as far as is known."""
+        return [sighting.record for sighting in self._sightings.values() if self._is_running(sighting, now)]
+
+    def _is_running(self, sighting: Sighting, now: int) -> bool:
+        if sighting.witness is None:
+            return False
+        # A witness that is a member would have reported its end.
+        return self._table.is_present(sighting.witness) or now - sighting.at < SILENT_NS

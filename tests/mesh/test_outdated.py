@@ -1,0 +1,75 @@
+"""Nodes of releases before 0.3 are refused. Here a node's name gives its release: "old" is 0.2, "previous" is 0.3."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from mesh.protocol import record, roster
+from sim import SimNode, World
+from sim.scenarios.split import everybody_sees_everybody
+
+WAY = "upgrade all members through 0.3, or stop all and upgrade all"
+
+
+def use_releases(monkeypatch: pytest.MonkeyPatch, old: str = "old") -> None:
+    """Until ``monkeypatch.undo()``, which upgrades all."""
+    on_records = roster.Roster.on_records
+
+    def sign(*arguments: Any, name: str, **options: Any) -> record.MemberRecord:
+        with monkeypatch.context() as patch:
+            patch.setattr(record, "PROTOCOL_VERSION", 1 if name == old else 2)
+            return record.sign(*arguments, name=name, **options)
+
+    def receive(self: roster.Roster, *arguments: Any) -> Any:
+        with monkeypatch.context() as patch:
+            if self.table.name_of(self.me) == "previous":
+                patch.setattr(roster, "OLDEST_VERSION", 1)
+            return on_records(self, *arguments)
+
+    monkeypatch.setattr(roster, "sign", sign)
+    monkeypatch.setattr(roster.Roster, "on_records", receive)
+
+
+def refused(host: SimNode) -> list[str]:
+    return [row["name"] for row in host.node.explain() if row["kind"] == "older" and WAY in row["remedy"]]
+
+
+@pytest.mark.parametrize("way", ["direct", "both", "hearsay"])
+def test_an_outdated_node_is_refused_and_named_until_its_upgrade(world: World, monkeypatch, way: str) -> None:
+    use_releases(monkeypatch)
+    new, *others = world.spawn(names=["new"] if way == "direct" else ["new", "previous"])
+    events = []
+    new.node.observe(events.append)
+    cut = world.partition(["new"], ["old"]) if way == "hearsay" else None
+    (old,) = world.spawn(names=["old"])
+    world.run_for(1.0)
+    for _ in range(5) if others else ():
+        world.run_in(old, old.node.send("new", "over the member of 0.3"))
+        world.run_for(2.0)
+    world.run_for(130.0)
+    assert refused(new) == ["old"]
+    assert {member.name for member in new.node.members()} == {host.name for host in (new, *others)}
+    warnings = [event.line() for event in events if event.level != "info" and event.level != "debug"]
+    assert 1 <= len(warnings) <= 2 and all(WAY in line for line in warnings), warnings
+    old.kill()
+    world.run_until(lambda: not refused(new), within=2.0 if others else 121.0)  # without a witness, by its silence
+    monkeypatch.undo()
+    if cut is not None:
+        cut.remove()
+    old.restart()
+    world.run_until(everybody_sees_everybody, within=5.0)
+
+
+def test_an_outdated_member_that_is_only_remembered_blocks_nothing(world: World, monkeypatch) -> None:
+    use_releases(monkeypatch)
+    _, old = world.spawn(names=["previous", "old"])
+    world.run_until(everybody_sees_everybody)
+    old.kill()
+    world.run_for(2.0)
+    (new,) = world.spawn(names=["new"])
+    world.run_until(lambda: len(new.node.members()) == 3)
+    assert not refused(new)
+    assert world.run(new.node.submit("later", key="k", delay=60.0, agent="worker")).state == "pending"
+    assert world.run(new.node.blobs.delete(world.run(new.node.blobs.put(b"tea"))))
