@@ -75,7 +75,7 @@ nav:
       - Agents: agents.md
       - Crews: crews.md
       - Tasks: tasks.md
-      - Values of tasks: task-values.md
+      - Typed values: task-values.md
       - Schedules: schedules.md
       - Finished tasks: retention.md
       - Clients: clients.md

@@ -56,9 +56,9 @@ class Namespace:
         """Like ``Node.publish``, for a topic of this namespace."""
         return self._node.publish(self._topic(topic), body, **options)
 
-    def subscribe(self, pattern: str) -> Subscription:
+    def subscribe(self, pattern: str, *, returns: Any = None) -> Subscription:
         """Like ``Node.subscribe``, for the topics of this namespace. ``message.topic`` begins with its name."""
-        return self._node.subscribe(self._topic(pattern))
+        return self._node.subscribe(self._topic(pattern), returns=returns)
 
     def _topic(self, name: str) -> str:
         """The full name. Rights go by its first part, which must not be the name of another namespace."""

@@ -3,15 +3,19 @@
 Values are None, bool, int (-2**63 to 2**64 - 1), float (no NaN), str, bytes, list, dict with str keys. Canonical is:
 every number and header in its shortest form, floats as 64 bits, keys sorted as text (UTF-8) and each once. The bounds
 are constants of the protocol, since nodes must agree on what is valid.
+
+A value with NaN or with other keys has no canonical form. Where bytes are never compared, it has the *extended* form:
+the same bounds, any scalars or tuples as keys, and keys in their own order.
 """
 
 from __future__ import annotations
 
 import math
 import re
-from collections.abc import Mapping, Sequence
+from collections import Counter
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import chain
-from typing import Any, TypeAlias, Union, cast
+from typing import Any, TypeAlias, Union
 
 import msgpack
 import msgspec
@@ -22,6 +26,8 @@ VALUE_BYTES_MAX = 256 << 10
 DEPTH_MAX = 32  # lists and dicts inside each other; a plain number has depth 0
 # An empty dict is one byte on the wire and 72 in memory: this, not the size, bounds what a bomb can cost.
 CONTAINERS_MAX = 16_384
+# Numbers and tuples have predictable hashes, and a dict takes quadratic time for keys that share one. A guess.
+SAME_HASH_MAX = 256
 
 Value: TypeAlias = Union[bool, int, float, str, bytes, "Sequence[Value]", "Mapping[str, Value]", None]
 
@@ -34,6 +40,7 @@ _CONTAINER_HEADS = bytes((*range(0x80, 0xA0), *range(0xDC, 0xE0)))
 _NEEDS_A_LOOK = re.compile(rb"[\xc4-\xc6]|\xcb[\x7f\xff]")
 _decode = msgspec.msgpack.Decoder().decode
 _encode = msgspec.msgpack.Encoder(order="deterministic").encode  # the same bytes as ``crdt.core.value``
+_encode_unsorted = msgspec.msgpack.Encoder().encode
 
 
 def encode_value(value: Value, bytes_max: int = VALUE_BYTES_MAX) -> bytes:
@@ -52,29 +59,87 @@ def encode_value(value: Value, bytes_max: int = VALUE_BYTES_MAX) -> bytes:
     return raw
 
 
-def decode_value(raw: bytes) -> Value:
-    """The value whose canonical encoding ``raw`` is. Raises ``ValueRefused`` for all other bytes.
+def decode_value(raw: bytes, extended: bool = False) -> Value:
+    """The value whose canonical encoding ``raw`` is, or its ``extended`` one. Raises ``ValueRefused`` for other bytes.
 
     Hostile bytes cost at most a scan of 256 KiB and some 10 MB for a moment, whatever they claim.
     """
     if not 0 < len(raw) <= VALUE_BYTES_MAX:
         raise ValueRefused(f"a value has 1 to {VALUE_BYTES_MAX} bytes, this one {len(raw)}")
-    if raw[0] not in _CONTAINER_HEADS:
-        return _decode_plain(raw)
-    # Bytes that look like a container's head are at least as many as containers: nearly always few, so no scan.
-    heads = len(raw) - len(raw.translate(None, _CONTAINER_HEADS))
-    if heads > CONTAINERS_MAX:
-        _scan(raw)
     try:
-        value = msgpack.unpackb(raw, strict_map_key=True, ext_hook=_no_extension, max_ext_len=0)
+        if raw[0] not in _CONTAINER_HEADS:
+            return _decode_plain(raw)
+        # Bytes that look like a container's head are at least as many as containers: nearly always few, so no scan.
+        heads = len(raw) - len(raw.translate(None, _CONTAINER_HEADS))
+        if heads > CONTAINERS_MAX:
+            _scan(raw)
+        try:
+            value: Value = msgpack.unpackb(raw, strict_map_key=True, ext_hook=_no_extension, max_ext_len=0)
+        except (ValueError, TypeError, msgpack.UnpackException, RecursionError, MemoryError) as wrong:
+            raise ValueRefused(f"the bytes are not a value ({type(wrong).__name__})") from None
+        # So few heads cannot nest too deep, and without such bytes there is no NaN and no key that is bytes.
+        if heads > DEPTH_MAX or _NEEDS_A_LOOK.search(raw):
+            _check(value, 0, CONTAINERS_MAX, "")
+        if _encode(value) != raw:
+            raise ValueRefused("an encoding that is not the canonical one")
+    except ValueRefused:
+        if not extended:
+            raise
+        value = decode_extended(raw)
+        if has_canonical_form(value):  # then only that form is valid
+            raise
+    return value
+
+
+def has_canonical_form(value: Any) -> bool:
+    """Whether ``value`` has only the types, the keys and the nesting that ``encode_value`` takes."""
+    try:
+        _check(value, 0, CONTAINERS_MAX, "")
+    except ValueRefused:
+        return False
+    return True
+
+
+def decode_extended(raw: bytes) -> Any:
+    """The value whose extended form ``raw`` is. The caller bounds its size. Raises ``ValueRefused``."""
+    _scan(raw)
+    try:
+        value = msgpack.unpackb(
+            raw, strict_map_key=False, object_pairs_hook=_dict_of, ext_hook=_no_extension, max_ext_len=0
+        )
+    except ValueRefused:
+        raise
     except (ValueError, TypeError, msgpack.UnpackException, RecursionError, MemoryError) as wrong:
         raise ValueRefused(f"the bytes are not a value ({type(wrong).__name__})") from None
-    # So few heads cannot nest too deep, and without such bytes there is no NaN and no key that is bytes.
-    if heads > DEPTH_MAX or _NEEDS_A_LOOK.search(raw):
-        _check(value, 0, CONTAINERS_MAX, "")
-    if _encode(value) != raw:
+    check_nesting(value)
+    if _encode_unsorted(value) != raw:
         raise ValueRefused("an encoding that is not the canonical one")
-    return cast(Value, value)
+    return value
+
+
+def _dict_of(pairs: Iterable[tuple[Any, Any]]) -> dict[Any, Any]:
+    items = [(_as_key(key), item) for key, item in pairs]
+    if len(items) > SAME_HASH_MAX:
+        hashes = Counter(hash(key) for key, _ in items)
+        if max(hashes.values()) > SAME_HASH_MAX:
+            raise ValueRefused(f"at most {SAME_HASH_MAX} keys of a dict may have the same hash; use a list of pairs")
+    return dict(items)
+
+
+def _as_key(key: Any) -> Any:
+    return tuple(map(_as_key, key)) if type(key) is list else key
+
+
+def check_nesting(value: Any) -> None:
+    """Raise ``ValueRefused`` if its lists and dicts are too many or too deep, whatever else they contain."""
+    containers = [(value, 0)] if type(value) in _CONTAINERS else []
+    for container, depth in containers:
+        if depth >= DEPTH_MAX:
+            raise ValueRefused(f"lists and dicts may be nested at most {DEPTH_MAX} deep")
+        members = chain(container, container.values()) if type(container) is dict else container
+        containers += [(member, depth + 1) for member in members if type(member) in _CONTAINERS]
+        if len(containers) > CONTAINERS_MAX:
+            raise ValueRefused(f"a value may have at most {CONTAINERS_MAX} lists and dicts in total")
 
 
 def _decode_plain(raw: bytes) -> Value:

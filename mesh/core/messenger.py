@@ -94,8 +94,8 @@ class Messenger:
     def on(
         self, name: str, *, timeout: float | timedelta | None = None
     ) -> Callable[[RequestHandlerT], RequestHandlerT]:
-        """Decorator: the handler answers requests named ``name`` with its return value (a MessagePack value). An async
-        generator answers ``stream`` with the values that it yields.
+        """Decorator: the handler answers requests named ``name`` with its return value. An async generator answers
+        ``stream`` with the values that it yields.
 
         Annotate ``request: Request[Order]`` to check bodies. The handler is cancelled when its caller no longer waits,
         and after ``timeout`` seconds.
@@ -277,14 +277,17 @@ class Messenger:
                 answer = await runtime.delivery.direct.request(peer, name, encode_body(body), about, timeout, priority)
             return answer if returns is None else answer_as(returns, answer, peer, name)
 
-    def subscribe(self, pattern: str) -> Subscription:
+    def subscribe(self, pattern: str, *, returns: Any = None) -> Subscription:
         """``async with node.subscribe("orders.*.new") as messages:``, then ``async for message in messages``.
 
         ``*`` matches one level, ``**`` any number of levels. The messages that this node publishes are included. A
         subscription that lags by more than 8 MiB loses the oldest messages. ``messages.dropped`` counts them, and those
         lost on the network.
+
+        ``returns``: the type of each body, such as a dataclass. A message that does not fit is skipped, and counted in
+        ``messages.dropped``. Without it, bodies are plain values.
         """
-        return self._running("node.subscribe()").topics.subscribe(pattern)
+        return self._running("node.subscribe()").topics.subscribe(pattern, returns)
 
     def publish(
         self, topic: str, body: Any, *, on_full: OnFull = "wait", priority: Priority = "normal", cause: Cause = None
@@ -315,15 +318,15 @@ class Messenger:
         with self._registry.hooks.calling("publish", topic, None, context, cause) as about:
             await runtime.topics.publish(topic, body, about, on_full, urgent)
 
-    def group(self, name: str) -> Group:
+    def group(self, name: str, *, returns: Any = None) -> Group:
         """``async with node.group("cooks") as group:`` joins the group for the block, and receives its messages.
 
         ``await group.send(body)``, ``group.members()``, ``group.join()``, ``group.leave()``. Raises ``ValueError``.
+        ``returns`` is as in ``subscribe``.
         """
         runtime = self._running("node.group()")
-        return Group(
-            name, groups=runtime.groups, messages=self.subscribe(topic_of(name)), publish=self.publish
-        )  # fmt: skip
+        messages = self.subscribe(topic_of(name), returns=returns)
+        return Group(name, groups=runtime.groups, messages=messages, publish=self.publish)
 
     async def broadcast(self, body: Any, *, cause: Cause = None) -> None:
         """Send ``body`` to the ``on_message`` handlers of all other members. Each handles it at most once. This waits

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from mesh.base.values.bodies import as_type, encode_typed
 from mesh.state.base import records
 from mesh.transport.base import FRAME_BYTES_MAX, Storage, StorageFault
 from mesh.transport.codec import encode_value
@@ -29,7 +30,7 @@ _decode = msgspec.msgpack.Decoder().decode
 class Store:
     """A key-value store on this node's disk. It is not replicated.
 
-    Keys are strings. Values have the same types as in messages: None, bool, int, float, str, bytes, list and dict. A
+    Keys are strings. Values are those of messages, and come back plain unless ``returns=`` names their type. A
     write is on disk when it returns, and reads see only what is on disk. On a node without ``data=``, the store lasts
     until the node stops.
 
@@ -65,7 +66,7 @@ class Store:
         Raises ``ValueRefused`` if the keys and values together exceed 1 MiB.
         """
         self._check()
-        values = {self._key(key): encode_value(value, UPDATE_BYTES_MAX) for key, value in changes.items()}
+        values = {self._key(key): encode_record(value) for key, value in changes.items()}
         puts = [(records.STORE, key, value) for key, value in values.items()]
         deleted = [delete] if isinstance(delete, str) else delete
         cuts = [(records.STORE, key, key + b"\0") for key in map(self._key, deleted)]
@@ -77,13 +78,16 @@ class Store:
             self._check()
         await self._journal.write(puts, cuts)
 
-    async def get(self, key: str, default: Any = None) -> Any:
-        """Return the value of ``key``, or ``default`` if there is none."""
+    async def get(self, key: str, default: Any = None, *, returns: Any = None) -> Any:
+        """Return the value of ``key``, or ``default`` if there is none.
+
+        ``returns``: its type, such as a dataclass. Raises ``ValueRefused`` if the value does not fit.
+        """
         self._check()
         at = self._key(key)
         raw = self._storage.get(records.STORE, at)
         if raw is not None:
-            return _decode(raw)
+            return _read(key, raw, returns)
         if (records.STORE, at) in self._storage.damaged():
             raise _damaged(self.name, [at])
         return default
@@ -94,13 +98,14 @@ class Store:
         self._check()
         return next(iter(self._storage.scan(records.STORE, self._prefix, self._prefix + b"\xff")), None) is None
 
-    def scan(self, prefix: str = "") -> Scan:
+    def scan(self, prefix: str = "", *, returns: Any = None) -> Scan:
         """Iterate over the keys that start with ``prefix``: ``async for key, value in store.scan("job/")``.
 
         Keys are in the order of their UTF-8 bytes. A write during the scan is seen if the scan has not passed its key
         yet. Damaged records are skipped; at its end the scan then raises a ``StorageFault`` that names them.
+        ``returns`` is as in ``get``; after its error the scan can continue with the next key.
         """
-        return Scan(self.name, self._prefix, prefix, self._storage, self._check)
+        return Scan(self.name, self._prefix, prefix, self._storage, self._check, returns)
 
     def page(self, first: str, end: str, count: int) -> list[tuple[str, Any]]:
         """Up to ``count`` keys from ``first`` on and below ``end``, with their values, in one read. Damaged records are
@@ -126,8 +131,11 @@ class Scan:
     ``damaged`` lists the keys that were skipped because they cannot be read.
     """
 
-    def __init__(self, name: str, store: bytes, prefix: str, storage: Storage, check: Callable[[], object]) -> None:
+    def __init__(
+        self, name: str, store: bytes, prefix: str, storage: Storage, check: Callable[[], object], returns: Any = None
+    ) -> None:
         self._name, self._storage, self._check = name, storage, check
+        self._returns = returns
         self._skipped = len(store)
         self._from = self._next = store + prefix.encode()
         self._after = self._from + b"\xff"  # no text has that byte
@@ -147,7 +155,8 @@ class Scan:
         if found is not None:
             key, raw = found
             self._next = key + b"\0"
-            return key[self._skipped :].decode(), _decode(raw)
+            name = key[self._skipped :].decode()
+            return name, _read(name, raw, self._returns)
         if not self._has_ended:
             self._has_ended = True
             damaged = [key for table, key in self._storage.damaged()
@@ -156,6 +165,25 @@ class Scan:
             if damaged:
                 raise _damaged(self._name, damaged)
         raise StopAsyncIteration
+
+
+def encode_record(value: Any) -> bytes:
+    """The stored form of any typed value. Raises ``ValueRefused``."""
+    try:
+        return encode_value(value, UPDATE_BYTES_MAX)
+    except ValueRefused:
+        pass  # the next error, if any, is the one to show
+    return encode_typed(value, UPDATE_BYTES_MAX)
+
+
+def _read(key: str, raw: bytes, returns: Any) -> Any:
+    value = _decode(raw)
+    try:
+        return value if returns is None else as_type(value, returns)
+    except ValueRefused as wrong:
+        raise ValueRefused(
+            f"{wrong.rule}; read it without `returns=`, or put it again", f"the record {key!r}"
+        ) from None
 
 
 def _damaged(store: str, keys: Sequence[bytes]) -> StorageFault:

@@ -27,7 +27,7 @@ def test_each_exception_in_mesh_is_a_mesh_error() -> None:
     assert [each for each in errors if not issubclass(each, MeshError)] == [mesh.Fatal], "tasks raise that, not nodes"
 
 
-@pytest.mark.parametrize("wrong", [object(), float("nan"), "\ud800", {1: 2}, 1 << 64, "x" * 300_000])
+@pytest.mark.parametrize("wrong", [object(), "\ud800", 1 << 64, "x" * 300_000])
 def test_one_mistake_is_one_error_in_a_message_and_in_a_space(wrong: Any) -> None:
     with World(seed=1) as world:
         node = world.spawn(1)[0].node

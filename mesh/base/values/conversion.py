@@ -25,13 +25,20 @@ _Memo = dict[tuple[Form, int], tuple[Any, Any]]
 
 
 class Mismatch(ValueError):
-    """A plain value does not fit a type. ``path`` leads to the field, as in ``.orders[0].item``."""
+    """A value does not fit a type, or has no plain form. ``path`` leads to the field, as in ``.orders[0].item``."""
 
-    def __init__(self, text: str, path: str = "") -> None:
+    def __init__(self, text: str, path: str = "", remedy: str = "") -> None:
         while found := _LOCATION.fullmatch(text):  # msgspec appends one location for each converter on the way out
             text, path = found[1], path + found[2]
         super().__init__(f"{text} - at `${path}`" if path else text)
-        self.text, self.path = text, path
+        self.text = text
+        self.path = path
+        self.remedy = remedy
+
+    @property
+    def rule(self) -> str:
+        """The text and the remedy, as ``ValueRefused`` has them."""
+        return f"{self.text}; {self.remedy}" if self.remedy else self.text
 
 
 def build(form: Form, value: Any, memo: _Memo, step: str = "") -> Any:

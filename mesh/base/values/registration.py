@@ -1,4 +1,4 @@
-"""``register_type``: adds a class to those that can be arguments and results."""
+"""``register_type``: adds a class to those that can be typed values."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ T = TypeVar("T")
 def register_type(
     cls: type[T], encode: Callable[[T], Any], decode: Callable[[Any], T], *, schema: dict[str, Any] | None = None
 ) -> None:
-    """Let instances of ``cls`` be arguments and results of tasks, steps and calls: ``register_type(Fraction, str,
+    """Let instances of ``cls`` be values of messages, calls, tasks and stores: ``register_type(Fraction, str,
     Fraction)``. They may also be inside containers and dataclasses.
 
     - ``encode``: returns a supported value, such as a text or a dict. Its return annotation gives the JSON schema, and

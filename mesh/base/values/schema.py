@@ -20,6 +20,7 @@ from mesh.base.values.fields import TEXT_TYPES, constant_defaults, is_model, key
 from mesh.base.values.forms import Form, forms_of
 from mesh.base.values.hints import type_name
 from mesh.base.values.plain import plain
+from mesh.base.values.schema_reader import DEFS
 
 # Keywords that a schema for answers has beyond JSON Schema, which other validators ignore.
 LIMITS = "x-limits"  # arguments of `msgspec.Meta` that JSON Schema cannot express
@@ -27,7 +28,6 @@ KEYS = "x-keys"  # further keys that a model accepts, each with the property tha
 LAX = "x-lax"  # the properties of a model that also accept a number or a boolean as text
 FIELDS = "x-fields"  # how many fields an option of a union has; of those that fit, the one with the fewest is taken
 
-_DEFS = "#/$defs/"
 _TIME_FORMATS = {datetime: "date-time", time: "time"}
 
 
@@ -44,9 +44,9 @@ class SchemaWriter:
         top = self._describe(form)
         while set(top) == {"$ref"}:
             reference = top["$ref"]
-            top = self._defs[reference.removeprefix(_DEFS)]
+            top = self._defs[reference.removeprefix(DEFS)]
             if reference not in _references([*self._defs.values()]):
-                del self._defs[reference.removeprefix(_DEFS)]
+                del self._defs[reference.removeprefix(DEFS)]
         return {**top, **({"$defs": self._defs} if self._defs else {})}
 
     def _describe(self, form: Form) -> dict[str, Any]:
@@ -69,7 +69,7 @@ class SchemaWriter:
             if form not in self._names:
                 return found
             self._defs[self._names[form]] = found
-        return {"$ref": _DEFS + self._names[form]}
+        return {"$ref": DEFS + self._names[form]}
 
     def _body(self, form: Form) -> dict[str, Any]:
         if form.kind == "custom" and form.custom.schema is not None:
@@ -161,7 +161,7 @@ class SchemaWriter:
         seen.add((form, id(schema)))
         below: list[tuple[Form, Any]] = []
         if "$ref" in schema:
-            below = [(form, self._defs.get(schema["$ref"].removeprefix(_DEFS)))]
+            below = [(form, self._defs.get(schema["$ref"].removeprefix(DEFS)))]
         elif "anyOf" in schema:
             below = [(form, each) for each in schema["anyOf"]]
         elif form.kind == "union":
@@ -202,7 +202,7 @@ class SchemaWriter:
         defs = schema.get("$defs", {})
         is_clash = any(self._defs.get(name, each) != each or "$custom" in repr(each) for name, each in defs.items())
         names = {name: self._free_name(name, defs) if is_clash and name in self._defs else name for name in defs}
-        references = {_DEFS + old: _DEFS + new for old, new in names.items()}
+        references = {DEFS + old: DEFS + new for old, new in names.items()}
 
         def renamed(part: Any) -> Any:
             if isinstance(part, dict):
@@ -239,7 +239,7 @@ def _references(part: Any) -> list[str]:
         part = list(part.values())
     if isinstance(part, list):
         return [found for each in part for found in _references(each)]
-    return [part] if isinstance(part, str) and part.startswith(_DEFS) else []
+    return [part] if isinstance(part, str) and part.startswith(DEFS) else []
 
 
 def _array(items: list[dict[str, Any]], least: int) -> dict[str, Any]:

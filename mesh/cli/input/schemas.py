@@ -8,18 +8,26 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
+from mesh.base.values.schema_reader import (
+    PARAMETERS,
+    Schema,
+    choices_of,
+    field_options,
+    is_binary,
+    item_options,
+    kind_of,
+    kinds_of,
+    options_of,
+)
 from mesh.cli.input.formats import FORMATS, in_format
 from mesh.cli.input.spelling import choices
-from mesh.cli.output.values import Number, parse, to_json
+from mesh.cli.output.values import parse, to_json
 
-OPTIONS_MAX = 1000  # parts of a schema that are read for one value; a peer wrote it, and it may refer to itself
 BOOLEANS = {
     **dict.fromkeys(("true", "yes", "y", "on", "1"), True),
     **dict.fromkeys(("false", "no", "n", "off", "0"), False),
 }
-PARAMETERS = "Arguments"  # the title of a function's parameters; a single model has its own name there
 
-_KINDS = {bool: "boolean", int: "integer", float: "number", Number: "number", list: "array", dict: "object"}
 _WORDS = {
     "boolean": "true or false", "integer": "an integer", "number": "a number", "string": "a text",
     "array": "a JSON array", "object": "a JSON object", "null": "null",
@@ -37,7 +45,7 @@ class Expected:
     """The types that a value may have: each of ``options`` is a schema without unions and references, with the
     schema that it is a part of. Without options, nothing is known."""
 
-    options: tuple[tuple[dict[str, Any], Any], ...] = ()
+    options: tuple[tuple[Schema, Any], ...] = ()
 
     @classmethod
     def of(cls, *schemas: Any) -> Expected:
@@ -46,8 +54,8 @@ class Expected:
 
     @classmethod
     def _of_parts(cls, parts: Iterable[tuple[Any, Any]]) -> Expected:
-        options = [(each, root) for part, root in parts for each in _options(part, root)]
-        return cls(tuple(options) if all(_kinds(each) for each, _ in options) else ())
+        options = [(each, root) for part, root in parts for each in options_of(part, root) or [{}]]
+        return cls(tuple(options) if all(kinds_of(each) for each, _ in options) else ())
 
     @property
     def is_known(self) -> bool:
@@ -55,18 +63,16 @@ class Expected:
 
     def allows(self, kind: str) -> bool:
         """Whether a value of this JSON type may fit."""
-        return not self.is_known or any(kind in _kinds(each) for each, _ in self.options)
+        return not self.is_known or any(kind in kinds_of(each) for each, _ in self.options)
 
     @property
     def is_bytes(self) -> bool:
-        values = [each for each, _ in self.options if _kinds(each) != {"null"}]
-        return bool(values) and all(
-            each.get("contentEncoding") == "base64" or each.get("format") == "binary" for each in values
-        )
+        values = [each for each, _ in self.options if kinds_of(each) != {"null"}]
+        return bool(values) and all(map(is_binary, values))
 
     @property
-    def _objects(self) -> list[tuple[dict[str, Any], Any]]:
-        return [(each, root) for each, root in self.options if "object" in _kinds(each)]
+    def _objects(self) -> list[tuple[Schema, Any]]:
+        return [(each, root) for each, root in self.options if "object" in kinds_of(each)]
 
     @property
     def fields(self) -> list[str] | None:
@@ -97,14 +103,9 @@ class Expected:
 
     def field(self, name: str) -> Expected:
         """What is expected of one field."""
-        parts = []
-        for each, root in self._objects:
-            properties = each.get("properties")
-            if isinstance(properties, dict) and name in properties:
-                parts.append((properties[name], root))
-            elif each.get("additionalProperties") or properties is None:
-                parts.append((each.get("additionalProperties"), root))
-        return self._of_parts(parts)
+        return self._of_parts(
+            (field, root) for option, root in self._objects for field in field_options([option], name, root)
+        )
 
     def key(self, name: str) -> Any:
         """``name`` as a key of the object: a number if no key can be a text."""
@@ -118,20 +119,17 @@ class Expected:
     @property
     def items(self) -> Expected:
         """What is expected of the items of an array."""
-        return self._of_parts((each.get("items"), root) for each, root in self.options if "array" in _kinds(each))
+        return self._of_parts((each.get("items"), root) for each, root in self.options if "array" in kinds_of(each))
 
     def item(self, at: int) -> Expected:
         """What is expected of one item of an array, which may be a tuple."""
-        parts = []
-        for each, root in self.options:
-            if "array" in _kinds(each):
-                first = found if isinstance(found := each.get("prefixItems"), list) else []
-                parts.append((first[at] if at < len(first) else each.get("items"), root))
-        return self._of_parts(parts)
+        return self._of_parts(
+            (item, root) for option, root in self.options for item in item_options([option], at, root)
+        )
 
     @property
-    def _texts(self) -> list[dict[str, Any]]:
-        return [each for each, _ in self.options if "string" in _kinds(each)]
+    def _texts(self) -> list[Schema]:
+        return [each for each, _ in self.options if "string" in kinds_of(each)]
 
     @property
     def is_decimal(self) -> bool:
@@ -161,7 +159,7 @@ class Expected:
             return None
         if self.is_bytes:
             return text.encode(errors="surrogateescape")
-        if self.is_known and all(_kinds(each) <= {"string", "null"} for each, _ in self.options) and self.fits(text):
+        if self.is_known and all(kinds_of(each) <= {"string", "null"} for each, _ in self.options) and self.fits(text):
             return text
         value = parse(text)
         if self.fits(value) and (type(value) not in (int, float) or to_json(value) == text):
@@ -176,18 +174,18 @@ class Expected:
     def read_item(self, text: str) -> Any:
         """As ``read``, for one item of an array: a single value does not become an array again."""
         if self.is_known and not text.lstrip().startswith("["):
-            others = tuple(each for each in self.options if "array" not in _kinds(each[0]))
+            others = tuple(each for each in self.options if "array" not in kinds_of(each[0]))
             if not others:
                 raise WrongType(f"takes arrays, not {text!r:.80}")
             return Expected(others).read(text)
         return self.read(text)
 
     def _wanted(self, text: str) -> str:
-        listed = [_listed(each) for each, _ in self.options if _kinds(each) != {"null"}]
+        listed = [choices_of(each) for each, _ in self.options if kinds_of(each) != {"null"}]
         if listed and None not in listed:
             names = [each if isinstance(each, str) else to_json(each) for some in listed for each in some or ()]
             return f"cannot be {text!r:.80}: {choices(text, names, 'valid values')}"
-        kinds = {kind for each, _ in self.options for kind in _kinds(each)}
+        kinds = {kind for each, _ in self.options for kind in kinds_of(each)}
         return f"takes {' or '.join(word for kind, word in _WORDS.items() if kind in kinds)}, not {text!r:.80}"
 
 
@@ -206,44 +204,7 @@ def _readings(text: str) -> Iterator[Any]:
         yield None
 
 
-def _options(schema: Any, root: Any) -> Iterator[dict[str, Any]]:
-    """The alternatives of ``schema``. One that cannot be read is ``{}``, which allows everything."""
-    parts = [schema]
-    for number, part in enumerate(parts):
-        match part:
-            case _ if number >= OPTIONS_MAX:
-                yield {}
-                return
-            case {"$ref": str(reference)}:
-                defs = root.get("$defs")
-                parts.append(defs.get(reference.removeprefix("#/$defs/")) if isinstance(defs, dict) else None)
-            case {"anyOf": [*some]} | {"oneOf": [*some]}:
-                parts += some
-            case {"allOf": [one]}:
-                parts.append(one)
-            case _:
-                yield part if isinstance(part, dict) else {}
-
-
-def _listed(option: dict[str, Any]) -> list[Any] | None:
-    """The values of an enumeration."""
-    if "const" in option:
-        return [option["const"]]
-    return found if isinstance(found := option.get("enum"), list) else None
-
-
-def _kind(value: Any) -> str:
-    return "null" if value is None else _KINDS.get(type(value), "string")
-
-
-def _kinds(option: dict[str, Any]) -> set[str]:
-    if (listed := _listed(option)) is not None:
-        return {*map(_kind, listed)}
-    kind = option.get("type")
-    return {each for each in (kind if isinstance(kind, list) else [kind]) if isinstance(each, str)}
-
-
-def _fits(option: dict[str, Any], value: Any) -> bool:
-    if (listed := _listed(option)) is not None:
-        return any(_kind(each) == _kind(value) and each == value for each in listed)
-    return _kind(value) in _kinds(option) or (_kind(value) == "integer" and "number" in _kinds(option))
+def _fits(option: Schema, value: Any) -> bool:
+    if (listed := choices_of(option)) is not None:
+        return any(kind_of(each) == kind_of(value) and each == value for each in listed)
+    return kind_of(value) in kinds_of(option) or (kind_of(value) == "integer" and "number" in kinds_of(option))

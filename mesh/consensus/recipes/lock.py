@@ -19,7 +19,7 @@ from mesh.consensus.recipes.evictions import evict
 from mesh.consensus.recipes.lease import AGAIN_S, ENDED, Claim, Lease
 from mesh.consensus.recipes.listing import read_all
 from mesh.consensus.recipes.service import Service
-from mesh.consensus.recipes.values import decode_value, encode_value, prefix_of
+from mesh.consensus.recipes.values import decode_value, pack_value, prefix_of
 
 TTL_MIN_S, TTL_MAX_S = 0.1, 30 * 86_400.0
 VALUE_BYTES_MAX = 4096  # each caller reads the values of the whole queue
@@ -60,7 +60,7 @@ class Lock:
         self._timeout_s = math.inf if timeout is None else seconds("timeout", timeout)
         if not TTL_MIN_S <= self._ttl_s <= TTL_MAX_S:
             raise ValueError(f"ttl is between {TTL_MIN_S} seconds and 30 days, not {ttl!r}")
-        self._value = encode_value(value)
+        self._value = pack_value(value)
         if len(self._value) > VALUE_BYTES_MAX:
             raise refused(f"the value of a lock has at most {VALUE_BYTES_MAX} bytes, not {len(self._value)}")
         self._entered: list[tuple[object, Lease]] = []
@@ -122,7 +122,7 @@ class Lock:
 
     async def _join(self, service: Service, claim: Claim, deadline: float) -> None:
         await claim.grant(self._step_s(service, deadline))
-        put = Put(claim.key, encode_value([service.name, self._value]), claim.id)
+        put = Put(claim.key, pack_value([service.name, self._value]), claim.id)
         until = service.clock() + self._step_s(service, deadline)
         while True:
             try:
@@ -161,18 +161,22 @@ class Lock:
         page = await read_all(service.backend, Range.of_prefix(self._prefix), timeout=timeout_s)
         return sorted(page.entries, key=lambda each: each.created), page.revision
 
-    def _holder(self, entry: Entry) -> Holder:
+    def _holder(self, entry: Entry, returns: Any = None) -> Holder:
         name, value = decode_value(self.name, entry.value)
-        return Holder(name, entry.created, decode_value(self.name, value))
+        return Holder(name, entry.created, decode_value(self.name, value, Any if returns is None else returns))
 
-    async def queue(self) -> list[Holder]:
-        """The holder, and then the callers that wait, in order. Raises ``NoQuorum``."""
-        return [*map(self._holder, (await self._read(self._service()))[0])]
+    async def queue(self, *, returns: Any = None) -> list[Holder]:
+        """The holder, and then the callers that wait, in order. See ``holder`` for ``returns`` and the errors."""
+        queue, _ = await self._read(self._service())
+        return [self._holder(entry, returns) for entry in queue]
 
-    async def holder(self) -> Holder | None:
-        """Who holds the lock or leads now, or None. One that has died is named until its lease has expired. Raises
-        ``NoQuorum``."""
-        return next(iter(await self.queue()), None)
+    async def holder(self, *, returns: Any = None) -> Holder | None:
+        """Who holds the lock or leads now, or None. One that has died is named until its lease has expired.
+
+        ``returns``: the type of its ``value``. Raises ``ValueRefused`` if that does not fit, and ``NoQuorum``.
+        """
+        queue, _ = await self._read(self._service())
+        return self._holder(queue[0], returns) if queue else None
 
     async def evict(self, token: int) -> bool:
         """Break the lock: end the lease of the holder or waiter with this token. Returns whether there was one.
@@ -188,14 +192,14 @@ class Lock:
                     return True
         return False
 
-    async def watch(self) -> AsyncGenerator[Holder | None, None]:
-        """The current holder, and then each new one. A slow reader skips to the latest. Raises ``NoQuorum``."""
+    async def watch(self, *, returns: Any = None) -> AsyncGenerator[Holder | None, None]:
+        """The current holder, and then each new one. A slow reader skips to the latest. See ``holder``."""
         shown = -1
         while True:
             queue, revision = await self._read(service := self._service())
             if (token := queue[0].created if queue else 0) != shown:
                 shown = token
-                yield self._holder(queue[0]) if queue else None
+                yield self._holder(queue[0], returns) if queue else None
             keys = Range.of_key(queue[0].key) if queue else Range.of_prefix(self._prefix)
             await _next_change(service, keys, revision, TIMEOUT_S)
 

@@ -17,11 +17,12 @@ from a2a.types import Artifact, Task, TaskArtifactUpdateEvent, TaskState, TaskSt
 from a2a.utils.errors import TaskNotCancelableError, TaskNotFoundError
 
 from mesh.base.errors import MeshError, NoHandler, UnknownMember
+from mesh.base.values.schema_reader import Schema, is_untyped, options_of
 from mesh.core.extension import Context, Extension
 from mesh.integrations.a2a.parts import to_a2a
 from mesh.integrations.a2a.task_view import ENDED, OMITTED, OUTPUT, SHAPE, apply_event, status
 from mesh.integrations.a2a.tasks import a2a_errors
-from mesh.integrations.gateway.base.schemas import Schema, is_part, is_untyped, options_of
+from mesh.integrations.gateway.base.schemas import is_part
 from mesh.integrations.gateway.base.task_owners import Origin, Scope
 from mesh.integrations.gateway.base.values import to_reply, with_parts
 from mesh.messaging.content.received import Request

@@ -18,11 +18,11 @@ from a2a.types import (
 )
 from google.protobuf.timestamp_pb2 import Timestamp
 
+from mesh.base.values.schema_reader import Schema
 from mesh.integrations.a2a.output import Output
 from mesh.integrations.a2a.parts import to_a2a
 from mesh.integrations.a2a.raw import Fragments, unpacked
 from mesh.integrations.gateway.base.mesh_access import is_answer, value_of
-from mesh.integrations.gateway.base.schemas import Schema
 from mesh.integrations.gateway.base.values import result_refusal, to_parts
 from mesh.messaging.content.part import Part
 

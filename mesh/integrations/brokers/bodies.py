@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from base64 import b64decode
 from codecs import BOM_UTF8, lookup
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from operator import attrgetter
 from typing import Any
@@ -13,14 +13,13 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
+from mesh.base.values.schema_reader import ANY_KIND, PARAMETERS, Schema, is_binary, kinds_of, options_of
 from mesh.integrations.brokers.broker import Record
 from mesh.integrations.brokers.errors import NotNow, Unusable
 
 CONTENT_TYPE = "content-type"
 FIELDS = "gossamer-fields"  # a header: the body was made of fields. It lists those that are now Base64
 JSON, TEXT, BYTES = "application/json", "text/plain; charset=utf-8", "application/octet-stream"
-ANY_KIND = frozenset(("string", "object", "array", "integer", "number", "boolean", "null"))
-SCHEMA_OPTIONS_MAX = 64  # a peer wrote the schema, and it may refer to itself
 
 _RAW_KINDS = frozenset(("string", "bytes", "null"))
 _FLAGS = {b"true": True, b"false": False, b"1": True, b"0": False}
@@ -37,7 +36,27 @@ def encode(value: Any) -> tuple[bytes, str]:
     """The body for a value, and its content type. Bytes inside of JSON become Base64."""
     if isinstance(value, bytes):
         return value, BYTES
-    return (value.encode(), TEXT) if isinstance(value, str) else (msgspec.json.encode(value), JSON)
+    if isinstance(value, str):
+        return value.encode(), TEXT
+    try:
+        return msgspec.json.encode(value), JSON
+    except TypeError:
+        return msgspec.json.encode(_with_json_keys(value)), JSON
+
+
+def _with_json_keys(value: Any) -> Any:
+    """``value`` with their JSON text in place of the keys that msgspec cannot write: None, booleans and tuples."""
+    if isinstance(value, list | tuple):
+        return [*map(_with_json_keys, value)]
+    if not isinstance(value, dict):
+        return value
+    converted = {}
+    for key, item in value.items():
+        name = msgspec.json.encode(key).decode() if isinstance(key, bool | tuple | None) else key
+        converted[name] = _with_json_keys(item)
+    if len(converted) < len(value):  # a key beside its own text: as pairs, neither is lost
+        return _with_json_keys([*value.items()])
+    return converted
 
 
 def as_bytes(body: bytes | dict[bytes, bytes]) -> bytes:
@@ -63,7 +82,8 @@ class Shape:
 
     def __init__(self, parts: Iterable[tuple[Any, Any]]) -> None:
         """``parts``: the schemas of which a value must fit one, each with the schema that it is a part of."""
-        self._options = [(each, root) for part, root in parts for each in _options(part, root)] or [({}, {})]
+        self._options = [(option, root) for part, root in parts for option in options_of(part, root) or [{}]]
+        self._options = self._options or [({}, {})]
         self.kinds = frozenset(kind for each, _ in self._options for kind in _kinds(each))
         self._parts: dict[str, list[tuple[Any, Any]]] = {}
         self._fields: dict[str, Shape] = {}
@@ -71,7 +91,7 @@ class Shape:
             if isinstance(properties := each.get("properties"), dict):
                 for name, part in properties.items():
                     self._parts.setdefault(name, []).append((part, root))
-        self._is_parameters = all(each.get("title") == "Arguments" for each, _ in self._options)
+        self._is_parameters = all(each.get("title") == PARAMETERS for each, _ in self._options)
 
     @classmethod
     def of(cls, schemas: Iterable[Any]) -> Shape:
@@ -132,28 +152,8 @@ class Shape:
             raise Unusable("its body is not JSON, and the function takes neither text nor bytes")
 
 
-def _options(schema: Any, root: Any) -> list[dict[str, Any]]:
-    """The alternatives of a schema, without unions and references."""
-    parts, found = [schema], list[dict[str, Any]]()
-    for part in parts:
-        match part:
-            case _ if len(parts) > SCHEMA_OPTIONS_MAX:
-                return [{}]
-            case {"$ref": str(name)} if isinstance(known := root.get("$defs"), dict):
-                parts.append(known.get(name.removeprefix("#/$defs/")))
-            case {"anyOf": [*some]} | {"oneOf": [*some]} | {"allOf": [*some]}:
-                parts += some
-            case _:
-                found.append(part if isinstance(part, dict) else {})
-    return found or [{}]
-
-
-def _kinds(option: Mapping[str, Any]) -> frozenset[str]:
-    if option.get("contentEncoding") == "base64" or option.get("format") == "binary":
-        return frozenset(("bytes",))
-    if isinstance(listed := option.get("enum"), list):
-        return frozenset("string" if isinstance(each, str) else "number" for each in listed)
-    return frozenset((kind,)) if isinstance(kind := option.get("type"), str) else ANY_KIND
+def _kinds(option: Schema) -> frozenset[str]:
+    return frozenset(("bytes",)) if is_binary(option) else kinds_of(option) or ANY_KIND
 
 
 ANYTHING = Shape(())

@@ -13,9 +13,10 @@ from jsonschema import Draft202012Validator
 from jsonschema.validators import validator_for
 from referencing import Registry
 
+from mesh.base.values.schema_reader import Schema, items_of, options_of
 from mesh.integrations.gateway.backends.base import describe
 from mesh.integrations.gateway.base.numbers import with_integers
-from mesh.integrations.gateway.base.schemas import Schema, as_field, for_clients, is_part, items_of, options_of
+from mesh.integrations.gateway.base.schemas import as_field, for_clients, is_part
 from mesh.integrations.gateway.base.values import DECLARED, is_file, parts_in, to_json, to_parts
 from mesh.messaging.content.part import Part
 

@@ -15,9 +15,10 @@ from mcp import MCPError
 from mcp_types.version import MODERN_PROTOCOL_VERSIONS
 
 from mesh.base.loggers import escaping_logger
+from mesh.base.values.schema_reader import Schema
 from mesh.integrations.gateway.base.mesh_access import Event, Offer, is_answer, value_of
 from mesh.integrations.gateway.base.numbers import with_integers
-from mesh.integrations.gateway.base.schemas import Schema, for_clients
+from mesh.integrations.gateway.base.schemas import for_clients
 from mesh.integrations.gateway.base.stopping import Stopped, Stopping
 from mesh.integrations.gateway.base.values import check_size, is_file, is_raw, parts_in, result_refusal
 from mesh.integrations.mcp.content import (

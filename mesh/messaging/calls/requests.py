@@ -148,7 +148,7 @@ class Direct:
             answer.set_exception(failure(peer, name, reply.error, reply.body))
             return
         try:
-            answer.set_result(decode_value(reply.body))
+            answer.set_result(decode_value(reply.body, extended=True))
         except ValueRefused as wrong:
             answer.set_exception(HandlerFailed(peer, name, f"its answer cannot be decoded: {wrong}"))
 

@@ -186,7 +186,7 @@ class StreamReaders:
         """Take out the next item; there is one."""
         item = reader.items.popleft()
         try:
-            value = decode_value(item)
+            value = decode_value(item, extended=True)
         except ValueRefused as wrong:
             raise HandlerFailed(reader.peer, reader.name, f"its answer cannot be decoded: {wrong}") from None
         self._taken(number, reader, len(item) + ITEM_EXTRA)

@@ -9,10 +9,9 @@ from functools import partial
 from itertools import count
 from typing import Any, TypeVar, get_args, get_origin
 
-import msgspec
-
+from mesh.base.values.bodies import as_type, check_type, encode_typed
 from mesh.messaging.content.received import Encoded, Message, Request
-from mesh.transport.codec import CONTAINERS_MAX, DEPTH_MAX, decode_value, encode_value
+from mesh.transport.codec import decode_value, encode_value
 from mesh.transport.errors import ValueRefused
 
 _STREAMS = (AsyncIterator, AsyncIterable, AsyncGenerator)
@@ -23,41 +22,23 @@ class BodyRefused(Exception):
 
 
 def encode_body(body: Any) -> bytes:
-    """The bytes of ``body``: a MessagePack value, in which dataclasses and msgspec structs go as dicts of their fields.
-    Raises ``ValueRefused``."""
+    """The bytes of ``body``, which is any typed value. Raises ``ValueRefused``."""
     if type(body) is Encoded:
         return body.raw
     try:
         return encode_value(body)
     except ValueRefused:
-        plain = _plain(body, 0, [CONTAINERS_MAX])
-        if plain is body:
-            raise
-    return encode_value(plain)
-
-
-def _plain(value: Any, depth: int, left: list[int]) -> Any:
-    """``value`` with dicts for what has fields. What is nested too deep, or too much, stays: it is refused as it is."""
-    if isinstance(value, msgspec.Struct) or (is_dataclass(value) and not isinstance(value, type)):
-        try:
-            return msgspec.to_builtins(value, builtin_types=(bytes,))
-        except (TypeError, ValueError, RecursionError) as wrong:
-            raise ValueRefused(f"{type(value).__name__} has a field of an unsupported type ({wrong})") from None
-    if type(value) not in (list, tuple, dict) or depth > DEPTH_MAX or not left[0]:
-        return value
-    left[0] -= 1
-    if type(value) is dict:
-        return {key: _plain(each, depth + 1, left) for key, each in value.items()}
-    return [_plain(each, depth + 1, left) for each in value]
+        pass  # the next error, if any, is the one to show
+    return encode_typed(body)
 
 
 def body_as(value: Any, wanted: Any) -> Any:
     """``value`` as a ``wanted``: a dataclass, ``list[int]`` … Raises ``BodyRefused``, and ``TypeError``
     for a type that nothing can be checked against."""
     try:
-        return msgspec.convert(value, wanted)
-    except msgspec.ValidationError as wrong:
-        raise BodyRefused(str(wrong)) from None
+        return as_type(value, wanted)
+    except ValueRefused as wrong:
+        raise BodyRefused(wrong.rule) from None
 
 
 class Wanted:
@@ -77,10 +58,10 @@ class Wanted:
 
     def read(self, raw: bytes) -> Any:
         """The body in ``raw``. Raises ``ValueRefused``, and ``BodyRefused`` when it is another than is wanted."""
-        value = decode_value(raw)
+        value = decode_value(raw, True)  # also the extended form; a keyword would slow each message
         if self._is_stream:
             raise BodyRefused("Expected a stream of items, got one value - $; send an async iterator")
-        return value if self._type is None else self._check(value)
+        return value if self._type is None else body_as(value, self._type)
 
     def each(self) -> Callable[[Any], Any] | None:
         """For a body that is streamed: what makes of each item what the handler takes, None if that is the item.
@@ -93,13 +74,10 @@ class Wanted:
             raise BodyRefused("Expected one value, got a stream of items - $")
         return partial(self._check_item, count(1))
 
-    def _check(self, value: Any) -> Any:
-        return body_as(value, self._type)
-
     def _check_item(self, numbers: Iterator[int], value: Any) -> Any:
         number = next(numbers)
         try:
-            return self._check(value)
+            return body_as(value, self._type)
         except BodyRefused as wrong:
             raise ValueError(f"item {number} does not fit the type that the handler expects: {wrong}") from None
 
@@ -135,7 +113,7 @@ def _is_body(annotation: Any) -> bool:
 def _checked(wanted: Any, function: Callable[[Any], Any]) -> Any:
     """``wanted``, if bodies can be checked against it."""
     try:
-        msgspec.json.schema(wanted)
+        check_type(wanted)
     except TypeError as wrong:
         text = str(wrong).split("\n")[0]
         raise TypeError(f"cannot check bodies against the annotation of {function!r}: {text}") from None

@@ -104,7 +104,7 @@ def decode_letter(raw: bytes) -> Letter:
 def shown(body: bytes) -> object:
     """What a letter says, for its sender."""
     try:
-        return decode_value(body)
+        return decode_value(body, extended=True)
     except ValueRefused:
         return body
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from itertools import count, repeat
-from typing import Annotated
+from typing import Annotated, Any
 
 import msgspec
 from msgspec import Meta
@@ -104,11 +104,11 @@ class Readers:
         """The most bytes that wait for one subscription, and their limit."""
         return max((each.queued_bytes for each in self._readers), default=0), self._bytes_max
 
-    def subscribe(self, pattern: str) -> Subscription:
+    def subscribe(self, pattern: str, returns: Any = None) -> Subscription:
         """A reader of what matches ``pattern``, from when it is entered. Raises ``AccessDenied``."""
         reader = Subscription(
             pattern, self._bytes_max, opened=self._on_opened, closed=self._on_closed, drop=self._drop,
-            check=self._check,
+            check=self._check, returns=returns,
         )  # fmt: skip
         if denial := self._denial(reader):
             raise denial

@@ -10,6 +10,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from mesh.base.loggers import escaping_logger
+from mesh.base.values.bodies import as_type, check_type
 from mesh.messaging.content.metadata import NOTHING, Accompanied, Context, read_about
 from mesh.messaging.topics.pattern import Pattern
 from mesh.protocol.reasons import DropReason
@@ -20,6 +22,7 @@ from mesh.transport.identity import NodeId, Origin
 ENTRY_BYTES = 160  # what a waiting message weighs beside its body
 READS_PER_TURN = 4096  # then others on this loop get a turn; more than what comes in meanwhile (a few ms)
 
+log = escaping_logger("gossamer.topics")
 
 Entry = tuple[tuple[str, bytes], Origin, int]  # topic and body, whose, which number
 
@@ -86,10 +89,14 @@ class Subscription:
     def __init__(
         self, pattern: str, bytes_max: int, *, opened: Callable[[Subscription], None],
         closed: Callable[[Subscription], None], drop: Callable[[DropReason, int], None],
-        check: Callable[[], None],
+        check: Callable[[], None], returns: Any = None,
     ) -> None:  # fmt: skip
         self.pattern = Pattern(pattern)
         self.dropped = 0
+        if returns is not None:
+            check_type(returns)
+        self._returns = returns
+        self._has_warned = False
         self._bytes_max, self._bytes, self._reads = bytes_max, 0, 0
         self._opened, self._closed, self._drop, self._check = opened, closed, drop, check
         self._chunks: deque[_Chunk] = deque()
@@ -175,12 +182,30 @@ class Subscription:
                 continue
             (topic, raw), origin, seq = entry
             try:
-                if self._abouts:
-                    return TopicMessage(topic, decode_value(raw), origin, seq, self._abouts.get(seq, b""))
-                return TopicMessage(topic, decode_value(raw), origin, seq)
+                body = decode_value(raw, True)  # also the extended form; a keyword would slow each message
             except ValueRefused:
-                self.dropped += 1
-                self._drop(DropReason.INVALID_VALUE, 1)
+                self._skip(DropReason.INVALID_VALUE)
+                continue
+            if self._returns is not None:
+                try:
+                    body = as_type(body, self._returns)
+                except ValueRefused as wrong:
+                    self._skip_unfit(topic, wrong)
+                    continue
+            if self._abouts:
+                return TopicMessage(topic, body, origin, seq, self._abouts.get(seq, b""))
+            return TopicMessage(topic, body, origin, seq)
+
+    def _skip(self, reason: DropReason) -> None:
+        self.dropped += 1
+        self._drop(reason, 1)
+
+    def _skip_unfit(self, topic: str, wrong: ValueRefused) -> None:
+        """An error here would let one publisher end the loop of every subscriber."""
+        self._skip(DropReason.INVALID_BODY)
+        if not self._has_warned:
+            self._has_warned = True
+            log.warning("messages that do not fit `returns=` are skipped, the first on %r: %.300s", topic, wrong.rule)
 
     async def _wait(self) -> None:
         if not self._is_open:

@@ -179,9 +179,9 @@ class Topics:
         item = ("", encode_body(body), about) if about else ("", encode_body(body))
         return self._publisher.publish(_item(item), "wait", False)
 
-    def subscribe(self, pattern: str) -> Subscription:
+    def subscribe(self, pattern: str, returns: Any = None) -> Subscription:
         """A reader of what matches ``pattern``, from when it is entered."""
-        return self._readers.subscribe(pattern)
+        return self._readers.subscribe(pattern, returns)
 
     def finish(self) -> None:
         """Sign and push what waits; take no more of it."""

@@ -15,6 +15,8 @@ from typing import Any
 import msgspec
 
 from mesh.base.errors import Busy
+from mesh.base.values import packing
+from mesh.base.values.conversion import Mismatch
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
 from mesh.messaging.content.received import Encoded, Request
@@ -29,7 +31,7 @@ ARGUMENTS, RESULT = "mesh/call-arguments", "mesh/call-result"
 
 
 def as_message(body: Any) -> Encoded | None:
-    """``body``, ready to send; None if a message cannot carry it."""
+    """``body``, ready to send; None if it is too large or not canonical, since 0.3 reads no other message."""
     try:
         return Encoded(encode_value(body))
     except ValueRefused:
@@ -39,8 +41,8 @@ def as_message(body: Any) -> Encoded | None:
 def pack(value: Any, what: str) -> bytes:
     """Encode plain values. Raises ``ValueRefused``, which names ``what``."""
     try:
-        raw = msgspec.msgpack.encode(value)
-    except (OverflowError, RecursionError, UnicodeEncodeError) as wrong:
+        raw = packing.pack(value, limit_depth=False)
+    except Mismatch as wrong:
         raise ValueRefused(f"it cannot be encoded ({wrong})", what) from None
     check_bytes(len(raw), what)
     return raw

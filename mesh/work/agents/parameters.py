@@ -20,6 +20,7 @@ from mesh.base.values.fields import fields_of, is_structure, keys_of
 from mesh.base.values.hints import field_types
 from mesh.base.values.plain import SCALARS, plain
 from mesh.base.values.schema import default_keyword
+from mesh.base.values.schema_reader import PARAMETERS
 from mesh.work.agents.call import Call
 
 __all__ = ["ArgumentsRefused", "Parameters", "plain", "schema_of"]  # the last two were once defined here
@@ -75,7 +76,7 @@ class Parameters:
         self._fields = Converter(
             fields[0][1]
             if self._single
-            else msgspec.defstruct("Arguments", fields, kw_only=True, forbid_unknown_fields=True)
+            else msgspec.defstruct(PARAMETERS, fields, kw_only=True, forbid_unknown_fields=True)
         )
         only = self._fields.root.parts[0] if len(fields) == 1 and not self._single else None
         options = [] if only is None else only.parts if only.kind == "union" else [only]

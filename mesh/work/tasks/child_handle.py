@@ -98,7 +98,7 @@ class ChildHandle(TaskHandle[Result]):
         """Raises ``Fatal``: the parent would keep the end that it has recorded."""
         raise _cannot_restart("resolve")
 
-    async def answer(self, value: Any, by: str = "", *, question: str | None = None) -> None:
+    async def answer(self, value: Any, by: str = "", *, question: str | None = None, strict: bool = False) -> None:
         """Raises ``Fatal`` outside of a step."""
         if STEP.get() is None:
             raise Fatal(
@@ -106,7 +106,7 @@ class ChildHandle(TaskHandle[Result]):
                 '`ctx.step("answer", child.answer, value)`'
             )
         self._follow_replacement()
-        await super().answer(value, by, question=question)
+        await super().answer(value, by, question=question, strict=strict)
 
 
 def _cannot_restart(method: str) -> Fatal:

@@ -96,8 +96,8 @@ class TaskContext(BaseTaskContext):
         ``options``. Then its error is recorded. A step that is interrupted runs again. A plain function runs in a
         thread.
 
-        The result has the type of the function's return annotation, or consists of plain values if there is none.
-        Raises ``UnfitValue`` if the result cannot be recorded.
+        The result has the type of the function's return annotation, or consists of plain values if there is none,
+        or if it does not fit. Raises ``UnfitValue`` if the result cannot be recorded.
         """
         return self._step(name, function, arguments, named, DEFAULT, is_once=False)
 

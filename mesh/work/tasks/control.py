@@ -152,7 +152,7 @@ class TaskAnswer(ControlRequest, frozen=True, tag="task-answer"):
     async def answer(self, node: CoreNode) -> Any:
         task = await _found(node, self.id)
         question = task.question if self.question is None else self.question
-        await task.answer(self.value, self.by, question=question)
+        await task.answer(self.value, self.by, question=question, strict=True)
         return {**task_fields(node, task), "answered": question}
 
 

@@ -17,6 +17,9 @@ from mesh.work.tasks.failures import Failure
 
 PRIORITIES: dict[str, int] = {"high": 0, "normal": 1, "low": 2}
 Priority: TypeAlias = Literal["high", "normal", "low"]
+# How a result gets its type. "strict": it did fit, so code that it no longer fits has changed. "loose": it did not fit,
+# and the annotation is a hint. "plain": the annotation is ignored. "unchecked": strict if it fits, and else loose.
+Reading: TypeAlias = Literal["strict", "loose", "plain", "unchecked"]
 
 INLINE_BYTES_MAX = 96 << 10  # a larger value is stored apart from its entry, and read only when it is needed
 EMPTY_NAME = '""'  # of a step that the function has named "", since that stands for none
@@ -111,6 +114,7 @@ class StepCompleted(Entry, frozen=True, tag="step"):
     inner: tuple[str, ...] = ()
     at_ms: int = 0
     duration_ms: int = 0
+    reading: Reading = "strict"
 
 
 class Filled(Entry, frozen=True, tag="filled"):
@@ -458,8 +462,16 @@ AnyEntry: TypeAlias = (
     | Command
 )
 
-encode = msgspec.msgpack.Encoder().encode
+_encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(AnyEntry).decode
+
+
+def encode(value: Any) -> bytes:
+    """The bytes of an entry, or of a part of one."""
+    if type(value) is StepCompleted and value.reading == "strict":
+        # The default is left out, so the usual step has the bytes that 0.3 writes.
+        return _encode((value.__struct_config__.tag, *msgspec.structs.astuple(value)[:-1]))
+    return _encode(value)
 
 
 def decode(body: bytes) -> AnyEntry | None:

@@ -371,8 +371,10 @@ class TaskHandle(Generic[Result]):
         await self.refresh()
         await self._command(Resolved(step, stored, run_again, self._by(by), self._tasks.new_id()), "to resolve a step")
 
-    async def answer(self, value: Any, by: str = "", *, question: str | None = None) -> None:
+    async def answer(self, value: Any, by: str = "", *, question: str | None = None, strict: bool = False) -> None:
         """Answer ``question``, or by default the first unanswered one. When this returns, the answer is accepted.
+
+        ``strict``: also check the items of a plain list or dict, such as ``list[int]``. Use it for input from outside.
 
         Raises ``AlreadyAnswered``, ``NoQuorum`` or ``NotAsked``. The last one also covers a value of the wrong type,
         and a question that has timed out.
@@ -393,7 +395,9 @@ class TaskHandle(Generic[Result]):
         if (asked := status.questions.get(question)) is None:
             raise NotAsked(self.id, f"it has not asked {question!r:.200}")
         try:
-            values.check_answer(asked.returns, values.decode(raw))
+            given = values.decode(raw)
+            if strict or not values.is_loose_answer(asked.returns, given):
+                values.check_answer(asked.returns, given)
         except values.ValueUnfit as wrong:
             unfit = NotAsked(self.id, f"{question!r:.200} wants another type: {wrong}")
             raise status.refusal(answer) or unfit from None

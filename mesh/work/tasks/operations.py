@@ -28,6 +28,7 @@ from mesh.work.tasks.entries import (
     Cleared,
     Filled,
     OnceStarted,
+    Reading,
     StepCompleted,
     StepFailed,
     TimedOut,
@@ -62,6 +63,11 @@ def _warn_unresolved(function: str) -> None:
     )
 
 
+@lru_cache(256)
+def _warn_of_annotation(function: str, complaint: str) -> None:
+    log.warning("the result of %s is recorded, although its return annotation is wrong: %s", function, complaint)
+
+
 class Step:
     """One call of ``step`` or ``once``."""
 
@@ -81,6 +87,8 @@ class Step:
             self._wanted = named["returns"]
         if self._wanted is Unresolved:
             _warn_unresolved(getattr(function, "__qualname__", "a step"))
+        self._function = function
+        self._reading: Reading = "strict"
         self._raw: bytes | None = None  # what the function returned in this call
         self._error: Exception | None = None  # or raised
         self._span: Span | None = None  # of its last try
@@ -98,13 +106,16 @@ class Step:
         if isinstance(entry, StepCompleted | StepFailed) and not operation.names:
             attempt.names.replayed(operation, entry.inner, attempt.status)
         if isinstance(entry, StepCompleted):
+            reading = entry.reading
+            if not entry.at_ms and self._name not in attempt.status.resolved:
+                reading = "unchecked"  # only 0.2 recorded no time, and it recorded a result whatever its annotation
             try:
                 # Since it was recorded, its type may have got a field with a factory.
                 if self._name in attempt.status.resolved or (self._raw is None and values.has_factories(self._wanted)):
-                    value = await _read_value(attempt, operation, entry.stored, self._wanted)
+                    value = await _read_value(attempt, operation, entry.stored, self._wanted, reading)
                 else:
                     raw = await attempt.load(operation, entry.stored) if self._raw is None else self._raw
-                    value = values.decode(raw, self._wanted)
+                    value = values.decode_result(raw, self._wanted, reading)
             except values.ValueUnfit as wrong:
                 if self._name in attempt.status.resolved:
                     self._note = f"The result that was given for it was refused: {wrong}"[:1000]
@@ -216,7 +227,7 @@ class Step:
                 )
             if operation.to_await:
                 await self._check_awaited()
-            self._raw = encoded(value, f"the result of the step {self._name!r}", self._wanted)
+            self._keep(value)
         except Exception as error:  # noqa: BLE001 - it is the step's outcome
             self._error = error
             if cancels == self._stale_cancels and isinstance(error, ExceptionGroup):
@@ -238,6 +249,19 @@ class Step:
         self._duration_ms = round((loop.time() - began) * 1000)
         if task.cancelling() > cancels and (attempt.why is not None or attempt.is_closed):
             raise asyncio.CancelledError("what a step makes of the end of its attempt is no outcome")
+
+    def _keep(self, value: Any) -> None:
+        """Encode what the function has returned. Raises ``UnfitValue``."""
+        # 0.2 saw no annotation behind a `partial` or a callable object, so its programs expect plain values there.
+        is_hint = inspect.isroutine(self._function) or inspect.isclass(self._function)
+        try:
+            result = values.encode_result(value, self._wanted, is_hint=is_hint, has_had_effect=self._operation.is_once)
+        except values.ValueUnfit as wrong:
+            raise UnfitValue(f"the result of the step {self._name!r}", str(wrong)) from None
+        self._raw = result.raw
+        self._reading = result.reading
+        if result.complaint:
+            _warn_of_annotation(getattr(self._function, "__qualname__", "a step"), result.complaint)
 
     def _stray(self, cancel: asyncio.CancelledError) -> Exception:
         """The error for a cancel that came from inside the function. Without an outcome, a replay would differ."""
@@ -298,7 +322,7 @@ class Step:
             attempt.own.notify()
         if self._raw is not None:
             try:
-                await attempt.write(operation, StepCompleted(self._name, Raw(self._raw), inner, *times))
+                await attempt.write(operation, StepCompleted(self._name, Raw(self._raw), inner, *times, self._reading))
             except UnfitValue as error:
                 self._error, self._raw = UnfitValue(f"the result of the step {self._name!r}", error.rule), None
         if self._error is not None:
@@ -342,9 +366,26 @@ async def outcome_of(attempt: Attempt, operation: Operation) -> Outcome:
     return outcome
 
 
-async def _read_value(attempt: Attempt, operation: Operation, stored: Raw, wanted: Any) -> Any:
+async def _read_value(attempt: Attempt, operation: Operation, stored: Raw, wanted: Any, reading: Reading) -> Any:
     """An answer or a recorded result, with the same defaults in each run. Raises ``ValueUnfit``."""
-    return await filled_in(attempt, operation, operation.name, stored, partial(values.decode, wanted=wanted))
+    build = partial(values.decode_result, wanted=wanted, reading=reading)
+    return await filled_in(attempt, operation, operation.name, stored, build)
+
+
+async def _read_answer(attempt: Attempt, operation: Operation, answer: Answered, returns: Any, schema: Any) -> Any:
+    """``answer`` as the type ``returns``, which has ``schema``. Raises ``ValueUnfit``."""
+    # Only 0.2 left out `is_parts`, and it checked no more than the outermost type of an answer.
+    reading: Reading = "unchecked" if answer.is_parts is None else "strict"
+    try:
+        return await _read_value(attempt, operation, answer.stored, Any if returns is None else returns, reading)
+    except values.ValueUnfit:
+        asked = attempt.status.questions.get(answer.name)
+        # A schema of 0.2 has another form, so it cannot show that a deploy has changed the type.
+        has_same_type = asked is not None and (asked.returns == schema or asked.is_parts is None)
+        value = values.decode(await attempt.load(operation, answer.stored))
+        if has_same_type and values.is_loose_answer(schema, value) and not values.has_own_checks(returns):
+            return value
+        raise
 
 
 async def filled_in(
@@ -397,7 +438,7 @@ async def ask(attempt: Attempt, operation: Operation, text: str, data: Any, retu
             attempt.errors.add(operation, error, "question")
             raise error
         try:
-            value = await _read_value(attempt, operation, outcome.entry.stored, Any if returns is None else returns)
+            value = await _read_answer(attempt, operation, outcome.entry, returns, schema)
         except values.ValueUnfit as wrong:  # a check that its schema cannot express, or other code than asked it
             asked = attempt.status.questions.get(name)
             if asked is None or asked.returns != schema:

@@ -159,7 +159,10 @@ def _warn_of_empty_key() -> None:
 def check_faithful(value: Any, what: str) -> None:
     """Raise ``UnfitValue`` for a model that leaves out a field, or changes it again when it is read."""
     if has_fields(type(value)):
-        encoded(value, what, type(value))
+        try:
+            values.encode_result(value, type(value))  # a loose field does no harm: the reader's annotation decides
+        except values.ValueUnfit as wrong:
+            raise UnfitValue(what, str(wrong)) from None
 
 
 def encoded(value: Any, what: str, wanted: Any = Any) -> bytes:

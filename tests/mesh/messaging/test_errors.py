@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -220,7 +221,7 @@ def test_what_waits_has_a_bound_and_says_so(mesh: Mesh) -> None:
 @pytest.mark.parametrize("call", ALL)
 @pytest.mark.parametrize(
     ("body", "says"),
-    [(object(), "object"), ({1: 2}, "key"), (float("nan"), "NaN"), ("\ud800", "Unicode"), (1 << 64, "64"),
+    [(object(), "object"), ({Path("a"): 1, "a": 2}, "one key"), ("\ud800", "Unicode"), (1 << 64, "64"),
      (bytes(300_000), "262144")],
 )  # fmt: skip
 def test_a_body_that_does_not_travel(mesh: Mesh, call: Call, body: Any, says: str) -> None:

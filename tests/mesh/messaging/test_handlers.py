@@ -107,7 +107,7 @@ def test_what_has_fields_is_sent_wherever_it_stands_and_nothing_else_is_made_up(
     }  # fmt: skip
     endless: list[Any] = []
     endless += [endless, Line("tea")]
-    for wrong in (object(), {1, 2}, {"a": [object()]}, Line, endless, Line(object())):  # type: ignore[arg-type]
+    for wrong in (object(), {object()}, {"a": [object()]}, Line, endless, Line(object())):  # type: ignore[arg-type]
         with pytest.raises(ValueRefused):
             encode_body(wrong)
 

@@ -153,7 +153,7 @@ async def test_names_keys_and_sizes_are_checked_before_anything_is_written() -> 
                 store.update({"a": bytes(UPDATE_BYTES_MAX // 2), "b": bytes(UPDATE_BYTES_MAX // 2)}),
                 "a commit of a store",
             ),
-            (store.put("k", {1: 2}), "keys of a dict must be str"),
+            (store.put("k", {1: object()}), "`object` is not supported"),
         ]
         for call, says in wrong:
             with pytest.raises((ValueError, ValueRefused), match=says):

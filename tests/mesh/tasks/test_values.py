@@ -38,9 +38,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import Meta
 
+from mesh.base.values.packing import DEPTH_MAX
 from mesh.work.agents.parameters import plain, schema_of
 from mesh.work.tasks.values import (
-    DEPTH_MAX,
     ValueUnfit,
     answer_schema,
     check_answer,

@@ -90,7 +90,7 @@ class MeshBackend:
         """Answer a question. If the answer is refused, the next turn still belongs to this task."""
         value = _plain_answer(turn.parts, task.known.questions[asked.text].returns)
         try:
-            await task.answer(value, question=asked.text)  # a late one answers no later question
+            await task.answer(value, question=asked.text, strict=True)  # a late one answers no later question
         except UnknownTask:
             raise
         except Exception as refused:

@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Any, Protocol, cast
 import msgspec
 
 from mesh.base.loggers import escaping_logger
+from mesh.base.values.schema_reader import Schema
 from mesh.core.node import CoreNode
-from mesh.integrations.gateway.base.schemas import Schema, any_result
+from mesh.integrations.gateway.base.schemas import any_result
 from mesh.integrations.gateway.base.task_owners import VIA, Origin, Scope, origin_in
 from mesh.integrations.gateway.base.values import is_raw, to_arguments, with_parts
 from mesh.messaging.content.part import Part
@@ -322,7 +323,7 @@ class NodeAccess:
     async def answer(self, id: str, value: Any, question: str | None = None) -> None:
         task = await self.task(id)
         with self.authorized("task", task.known.task.name):
-            await task.answer(value, self.scope.caller or "", question=question)
+            await task.answer(value, self.scope.caller or "", question=question, strict=True)
 
     async def cancel(self, id: str) -> None:
         task = await self.task(id)

@@ -10,7 +10,15 @@ from typing import Any
 import msgspec
 
 from mesh.base.loggers import escaping_logger
-from mesh.integrations.gateway.base.schemas import Schema, is_untyped, options_of
+from mesh.base.values.schema_reader import (
+    ANY_KIND,
+    Schema,
+    field_options,
+    is_untyped,
+    item_options,
+    kinds_of,
+    options_of,
+)
 from mesh.messaging.content.part import Part
 
 SAFE_MAX = (1 << 53) - 1  # a larger float stands for several integers (RFC 7493, section 2.2)
@@ -64,12 +72,14 @@ def with_integers(value: Any, schema: Schema | None, doubtful: Container[float] 
             case str() if _DIGITS.fullmatch(value) and abs(int(value)) > SAFE_MAX:
                 return int(value) if _kinds(options) & {"integer", "string"} == {"integer"} else value
             case dict():
-                found = {key: read(each, _field(options, key, root), f"{path}.{key}") for key, each in value.items()}
+                found = {
+                    key: read(each, field_options(options, key, root), f"{path}.{key}") for key, each in value.items()
+                }
                 return _with_number_keys(found, options, root)
             case list():
-                is_tuple, items = any("prefixItems" in each for each in options), _item(options, 0, root)
+                is_tuple, items = any("prefixItems" in each for each in options), item_options(options, 0, root)
                 return [
-                    read(each, _item(options, at, root) if is_tuple else items, f"{path}[{at}]")
+                    read(each, item_options(options, at, root) if is_tuple else items, f"{path}[{at}]")
                     for at, each in enumerate(value)
                 ]
             case Part():
@@ -80,16 +90,8 @@ def with_integers(value: Any, schema: Schema | None, doubtful: Container[float] 
 
 
 def _kinds(options: Sequence[Schema]) -> set[str]:
-    """The JSON types that these schemas accept. One without a type counts for all that matter here."""
-    found: set[str] = set()
-    for each in options:
-        if kind := each.get("type"):
-            found.update(kind if isinstance(kind, list) else [kind])
-        elif choices := each.get("enum", [each["const"]] if "const" in each else ()):
-            found.update({int: "integer", float: "number", str: "string"}.get(type(choice), "") for choice in choices)
-        else:
-            found.update(("integer", "number", "string", "array", "object"))
-    return found
+    """The JSON types that these schemas accept. One without a type counts for all."""
+    return {kind for option in options for kind in kinds_of(option) or ANY_KIND}
 
 
 def _with_number_keys(value: dict[Any, Any], options: Sequence[Schema], root: Schema) -> dict[Any, Any]:
@@ -102,20 +104,3 @@ def _with_number_keys(value: dict[Any, Any], options: Sequence[Schema], root: Sc
             found: dict[Any, Any] = msgspec.convert(value, wanted, str_keys=True)
             return found if len(found) == len(value) else value
     return value
-
-
-def _field(options: Sequence[Schema], key: Any, root: Schema) -> list[Schema]:
-    """What the field ``key`` may be. A class that lacks the field would ignore it, and does not count."""
-    found = (
-        each["properties"].get(key, each.get("additionalProperties"))
-        if "properties" in each
-        else each.get("additionalProperties", "object" in _kinds([each]))
-        for each in options
-    )
-    return [option for each in found for option in options_of(each, root)]
-
-
-def _item(options: Sequence[Schema], at: int, root: Schema) -> list[Schema]:
-    lists = (each for each in options if is_untyped(each) or "array" in _kinds([each]))
-    found = ([*each.get("prefixItems", ())[at : at + 1], each.get("items", True)][0] for each in lists)
-    return [option for each in found for option in options_of(each, root)]

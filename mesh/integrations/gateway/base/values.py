@@ -16,7 +16,8 @@ from typing import Any
 import msgspec
 
 from mesh.base.values.plain import plain
-from mesh.integrations.gateway.base.schemas import Schema, is_bytes, is_part, is_untyped, items_of, options_of, takes
+from mesh.base.values.schema_reader import Schema, is_untyped, items_of, options_of, takes
+from mesh.integrations.gateway.base.schemas import is_bytes, is_part
 from mesh.messaging.content.part import Part, is_parts
 from mesh.transport.errors import ValueRefused
 from mesh.work.agents.large_values import pack

@@ -1,0 +1,69 @@
+"""Typed values as the bodies of messages and as private records, which have the bounds of ``transport.codec``.
+
+Every node imports this. The rest of the package is imported by the first value that needs it.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+from mesh.transport.codec import VALUE_BYTES_MAX, check_nesting, decode_extended, encode_value
+from mesh.transport.errors import ValueRefused
+
+
+def encode_typed(value: Any, bytes_max: int = VALUE_BYTES_MAX) -> bytes:
+    """The bytes of a value that ``encode_value`` does not take as it is. Raises ``ValueRefused``.
+
+    They are canonical if its plain form allows that, since 0.3 reads no others.
+    """
+    from mesh.base.values.conversion import Mismatch
+    from mesh.base.values.packing import pack
+    from mesh.base.values.plain import plain
+
+    check_nesting(value)  # first, since a conversion copies a list as often as it is referred to
+    with suppress(Exception):  # the usual case is fast; what went wrong is found and named below
+        return encode_value(plain(value), bytes_max)
+    try:
+        raw = pack(value)
+    except Mismatch as wrong:
+        raise ValueRefused(wrong.rule, wrong.path) from None
+    if len(raw) > bytes_max:
+        raise ValueRefused(f"a value may have at most {bytes_max} bytes, this one has {len(raw)}")
+    decode_extended(raw)  # so that the sender gets the error, and not each receiver
+    return raw
+
+
+def as_type(value: Any, wanted: Any) -> Any:
+    """The plain ``value`` as the type ``wanted``. Raises ``ValueRefused``, whose ``rule`` names the field, and
+    ``TypeError`` for a type that nothing can be checked against."""
+    try:
+        # What msgspec accepts stands, as in every release: it ignores the constraints of pydantic outside of a model.
+        return msgspec.convert(value, wanted)
+    except msgspec.ValidationError as wrong:
+        refusal: Exception = ValueRefused(str(wrong))
+    except TypeError as wrong:
+        refusal = wrong
+
+    from mesh.base.values.conversion import Mismatch
+    from mesh.base.values.converter import converter_of
+
+    converter = converter_of(wanted)
+    if any(form.kind == "unknown" for form in converter.root.below()):  # the converter would let anything pass there
+        raise refusal
+    try:
+        return converter.convert(value)
+    except Mismatch as wrong:
+        raise ValueRefused(str(wrong)) from None
+
+
+def check_type(wanted: Any) -> None:
+    """Raise ``TypeError`` unless values can be checked against ``wanted``."""
+    try:
+        msgspec.json.schema(wanted)
+    except TypeError:
+        from mesh.base.values.converter import schema_of
+
+        schema_of(wanted)

@@ -1,0 +1,28 @@
+"""Reads a value whose annotation is only a hint. Release 0.2 read all results of steps and all answers by this rule.
+
+Its programs and records depend on which values get a type here, so the rule must not learn more types.
+"""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any, get_type_hints
+
+import msgspec
+
+from mesh.base.values.fields import is_model
+
+
+def convert_loosely(value: Any, hint: Any) -> Any:
+    """The plain ``value`` as the type ``hint`` without its constraints, or unchanged if it does not fit that."""
+    try:
+        unconstrained = get_type_hints(SimpleNamespace(__annotations__={"hint": hint}), {})["hint"]
+        return msgspec.convert(value, unconstrained, dec_hook=_build_model)
+    except Exception:  # noqa: BLE001 - validators of the application raise anything
+        return value
+
+
+def _build_model(cls: Any, value: Any) -> Any:
+    if not is_model(cls):
+        raise NotImplementedError
+    return cls.model_validate(value)

@@ -1,0 +1,81 @@
+"""Checks what becomes of a value that is stored and read again."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Any
+
+from mesh.base.values.conversion import Mismatch
+from mesh.base.values.converter import converter_of
+from mesh.base.values.differences import Difference
+from mesh.base.values.fields import fields_of, has_fields, keys_of
+from mesh.base.values.packing import describe
+from mesh.base.values.plain import SCALARS, plain
+
+
+def changes(value: Any, back: Any, wanted: Any) -> Iterable[Difference]:
+    """How ``back``, which was read as ``wanted``, differs from the ``value`` that was stored."""
+    converter = converter_of(wanted)
+    # A dict that becomes a structure may be JSON, whose texts are meant as base64.
+    may_be_json = converter.has_structures and not has_fields(type(value))
+    is_exact = (converter.has_bytes and not may_be_json) or type(value) is bytearray
+    return converter.changes(value, back, is_exact=is_exact) if converter.can_lose or is_exact else ()
+
+
+def refuse_losses(found: Iterable[Difference]) -> None:
+    """Raise ``Mismatch`` for the first of them that drops or changes something."""
+    try:
+        loss = next((change for change in found if change.dropped or change.is_changed), None)
+    except Exception as error:
+        raise Mismatch(f"the value cannot be compared with its stored form ({describe(error)})") from error
+    if loss is not None:
+        raise _explain_loss(loss)
+
+
+def is_damage(change: Difference) -> bool:
+    """Whether an object has lost a field, or a value is another one now.
+
+    It is no damage that an annotation selects keys of a dict, that it gives all fields of an object to another class,
+    or that a value stays plain.
+    """
+    if isinstance(change.given, dict):
+        return change.is_changed
+    fields = fields_of(change.given)
+    if type(change.given) is change.cls or type(change.given) in (*SCALARS, bytearray):
+        return True
+    if fields is not None and has_fields(change.cls):
+        return not fields.keys() <= set(keys_of(change.cls).values())
+    return bool(change.dropped) or change.cls is not type(plain(change.given))
+
+
+def is_copy(back: Any, value: Any) -> bool:
+    """Whether ``value`` has come back equal. This asks for more than no loss: a list is no copy of a tuple."""
+    with suppress(ValueError):  # the comparison of two arrays is neither true nor false
+        if back == value:
+            return True
+    # NaN, and objects of a class without `__eq__`, are not equal to their copies. So parts are compared too.
+    if repr(back) == repr(value):
+        return True
+    if type(back) is not type(value) or type(value) in SCALARS:
+        return False
+    if isinstance(value, list | tuple):
+        return len(back) == len(value) and all(map(is_copy, back, value))
+    if isinstance(value, dict):
+        return back.keys() == value.keys() and all(is_copy(back[key], each) for key, each in value.items())
+    fields = fields_of(value)
+    return is_copy(fields_of(back), fields) if fields else bool(plain(back) == plain(value))
+
+
+def _explain_loss(loss: Difference) -> Mismatch:
+    old, new = type(loss.given).__name__, loss.cls.__name__
+    if loss.dropped:
+        return Mismatch(f"the field `{loss.dropped[0]}` would be lost", loss.path, "declare it, or leave it out")
+    if isinstance(loss.given, str | bytearray) and loss.cls in {str, bytes, bytearray} - {type(loss.given)}:
+        reason = f"a `{old}` would come back as `{new}`, by way of base64"
+        return Mismatch(reason, loss.path, "convert it with `encode()` or `decode()`")
+    if fields_of(loss.given) is not None or (type(loss.given) not in SCALARS and type(loss.given) is not loss.cls):
+        remedy = f"annotate it as `{old}`, or as a union whose members have different fields"
+        return Mismatch(f"a `{old}` would come back as `{new}`", loss.path, remedy)
+    remedy = "its class must not exclude the field, or change it again when it is read"
+    return Mismatch("the field would come back with another value", loss.path, remedy)

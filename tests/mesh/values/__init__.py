@@ -1,0 +1,1 @@
+"""Typed values, through all that carries them."""
