@@ -94,7 +94,7 @@ async def test_its_command_reaches_it_and_its_metric_is_shown(greeting_node, tmp
             return client.ask("status")
 
     async with greeting_node("ann", listen="127.0.0.1:0", discovery=False, data=tmp_path) as node:
-        server = ControlServer(node, tmp_path, leave=lambda: None, errors=(), version="0")
+        server = ControlServer(node, tmp_path, leave=lambda: None, version="0")
         await server.start()
         try:
             done = await asyncio.to_thread(CliRunner().invoke, cli["greet"], ["hi", "--json", "--data", str(tmp_path)])

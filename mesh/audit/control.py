@@ -23,6 +23,7 @@ class ReadLog(ControlStream, frozen=True, tag="audit.read"):
     """
 
     for_clients = True
+    right = "admin"
 
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
         if (log := AuditExtension.of(node).log) is None:
@@ -42,6 +43,7 @@ class CollectHeads(ControlRequest, frozen=True, tag="audit.heads"):
     """What the members hold of the log of the node with the id ``of``, by default of this one."""
 
     for_clients = True
+    right = "admin"
 
     of: Name | None = None
 

@@ -26,7 +26,9 @@ def to_value(error: Exception) -> list[Any]:
     """``error`` as plain values. Its class becomes the nearest one that a client has too."""
     known = (each for each in type(error).__mro__ if each.__module__ in MODULES or each in BUILT_IN)
     kind = next(known, MeshError)
-    return [stored_module(kind), kind.__name__, str(error), {name: _plain(each) for name, each in vars(error).items()}]
+    # The text of a ``KeyError`` is only its key.
+    text = f"not found: {error.args[0]}" if isinstance(error, KeyError) and len(error.args) == 1 else str(error)
+    return [stored_module(kind), kind.__name__, text, {name: _plain(field) for name, field in vars(error).items()}]
 
 
 def from_value(value: list[Any]) -> Exception:

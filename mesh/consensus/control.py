@@ -13,8 +13,9 @@ import msgspec
 from msgspec import Meta
 
 from mesh.consensus.extension import ConsensusExtension
-from mesh.core.control_request import ControlRequest, ControlStream
+from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream
 from mesh.core.node import CoreNode
+from mesh.trust.policy import WRITE_KEYS
 
 if TYPE_CHECKING:
     from mesh.consensus.base.backend import Backend
@@ -44,10 +45,9 @@ class EtcdStatus(ControlRequest, frozen=True, tag="consensus.etcd"):
         return await backend.status(timeout=self.timeout)
 
 
-class ReadKeys(ControlRequest, frozen=True, tag="consensus.read"):
+class ReadKeys(ControlQuery, frozen=True, tag="consensus.read"):
     """See ``Backend.read``."""
 
-    for_clients = True
     start: bytes
     end: bytes
     limit: Annotated[int, Meta(gt=0)]
@@ -72,6 +72,7 @@ class WriteKeys(ControlRequest, frozen=True, tag="consensus.transact"):
     """See ``Backend.transact``. ``is_repeat``: another member may have run it."""
 
     for_clients = True
+    right = WRITE_KEYS
     delays_stop = True
     transaction: bytes
     is_repeat: bool
@@ -89,10 +90,9 @@ class WriteKeys(ControlRequest, frozen=True, tag="consensus.transact"):
         return msgspec.msgpack.encode(await backend.transact(transaction, timeout=self.timeout))
 
 
-class WatchKeys(ControlStream, frozen=True, tag="consensus.watch"):
+class WatchKeys(ControlQuery, ControlStream, frozen=True, tag="consensus.watch"):
     """See ``Backend.watch``."""
 
-    for_clients = True
     start: bytes
     end: bytes
     after: Revision
@@ -112,6 +112,8 @@ class ChangeLease(ControlRequest, frozen=True, tag="consensus.lease"):
     """See the method of ``Backend`` that ``action`` names."""
 
     for_clients = True
+    right = WRITE_KEYS
+    repeatable = True
     action: Literal["grant", "keep_alive", "revoke"]
     lease: Annotated[int, Meta(gt=0)]
     timeout: Positive

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from dataclasses import asdict
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, ClassVar
 
 from mesh.consensus.extension import ConsensusExtension
-from mesh.core.control_request import ControlRequest, Name, Seconds
+from mesh.core.control_request import ControlQuery, ControlRequest, Name, Seconds
 from mesh.core.node import CoreNode
+from mesh.trust.policy import VOTE, Need
+from mesh.trust.statements import Role
 
 if TYPE_CHECKING:
     from mesh.consensus.group.status import Voter
@@ -20,6 +22,7 @@ def _row(voter: Voter) -> dict[str, Any]:
 
 class VotersRequest(ControlRequest, frozen=True, kw_only=True):
     for_clients = True
+    right: ClassVar[Role | Need] = VOTE
     timeout: Seconds = 30.0
 
     async def answer(self, node: CoreNode) -> list[dict[str, Any]]:
@@ -32,7 +35,8 @@ class VotersRequest(ControlRequest, frozen=True, kw_only=True):
 
 
 class ListVoters(VotersRequest, frozen=True, tag="voters.list"):
-    pass
+    right = "reader"
+    repeatable = True
 
 
 class FoundVoters(VotersRequest, frozen=True, tag="voters.found"):
@@ -79,8 +83,7 @@ class RecoverVoters(VotersRequest, frozen=True, tag="voters.recover"):
         await voters.recover(force=self.force, timeout=self.timeout)
 
 
-class VotersStatus(ControlRequest, frozen=True, tag="voters.status"):
-    for_clients = True
+class VotersStatus(ControlQuery, frozen=True, tag="voters.status"):
     timeout: Seconds = 0.5
 
     async def answer(self, node: CoreNode) -> list[dict[str, Any]]:

@@ -1,248 +1,102 @@
-"""The client side of the control socket: connects to the running node, and sends requests.
-
-A unix socket in the data directory, for the owner alone. Each message is four bytes of length and MessagePack; a
-connection carries any number of requests, one after the other:
-
-    request  {"do": NAME, …}              the fields of a ``ControlRequest``
-    answer   {"ok": VALUE}
-             {"error": KIND, "text": …}
-             {"started": true}, {"item": VALUE}*, {"end": true}      a stream; closing the connection ends it
-
-The answer to "leave" is followed by {"stopping": true} each second. The connection ends when the node has stopped.
-"""
+"""Finds the node on this machine that a command means, and asks it without an event loop."""
 
 from __future__ import annotations
 
-import errno
-import os
-import re
 import select
-import socket
-import struct
-from collections.abc import Callable, Iterable, Iterator
-from contextlib import ExitStack, suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
-from types import TracebackType
-from typing import TYPE_CHECKING, Any
+from typing import Any, Self
 
-import msgpack
-
-from mesh.base.version import own_version
 from mesh.control import data_directories
-from mesh.control.errors import ConnectionLost, ControlError, NoNode, Refused, Unanswered, UnknownRequest
+from mesh.control.errors import ConnectionLost, ControlError, NoNode, Unanswered
+from mesh.control.session import Channel
+from mesh.control.socket_session import SocketSession
 
-if TYPE_CHECKING:
-    from typing import Self
-
-REQUEST_BYTES_MAX = 5 << 20  # above the 4 MiB that the arguments of a call may have
-ANSWER_BYTES_MAX = 256 << 20  # a whole space, dumped
-LENGTH = struct.Struct(">I")
-READS = frozenset((
-    "status", "members", "explain", "invite", "get", "keys", "text", "dump", "digest", "dead-letters",
-    "pending-letters", "agents", "pools", "explain-call", "task-list", "task-show", "trust.statements",
-))  # fmt: skip
-"""Read-only requests. They are retried on a new connection if the first one ended before the answer."""
 MEET_LOOKS, MEET_LOOK_S = 10, 0.1  # nodes that have just started need a moment to find each other
 ANSWER_WAIT_S = 30.0  # enough for a busy node; after it, the command reports that the node hangs
 # The node itself waits for members first: 10 s after its start, 10 s for a command, and up to three times 15 s for a
 # new task. Its error names the members that are missing, so it has to come first.
 TASK_WAIT_S = 120.0
 
-
-# How a node of any version refuses a request, or a choice in one, that it does not know. The words are msgspec's.
-_UNKNOWN = re.compile(r"Invalid (?:enum )?value ('.*') - at `\$\.(\w+)`")
-_REMEDY_UNKNOWN_OUTCOME = (
-    "the command may or may not have taken effect; check the node's output, and restart it with gossamer up"
-)
-
-
-def pack(message: Any, bytes_max: int) -> bytes:
-    """Encode one message for the socket. Raises ``ControlError`` if it is not MessagePack, or is too large."""
-    try:
-        body: bytes = msgpack.packb(message, use_bin_type=True)
-    except (TypeError, ValueError, OverflowError) as wrong:
-        raise ControlError(f"this value cannot be sent: {wrong}", "use JSON with integers of at most 64 bits") from None
-    if len(body) > bytes_max:
-        raise ControlError(f"too large: {len(body)} bytes, the maximum is {bytes_max}")
-    return LENGTH.pack(len(body)) + body
-
-
-def unpack(body: bytes) -> Any:
-    """Decode the message in ``body``. Raises ``Unanswered`` if it is invalid."""
-    try:
-        with suppress(TypeError):  # a key is an array: the values of tasks may have tuples as keys
-            return msgpack.unpackb(body, raw=False, strict_map_key=False)
-        return msgpack.unpackb(body, raw=False, strict_map_key=False, object_pairs_hook=_with_tuple_keys)
-    except (ValueError, TypeError, RecursionError) as wrong:
-        raise Unanswered(f"cannot read the node's answer ({wrong})", "check whether it has another version") from None
-
-
-def _with_tuple_keys(pairs: Iterable[tuple[Any, Any]]) -> dict[Any, Any]:
-    return {_hashable(key): value for key, value in pairs}
-
-
-def _hashable(key: Any) -> Any:
-    return tuple(map(_hashable, key)) if isinstance(key, list) else key
-
-
-def result(answer: Any) -> Any:
-    """Return the value of an answer. Raises ``Refused`` if the node answered with an error."""
-    match answer:
-        case {"ok": value}:
-            return value
-        case {"error": str(kind), "text": str(text)}:
-            raise Refused(kind, text)
-        case _:
-            raise Unanswered(
-                "the node sent an answer that this version cannot read", "check whether it has another version"
-            )
-
-
-def unknown_to_node(answer: Any) -> str | None:
-    """The part of a request that the node does not know, if that is why ``answer`` refuses it."""
-    match answer:
-        case {"error": "Malformed", "text": str(text)} if found := _UNKNOWN.search(text):
-            return f"the request {found[1]}" if found[2] == "do" else f"the value {found[1]} for {found[2]}"
-        case _:
-            return None
+END = object()  # of a stream
 
 
 class Client:
-    """A blocking connection to the node with this data directory. Use it in commands, not on an event loop.
+    """Asks the node with this data directory, and blocks. Raises ``NoNode`` if no node listens there.
 
-    Raises ``NoNode`` if no node listens there.
+    Each request uses its own connection. None is repeated, since there is no other node to take it.
+    ``timeout`` limits the wait for the start of a stream.
     """
 
     def __init__(self, data: Path, *, timeout: float = ANSWER_WAIT_S) -> None:
         self.data: Path | None = data
         self._data = data
-        self._socket = self._connected()
-        self._socket.settimeout(timeout)
-
-    def _connected(self) -> socket.socket:
-        new = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        try:
-            new.connect(os.fspath(data_directories.socket_of(self._data)))  # waits while the node's backlog is full
-        except OSError as failed:
-            new.close()
-            if failed.errno == errno.EACCES:
-                raise NoNode(f"{self.data}: belongs to another user", "use that user's account") from None
-            raise NoNode(f"no node runs with the data directory {self.data}", "start one: gossamer up") from None
-        return new
+        self._timeout = timeout
+        self._streams = ExitStack()
+        # A node that is too busy to accept is running all the same.
+        with closing(SocketSession(data, timeout)) as probe, suppress(Unanswered):
+            probe.connect()
 
     def ask(self, do: str, /, *, wait: float = ANSWER_WAIT_S, **fields: Any) -> Any:
-        """Send a request, and wait up to ``wait`` seconds for its answer. Raises ``Refused`` and ``Unanswered``.
-
-        A read-only request is retried once if the connection ends before its answer. Other requests are never retried,
-        since they may have taken effect.
-        """
-        try:
-            return self._ask_once(do, fields, wait)
-        except ConnectionLost as first:
-            if do not in READS:
-                raise
-            try:
-                again = self._connected()
-            except NoNode:
-                raise first from None
-        self._socket.close()
-        self._socket = again
-        return self._ask_once(do, fields, wait)
-
-    def _ask_once(self, do: str, fields: dict[str, Any], wait: float) -> Any:
-        self._socket.settimeout(wait)
-        self._send({"do": do, **fields})
-        return self._result(self._receive())
-
-    def _result(self, answer: Any) -> Any:
-        if what := unknown_to_node(answer):
-            raise UnknownRequest(what, self._version(), own_version())
-        return result(answer)
-
-    def _version(self) -> str | None:
-        """The version of gossamer that the node runs, if it reports one."""
-        with suppress(ControlError):
-            self._send({"do": "status"})
-            match self._receive():
-                case {"ok": {"version": str(version)}}:
-                    return version
-        return None
+        """Send a request, and wait up to ``wait`` seconds for its answer. Raises ``Refused`` and ``Unanswered``."""
+        with closing(SocketSession(self._data, wait)) as session:
+            return _run(_request(session, do, fields).answer())
 
     def stream(self, do: str, /, **fields: Any) -> Iterator[Any]:
-        """Request a stream, and return once it has started. Its items have no time limit."""
-        self._send({"do": do, **fields})
-        first = self._receive()
-        if not (isinstance(first, dict) and first.get("started")):
-            self._result(first)
-        self._socket.settimeout(None)
-        return self._items()
+        """Request a stream at once. Its items have no time limit."""
+        session = self._streams.enter_context(closing(SocketSession(self._data, self._timeout)))
+        channel = _request(session, do, fields)
+        session.socket.settimeout(None)
+        return _items(channel)
 
-    def _items(self) -> Iterator[Any]:
-        while True:
+    def leave(self) -> None:
+        """Stop the node, and return when it has stopped."""
+        with closing(SocketSession(self._data, self._timeout)) as session:
+            heartbeats = _request(session, "leave", {})
+            _run(anext(heartbeats))
             try:
-                message = self._receive()
-            except ConnectionLost:
-                raise ControlError("the node was stopped", "start it again: gossamer up") from None
-            match message:
-                case {"item": item}:
-                    yield item
-                case {"end": _}:
-                    return
-                case other:
-                    result(other)
-
-    def _send(self, message: Any) -> None:
-        try:
-            self._socket.sendall(pack(message, REQUEST_BYTES_MAX))
-        except OSError as failed:
-            # an overloaded node answers before it reads, and that answer may still be readable
-            if not isinstance(failed, BrokenPipeError | ConnectionResetError):
-                raise Unanswered(f"the node does not listen ({failed})", "try gossamer doctor") from None
-
-    def _receive(self) -> Any:
-        size = LENGTH.unpack(self._exactly(LENGTH.size))[0]
-        if size > ANSWER_BYTES_MAX:
-            raise Unanswered("the node's answer is too large", "check whether it has another version")
-        return unpack(self._exactly(size))
-
-    def _exactly(self, count: int) -> bytes:
-        parts = bytearray()
-        while len(parts) < count:
-            try:
-                part = self._socket.recv(min(count - len(parts), 1 << 20))
-            except TimeoutError:
-                raise Unanswered("the node does not answer", "it may hang or be overloaded; try again") from None
-            except OSError as failed:
-                raise ConnectionLost(
-                    f"the node stopped before it answered ({failed.strerror})", _REMEDY_UNKNOWN_OUTCOME
-                ) from None
-            if not part:
-                raise ConnectionLost("the node stopped before it answered", _REMEDY_UNKNOWN_OUTCOME)
-            parts += part
-        return bytes(parts)
-
-    def wait_closed(self, wait: float = ANSWER_WAIT_S) -> None:
-        """Return when the node has left, and closed the connection. It may be silent for ``wait`` seconds."""
-        self._socket.settimeout(wait)
-        try:
-            while self._socket.recv(1 << 16):
-                pass
-        except TimeoutError:
-            raise Unanswered("the node has not stopped yet", "it may hang or be overloaded; check its output") from None
-        except OSError:
-            pass  # a reset also ends the connection
+                with suppress(ConnectionLost):
+                    while True:
+                        _run(anext(heartbeats))
+            except Unanswered:
+                remedy = "it may hang or be overloaded; check its output"
+                raise Unanswered("the node has not stopped yet", remedy) from None
 
     def close(self) -> None:
-        """Close the connection, which also ends a stream."""
-        self._socket.close()
+        """End its streams."""
+        self._streams.close()
 
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *error: object) -> None:
         self.close()
+
+
+def _request(session: SocketSession, do: str, fields: dict[str, Any]) -> Channel:
+    try:
+        channel: Channel = _run(session.request(do, fields))
+    except NoNode:  # it was there when the command began, so earlier requests may have had an effect
+        raise ConnectionLost("the node was stopped", "start it again: gossamer up") from None
+    return channel
+
+
+def _items(channel: Channel) -> Iterator[Any]:
+    try:
+        while (item := _run(anext(channel, END))) is not END:
+            yield item
+    except ConnectionLost:
+        raise ControlError("the node was stopped", "start it again: gossamer up") from None
+
+
+def _run(work: Awaitable[Any]) -> Any:
+    """The result of a coroutine of a ``SocketSession``."""
+    try:
+        next(work.__await__())
+    except StopIteration as done:
+        return done.value
+    raise AssertionError("a blocking session never suspends")
 
 
 def running(mesh: str | None = None) -> list[dict[str, Any]]:
@@ -279,9 +133,9 @@ def connect(
     ``warn`` receives a text and a remedy if the chosen node is revoked.
     """
     client = _choose(node, mesh, is_any=is_any)
-    if warn is not None and client.data is not None:
-        with suppress(ControlError), Client(client.data) as other:  # a late answer must not reach ``client``
-            if (status := other.ask("status", wait=5.0)).get("revoked"):
+    if warn is not None:
+        with suppress(ControlError):
+            if (status := client.ask("status", wait=5.0)).get("revoked"):
                 warn(f"{status['name']} was revoked, so its data is out of date", "use another node of the mesh")
     return client
 
@@ -313,13 +167,11 @@ def _choose(node: Path | None, mesh: str | None, *, is_any: bool) -> Client:
 
 def _any(found: list[dict[str, Any]]) -> Client:
     """Nodes of a mesh with one name may still be apart, such as those with different secrets."""
-    with ExitStack() as closing:
-        client = closing.enter_context(Client(Path(found[0]["data"])))
-        for _ in range(MEET_LOOKS):
-            if {each["id"] for each in found} <= {each["id"] for each in client.ask("members", wait=5.0)}:
-                closing.pop_all()
-                return client
-            select.select([], [], [], MEET_LOOK_S)
+    client = Client(Path(found[0]["data"]))
+    for _ in range(MEET_LOOKS):
+        if {status["id"] for status in found} <= {member["id"] for member in client.ask("members", wait=5.0)}:
+            return client
+        select.select([], [], [], MEET_LOOK_S)
     return _only(found)
 
 

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 COMMANDS = {  # replacements for the Python calls that a node's errors name: the reader here has a shell
     "`node.agents()`": "`gossamer agents`",
-    "`node.dead_letters()`": "`gossamer dead-letters`",
-    "`node.discard_letters()`": "`gossamer pending-letters discard`",
+    "`node.dead_letters()`": "gossamer dead-letters",
+    "`node.discard_letters()`": "gossamer pending-letters discard",
     "`node.drop_space()`": "`gossamer drop-space`",
-    "`node.members()`": "`gossamer members`",
-    "`node.retire()`": "`gossamer retire`",
+    "`node.members()`": "gossamer members",
+    "`node.retire()`": "gossamer retire",
     "`node.tasks()`": "`gossamer task list`",
 }
 
@@ -44,22 +46,32 @@ class Refused(ControlError):
         super().__init__(text)
         self.kind = kind
 
+    @staticmethod
+    def of(value: list[Any]) -> Refused:
+        """For an error as ``error_values`` sends it. A command needs no class for it, and so need not import one."""
+        _, kind, text, _ = value
+        if kind == "NoSuchRequest":
+            return UnknownRequest(text)
+        return Refused(kind, " ".join(text.split()) or kind)
+
 
 class UnknownRequest(Refused):
-    """The node runs another version, which does not know ``what``. Nothing was done. ``theirs``: None if unknown."""
+    """The node does not know the request, as after an upgrade. Nothing was done."""
 
-    def __init__(self, what: str, theirs: str | None, ours: str) -> None:
-        if theirs == ours:
-            versions = f"it and this command are different builds of gossamer {ours}"
-        else:
-            versions = f"it runs {f'gossamer {theirs}' if theirs else 'another version'}, and this command is {ours}"
-        super().__init__("UnknownRequest", f"the running node does not know {what}: {versions}")
-        self.remedy = "restart the node with this gossamer, or use the gossamer that started it"
+    def __init__(self, text: str) -> None:
+        from mesh.base.version import own_version
+
+        super().__init__("UnknownRequest", text)
+        self.remedy = f"restart the node with this gossamer ({own_version()}), or use the gossamer that started it"
 
 
 class Unanswered(ControlError):
     """The connection ended, or no answer came in time. The request may or may not have taken effect."""
 
+    @staticmethod
+    def in_time() -> Unanswered:
+        return Unanswered("the node does not answer", "it may hang or be overloaded; try again")
+
 
 class ConnectionLost(Unanswered):
-    """The connection ended before the answer. A read-only request can be retried."""
+    """The connection ended before the answer."""

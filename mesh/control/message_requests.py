@@ -62,6 +62,7 @@ class Subscribe(ControlStream, frozen=True, tag="subscribe"):
     """Messages on topics from now on: a stream, in which ``{"dropped": n}`` counts what did not arrive."""
 
     for_clients = True
+    right = "reader"  # the topic of each message is checked
 
     pattern: Name
 

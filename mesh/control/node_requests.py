@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import AsyncGenerator, Callable, Mapping
 from pathlib import Path
 from typing import Annotated, Any
 
 from msgspec import Meta
 
-from mesh.core.control_request import ControlRequest, Name, NotSo, member
+from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, Name, NotSo, member
 from mesh.core.diagnosis import Finding, diagnose
 from mesh.core.extension import Extension
 from mesh.core.node import CoreNode
@@ -18,6 +19,7 @@ from mesh.integrations.connections.extension import AdaptersExtension
 from mesh.protocol.facts import ClockAhead, Fact, PeerMisbehaved, PeerRefused
 from mesh.transport.identity import NodeId
 
+STOPPING_S = 1.0  # between heartbeats to a `leave` that waits, so that its timeout does not run out
 NOTICED_MAX = 64  # past events that are kept for `gossamer doctor`; the oldest is dropped
 
 
@@ -29,6 +31,7 @@ class Process(Extension):
 
     def __init__(self) -> None:
         self.data, self.version, self.chaos = Path(), "", False
+        self.leave: Callable[[], None] = lambda: None
         self.invitation: Mapping[str, Any] = {}
         self.noticed: deque[dict[str, Any]] = deque(maxlen=NOTICED_MAX)
 
@@ -65,10 +68,8 @@ async def diagnosis(node: CoreNode) -> list[Finding]:
     return diagnose(await Status().answer(node), await Members().answer(node), await Explain().answer(node))
 
 
-class Status(ControlRequest, frozen=True, tag="status"):
+class Status(ControlQuery, frozen=True, tag="status"):
     """The identity and state of the node."""
-
-    for_clients = True
 
     async def answer(self, node: CoreNode) -> Any:
         process, members = Process.of(node), node.members()
@@ -84,20 +85,16 @@ class Status(ControlRequest, frozen=True, tag="status"):
         }  # fmt: skip
 
 
-class Members(ControlRequest, frozen=True, tag="members"):
+class Members(ControlQuery, frozen=True, tag="members"):
     """All members that the node knows, itself included."""
-
-    for_clients = True
 
     async def answer(self, node: CoreNode) -> Any:
         trust = Process.of(node).context.trust
         return [each.as_dict() | (trust.describe(each.id) if trust else {}) for each in node.members()]
 
 
-class Explain(ControlRequest, frozen=True, tag="explain"):
+class Explain(ControlQuery, frozen=True, tag="explain"):
     """Why the node did or did not reach each peer."""
-
-    for_clients = True
 
     async def answer(self, node: CoreNode) -> Any:
         return [*node.explain(), *Process.of(node).noticed]
@@ -128,11 +125,14 @@ class Admission(ControlRequest, frozen=True, tag="admission"):
         return {"mesh": keys, "addresses": list(node.addresses), **invited}
 
 
-class Leave(ControlRequest, frozen=True, tag="leave"):
-    """Leave the mesh, then end the process."""
+class Leave(ControlStream, frozen=True, tag="leave"):
+    """Leave the mesh, then end the process. Its items are heartbeats; the connection ends when the node has stopped."""
 
-    async def answer(self, node: CoreNode) -> Any:
-        return True  # the server does the rest
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+        Process.of(node).leave()
+        while True:
+            yield True
+            await asyncio.sleep(STOPPING_S)
 
 
 class Retire(ControlRequest, frozen=True, tag="retire"):

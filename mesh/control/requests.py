@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Iterator
-from functools import cache, reduce
+from functools import cache
 from importlib import import_module
-from operator import or_
-from typing import Any, Literal, get_args, get_origin
+from typing import Any, Literal, TypeVar, get_args, get_origin
 
 import msgspec
 
-from mesh.core.control_request import ControlRequest
+from mesh.base.version import own_version
+from mesh.control import legacy
+from mesh.control.session import unpack
+from mesh.core.control_request import ControlRequest, NoSuchRequest
+
+S = TypeVar("S", bound=msgspec.Struct)
 
 CORE = (
     "mesh.control.node_requests",
@@ -20,10 +23,21 @@ CORE = (
     "mesh.control.trust_requests",
 )
 
-_WRONG_CHOICE = re.compile(r"Invalid enum value (.*) - at `\$\.(\w+)`")
+
+class Head(msgspec.Struct):
+    """What every request has. ``acting_for``: the caller for whom the page sends it to the control socket."""
+
+    do: str
+    acting_for: str = ""
+
+    @staticmethod
+    def of(raw: bytes) -> Head:
+        """Raises ``ValueError``."""
+        return decode_as(raw, Head)
 
 
-def requests_in(modules: Iterable[str]) -> dict[str, type[ControlRequest]]:
+@cache
+def requests_in(modules: tuple[str, ...]) -> dict[str, type[ControlRequest]]:
     """The requests that these modules define, by name."""
     return {
         str(each.__struct_config__.tag): each
@@ -35,33 +49,37 @@ def requests_in(modules: Iterable[str]) -> dict[str, type[ControlRequest]]:
 
 
 def decode(raw: bytes, modules: tuple[str, ...]) -> ControlRequest:
-    """The request in ``raw``, of the core or of ``modules``. Raises ``msgspec.MsgspecError`` if it is invalid."""
+    """The request in ``raw``, of the core or of ``modules``. Raises ``NoSuchRequest``, and ``ValueError``."""
+    tag = Head.of(raw).do
+    if tag in legacy.NAMES:
+        return decode(legacy.upgrade_request(raw), modules)
+    kind = requests_in((*CORE, *modules)).get(tag)
+    if kind is None:
+        raise NoSuchRequest(f"the running node (gossamer {own_version()}) does not know the request {tag!r:.80}")
     try:
-        return _decoder(modules).decode(raw)
-    except msgspec.ValidationError as wrong:
-        if found := _WRONG_CHOICE.fullmatch(str(wrong)):
-            request = requests_in((*CORE, *modules))[msgspec.msgpack.decode(raw, type=_Named).do]
-            types = [each.type for each in msgspec.structs.fields(request) if each.encode_name == found[2]]
-            if choices := ", ".join(_choices(types)):
-                raise msgspec.ValidationError(f"{found[2]} is one of {choices}, not {found[1]:.80}") from None
+        return decode_as(raw, kind)
+    except ValueError:
+        _check_choices(kind, unpack(raw))  # msgspec's error does not list them
         raise
 
 
-def caller_in(raw: bytes) -> str:
-    """For whom the page sends this request to the control socket, or ""."""
-    return msgspec.msgpack.decode(raw, type=_Named).acting_for
+def decode_as(raw: bytes, kind: type[S]) -> S:
+    """Raises ``ValueError``."""
+    try:
+        return msgspec.msgpack.decode(raw, type=kind)
+    except (msgspec.MsgspecError, RecursionError, ValueError) as wrong:
+        raise ValueError(f"the request is not valid: {wrong}") from None
 
 
-class _Named(msgspec.Struct):
-    do: str
-    acting_for: str = ""
+def _check_choices(kind: type[ControlRequest], given: dict[str, Any]) -> None:
+    for field in msgspec.structs.fields(kind):
+        choices = [*_choices([field.type])]
+        value = given.get(field.name)
+        if choices and value not in (None, *choices):
+            wrong = f"{field.name} is one of {', '.join(choices)}, not {value!r:.80}"
+            raise ValueError(f"the request is not valid: {wrong}")
 
 
 def _choices(types: Iterable[Any]) -> Iterator[str]:
     for each in types:
         yield from map(str, get_args(each)) if get_origin(each) is Literal else _choices(get_args(each))
-
-
-@cache
-def _decoder(modules: tuple[str, ...]) -> msgspec.msgpack.Decoder[ControlRequest]:
-    return msgspec.msgpack.Decoder(reduce(or_, requests_in((*CORE, *modules)).values()))

@@ -8,9 +8,10 @@ from typing import Annotated, Any, Literal, TypeAlias
 from msgspec import Meta
 
 from crdt import TypeClash
-from mesh.core.control_request import ControlRequest, ControlStream, Name, NotSo, Seconds
+from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, Name, NotSo, Seconds
 from mesh.core.node import CoreNode
 from mesh.state.space import Space
+from mesh.trust.policy import Need, space_need
 
 Key: TypeAlias = Annotated[str, Meta(max_length=512)]
 Amount: TypeAlias = Annotated[int, Meta(ge=-(1 << 62), le=1 << 62)]
@@ -20,13 +21,19 @@ KEYS_MAX = 1000  # for shell completion
 _NOTHING = object()  # not a value: None is one
 
 
-class Get(ControlRequest, frozen=True, tag="get"):
+class SpaceQuery(ControlQuery, frozen=True, kw_only=True):
+    """The base class of the requests that read one space."""
+
+    space: Name = "main"
+
+    async def need(self, node: CoreNode) -> Need:
+        return space_need(self.space, "read")
+
+
+class Get(SpaceQuery, frozen=True, tag="get"):
     """The value under ``key``."""
 
-    for_clients = True
-
     key: Key
-    space: Name = "main"
 
     async def answer(self, node: CoreNode) -> Any:
         async with node._borrow(self.space) as space:
@@ -36,63 +43,48 @@ class Get(ControlRequest, frozen=True, tag="get"):
             return value
 
 
-class Keys(ControlRequest, frozen=True, tag="keys"):
+class Keys(SpaceQuery, frozen=True, tag="keys"):
     """The keys of a space that begin with ``prefix``, at most a thousand, for shell completion."""
 
-    for_clients = True
-
     prefix: Annotated[str, Meta(max_length=512)] = ""
-    space: Name = "main"
 
     async def answer(self, node: CoreNode) -> Any:
         async with node._borrow(self.space) as space:
             return sorted(key for key in space.live_keys() if key.startswith(self.prefix))[:KEYS_MAX]
 
 
-class Text(ControlRequest, frozen=True, tag="text"):
+class Text(SpaceQuery, frozen=True, tag="text"):
     """The text under ``key``, "" if nothing is there."""
 
-    for_clients = True
-
     key: Key
-    space: Name = "main"
 
     async def answer(self, node: CoreNode) -> Any:
         async with node._borrow(self.space) as space:
             return space.text(self.key).value
 
 
-class Dump(ControlRequest, frozen=True, tag="dump"):
+class Dump(SpaceQuery, frozen=True, tag="dump"):
     """All of a space: value, clock and digest."""
-
-    for_clients = True
-
-    space: Name = "main"
 
     async def answer(self, node: CoreNode) -> Any:
         async with node._borrow(self.space) as space:
             return {"space": self.space, "clock": dict(space.clock), "digest": space.digest(), "value": space.value}
 
 
-class Digest(ControlRequest, frozen=True, tag="digest"):
+class Digest(SpaceQuery, frozen=True, tag="digest"):
     """The digest of a space."""
-
-    for_clients = True
-
-    space: Name = "main"
 
     async def answer(self, node: CoreNode) -> Any:
         async with node._borrow(self.space) as space:
             return space.digest()
 
 
-class Watch(ControlStream, frozen=True, tag="watch"):
+class Watch(SpaceQuery, ControlStream, frozen=True, tag="watch"):
     """Changes from now on: a stream."""
 
-    for_clients = True
+    repeatable = False  # it would miss the changes in between
 
     key: Key | None = None
-    space: Name = "main"
 
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
         async with node._borrow(self.space) as space:

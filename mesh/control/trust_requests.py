@@ -10,7 +10,7 @@ from mesh.base.errors import StorageFault
 from mesh.control.extension import ClientsExtension
 from mesh.control.node_requests import Process
 from mesh.core.admission import Admission
-from mesh.core.control_request import ControlRequest, NotSo
+from mesh.core.control_request import ControlQuery, ControlRequest, NotSo
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
 from mesh.transport.identity import NodeId
@@ -26,10 +26,8 @@ def _admission(node: CoreNode) -> Admission:
     return admission
 
 
-class Statements(ControlRequest, frozen=True, tag="trust.statements"):
+class Statements(ControlQuery, frozen=True, tag="trust.statements"):
     """All statements that the node holds, the charter first, and the unreachable members, which may hold others."""
-
-    for_clients = True
 
     async def answer(self, node: CoreNode) -> Any:
         trust, context = _admission(node).trust, Process.of(node).context
@@ -58,6 +56,7 @@ class Cut(ControlRequest, frozen=True, tag="trust.cut"):
     """
 
     for_clients = True
+    right = "reader"
 
     keys: list[KEY] | None = None
     namespace: str | None = None
@@ -78,6 +77,7 @@ class Publish(ControlRequest, frozen=True, tag="trust.publish"):
     With the ``notice`` of their cut, they are refused if that is too old."""
 
     for_clients = True
+    right = "reader"  # each statement carries the signature that authorizes it
 
     statements: Annotated[list[bytes], Meta(max_length=STATEMENTS_MAX)]
     notice: bytes = b""

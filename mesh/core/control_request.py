@@ -12,6 +12,7 @@ from msgspec import Meta
 from mesh.core.node import CoreNode
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import Need
+from mesh.trust.statements import Role
 
 Name: TypeAlias = Annotated[str, Meta(min_length=1, max_length=256)]
 Priority: TypeAlias = Literal["high", "normal", "low"]
@@ -22,23 +23,44 @@ class NotSo(Exception):
     """The request is well formed, but this node cannot fulfil it."""
 
 
+class NoSuchRequest(ValueError):
+    """This node has no request with that tag."""
+
+
 class ControlRequest(msgspec.Struct, frozen=True, tag_field="do", kw_only=True):
     """A request with one answer. Its ``tag`` is its name on the wire; a class without one is a base class.
 
-    ``for_clients``: a client on another machine may ask it too. It must not use this machine's files, or write under
-    this node's key. ``delays_stop``: a node that stops lets it finish, since a client cannot repeat it elsewhere.
+    Each request declares what is allowed. By default nothing is:
+
+    - ``for_clients``: a client on another machine may ask it. It must not use this machine's files, or write under
+      this node's key.
+    - ``right``: what a client or a caller of the page needs. Override ``need`` if that depends on the fields.
+    - ``repeatable``: if its member fails, a client may send it unchanged to another one. A stream starts again.
+    - ``delays_stop``: a node that stops lets it finish.
     """
 
     for_clients: ClassVar[bool] = False
+    right: ClassVar[Role | Need] = "admin"
+    repeatable: ClassVar[bool] = False
     delays_stop: ClassVar[bool] = False
 
-    async def need(self, node: CoreNode) -> Need | None:
-        """The right that a client needs for it, if that depends on its fields. See ``control/authorization.py``."""
-        return None
+    async def need(self, node: CoreNode) -> Need:
+        """The right that the caller needs."""
+        if isinstance(self.right, Need):
+            return self.right
+        return Need(None, f"send the request {self.__struct_config__.tag!r}", role=self.right)
 
     async def answer(self, node: CoreNode) -> Any:
         """The answer, as plain values. Raises the node's errors, and ``NotSo``."""
         raise NotImplementedError
+
+
+class ControlQuery(ControlRequest, frozen=True):
+    """A request that changes nothing, and that any reader may send to any member."""
+
+    for_clients = True
+    right = "reader"
+    repeatable = True
 
 
 class ControlStream(ControlRequest, frozen=True):

@@ -418,16 +418,6 @@ def test_a_wait_and_the_commands_outlive_their_member(nodes: Nodes, program: str
     assert wrong.returncode == 3 and "another mesh" in wrong.stderr
 
 
-def test_a_client_may_ask_only_what_leaves_the_machine_and_the_key_of_its_member_alone() -> None:
-    from mesh.control import requests
-    from mesh.core.extension import Extension
-
-    kinds = requests.requests_in((*requests.CORE, *Extension.control_of(Node())))
-    local = {name for name, each in kinds.items() if not each.for_clients}
-    assert local >= {"admission", "invite", "leave", "blob-put", "put", "send", "request", "publish", "retire", "cut"}
-    assert not local & {"call", "task-submit", "agents", "members"}
-
-
 def test_clients_remember_the_members_and_free_what_they_held() -> None:
     local = {"listen": "127.0.0.1:0", "discovery": False}
     with Node("ann", **local) as ann, Node("ben", bootstrap=ann.addresses, **local) as ben:

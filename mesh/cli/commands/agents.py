@@ -194,8 +194,7 @@ def call(
             if refused.kind != "BodyInvalid" or arguments.or_text is None:
                 raise
             # A function of `agent.on` lists no schema. It has not run, and may take the word as a text.
-            with client_of(data, mesh) as again:  # a stream ends its connection
-                send(again, arguments.or_text)
+            send(client, arguments.or_text)
 
 
 def _is_chosen(client: Any, data: Path | None) -> bool:

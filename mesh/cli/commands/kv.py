@@ -38,7 +38,7 @@ def _subcommand(name: str) -> Callable[[F], click.Command]:
 
 @contextmanager
 def _keys(store: str, timeout: float, data: Path | None, mesh: str | None) -> Iterator[Any]:
-    from mesh.cli.commands.own_client import own_client
+    from mesh.cli.input.own_client import own_client
 
     with own_client(data, mesh) as client, client as blocking:
         yield blocking.kv(store, timeout=timeout)

@@ -73,7 +73,7 @@ def _holding(kind: str, ttl_s: float, first: str) -> click.Command:
         import asyncio
         from functools import partial
 
-        from mesh.cli.commands.own_client import own_client
+        from mesh.cli.input.own_client import own_client
         from mesh.cli.process.held_command import HeldCommand
         from mesh.consensus.base.errors import LockTimeout
 

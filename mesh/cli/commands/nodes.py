@@ -131,8 +131,7 @@ def leave(data: Path | None, mesh: str | None, as_json: bool) -> None:
     The command returns when the node has stopped: its running steps have finished, and its tasks are handed over.
     """
     with client_of(data, mesh) as client:
-        client.ask("leave")
-        client.wait_closed()
+        client.leave()
     Output(json=as_json).value(True, "left")
 
 

@@ -37,17 +37,18 @@ gossamer = Group(
         "sim": Lazy("sim.tools.cli", "group", "Run the same nodes in a simulated world that obeys a seed."),
     },
     sections={
-        "A node": ("up", "leave", "retire", "id", "secret"),
-        "Trust": ("admin", "invite", "revoke", "grant", "namespace", "audit"),
-        "What it sees": ("members", "status", "doctor", "web"),
-        "Shared state": (
-            "get", "put", "incr", "decr", "add", "remove", "edit", "delete", "dump", "digest", "watch", "drop-space"
+        "Start here": ("demo", "up", "run", "members", "status", "web", "doctor", "leave"),
+        "Agents and tasks": ("agents", "call", "task", "top", "history", "trace", "pool"),
+        "Shared state and files": (
+            "get", "put", "incr", "decr", "add", "remove", "edit", "delete", "watch", "dump", "digest", "drop-space",
+            "blob",
         ),
-        "Messages": ("send", "request", "publish", "subscribe", "pending-letters", "dead-letters", "bridge"),
-        "Consensus": ("voters", "lock", "leader", "kv"),
-        "Files": ("blob",),
-        "Agents": ("run", "agents", "pool", "call", "task", "history", "trace", "top", "drain", "gateway", "mcp"),
-        "Try it": ("demo", "sim", "bench", "completion"),
+        "Messages": ("send", "request", "publish", "subscribe", "pending-letters", "dead-letters"),
+        "Locks and consensus": ("voters", "lock", "leader", "kv"),
+        "Other systems": ("mcp", "gateway", "bridge"),
+        "Access": ("secret", "admin", "invite", "revoke", "grant", "namespace", "audit"),
+        "Maintenance": ("drain", "retire", "id"),
+        "Tools": ("sim", "bench", "completion"),
     },
 )  # fmt: skip
 

@@ -76,7 +76,7 @@ def submit(
         expected = (chosen if chosen.has(name) else offers).expected(name, version)
         arguments = given.as_arguments(expected, f"the task {name!r}")
         found = _ask(
-            client, "task-submit-2" if later or agent else "task-submit", name=name, arguments=arguments.value, key=key,
+            client, "task-submit", name=name, arguments=arguments.value, key=key,
             priority=priority, ttl=ttl, version=version, namespace=namespace, agent=agent, **later,
         )  # fmt: skip
         out.value(found, found["id"])

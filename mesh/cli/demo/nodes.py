@@ -19,9 +19,8 @@ import mesh
 from mesh.cli.commands.identity import new_secret
 from mesh.cli.input.options import GRACE_S, GRACE_VARIABLE
 from mesh.cli.process.stopping import stop_timeout_s
-from mesh.control.connection import ANSWER_BYTES_MAX, LENGTH, READS, REQUEST_BYTES_MAX, pack, result, unpack
-from mesh.control.data_directories import socket_of
-from mesh.control.errors import ConnectionLost, Unanswered
+from mesh.control.async_client import AsyncClient
+from mesh.control.errors import NoNode, Unanswered
 from mesh.transport.tasks import start_later
 
 if TYPE_CHECKING:
@@ -32,51 +31,6 @@ LEAVE_WAIT_S = stop_timeout_s(GRACE_S)
 LINES_MAX = 20  # of a node's standard error that are shown when a step fails
 
 
-class Conversation:
-    """One connection to a node's control socket, on the loop. A command uses ``control.Client`` instead."""
-
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._reader, self._writer = reader, writer
-        self.is_closed = False
-        self._turn = asyncio.Lock()  # one request at a time
-
-    async def ask(self, do: str, /, **fields: Any) -> Any:
-        """Send a request, and return the answer. Raises ``Refused``, or ``ConnectionLost`` if the connection ended.
-
-        A missing answer closes the connection, since a late one would be mistaken for that of the next request.
-        """
-        request = pack({"do": do, **fields}, REQUEST_BYTES_MAX)
-        async with self._turn:
-            if self.is_closed:
-                raise ConnectionLost("the conversation with the node has ended")
-            try:
-                async with asyncio.timeout(ANSWER_WAIT_S):
-                    answer = await self._answer(request)
-            except (ConnectionError, asyncio.IncompleteReadError):
-                self.close()
-                raise ConnectionLost("the node stopped before it answered") from None
-            except TimeoutError:
-                self.close()
-                raise Unanswered(f"the node did not answer {do!r} within {ANSWER_WAIT_S} s") from None
-            except (asyncio.CancelledError, Unanswered):
-                self.close()
-                raise
-        return result(answer)
-
-    async def _answer(self, request: bytes) -> Any:
-        self._writer.write(request)
-        await self._writer.drain()
-        size = LENGTH.unpack(await self._reader.readexactly(LENGTH.size))[0]
-        if size > ANSWER_BYTES_MAX:
-            raise Unanswered("the node's answer is too large")
-        return unpack(await self._reader.readexactly(size))
-
-    def close(self) -> None:
-        """Close the connection."""
-        self.is_closed = True
-        self._writer.close()
-
-
 class NodeProcess:
     """One node in its own process, with its data directory and its output."""
 
@@ -84,7 +38,6 @@ class NodeProcess:
         self.name, self.data, self.id, self.program, self._options = name, cluster.folder / name, "", program, options
         self._cluster = cluster
         self._process: asyncio.subprocess.Process | None = None
-        self._connection: Conversation | None = None
         self._reading: asyncio.Task[None] | None = None
 
     async def start(self, *options: str) -> dict[str, Any]:
@@ -112,23 +65,14 @@ class NodeProcess:
         return ready
 
     async def ask(self, do: str, /, **fields: Any) -> Any:
-        """Send a request over a persistent connection. A read-only one is retried once if the connection ends."""
+        """The node's answer to a request. Raises ``Refused`` and ``Unanswered``."""
         try:
-            return await self._ask_once(do, fields)
-        except ConnectionLost:
-            if do not in READS:
-                raise
-        return await self._ask_once(do, fields)
-
-    async def _ask_once(self, do: str, fields: dict[str, Any]) -> Any:
-        connection = self._connection
-        if connection is None or connection.is_closed:
-            try:
-                reader, writer = await asyncio.open_unix_connection(str(socket_of(self.data)))
-            except OSError as failed:
-                raise Unanswered(f"{self.name} does not listen ({failed.strerror})") from None
-            connection = self._connection = Conversation(reader, writer)
-        return await connection.ask(do, **fields)
+            async with asyncio.timeout(ANSWER_WAIT_S):
+                return await AsyncClient(self.data).ask(do, **fields)
+        except NoNode:
+            raise Unanswered(f"{self.name} does not listen") from None
+        except TimeoutError:
+            raise Unanswered(f"{self.name} did not answer {do!r} within {ANSWER_WAIT_S} s") from None
 
     async def states(self) -> dict[str, str]:
         """How this node sees the members: name -> state."""
@@ -161,9 +105,6 @@ class NodeProcess:
         code = await self._process.wait()
         if self._reading is not None:
             await self._reading
-        if self._connection is not None:
-            self._connection.close()
-            self._connection = None
         return code
 
     def stderr_tail(self) -> str:

@@ -91,8 +91,8 @@ class Playground:
         topic = TOPICS[number % len(TOPICS)]
         client, nodes = AsyncClient(self.locate()), self.running()
         writer = nodes[number % len(nodes)]  # a cut thus leaves conflicts
-        await AsyncClient(writer.data).ask("incr", key="visits")
-        await AsyncClient(writer.data).ask("put", key="headline", value=f"{writer.name} on {topic}")
+        await writer.ask("incr", key="visits")
+        await writer.ask("put", key="headline", value=f"{writer.name} on {topic}")
         await client.ask("add", key="topics", value=topic)
         await client.ask("field", space="desks", key="editors", field=topic, value=writer.name)
         if number % TASK_ROUNDS == 0 and not (await client.ask("task-list", is_open=True, limit=OPEN_MAX))["has_more"]:

@@ -7,15 +7,11 @@ import os
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 import click
-from click.core import ParameterSource
 
 from mesh.cli.input.group import Command
-
-if TYPE_CHECKING:
-    from mesh.trust.invite import Invite
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -158,15 +154,6 @@ def join_arguments() -> list[str]:
     return [*words, "--secret-file", str(file)] if words and (file := meta["gossamer.secret_file"]) else words
 
 
-def client_invite() -> Invite | None:
-    """The invitation among these options. Raises ``ControlError``."""
-    if (given := click.get_current_context().meta["gossamer.invite"]) is None:
-        return None
-    from mesh.cli.input.key_files import read_invite
-
-    return read_invite(given)
-
-
 def client_of(data: Path | None, mesh: str | None, *, is_any: bool = False) -> Any:
     """The connection of the current command: to the member of ``--join``, or to a node on this machine.
 
@@ -175,12 +162,10 @@ def client_of(data: Path | None, mesh: str | None, *, is_any: bool = False) -> A
     from mesh.cli.output.printer import complain
 
     ctx = click.get_current_context(silent=True)
-    if ctx is not None and (join := ctx.meta.get("gossamer.join")):
-        from mesh.control.client.control import RemoteControl
+    if ctx is not None and ctx.meta.get("gossamer.join"):
+        from mesh.cli.input.own_client import RemoteControl, new_client
 
-        if ctx.get_parameter_source("data") is ParameterSource.COMMANDLINE:
-            raise click.UsageError("--join and --data cannot be combined")
-        return RemoteControl(join, mesh, ctx.meta["gossamer.secret_file"], client_invite(), complain)
+        return RemoteControl(new_client(data, mesh))
     from mesh.control.connection import connect
 
     if ctx is not None and ctx.find_root().invoked_subcommand in ANY_NODE:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 
 from mesh.base.escaping import escape
 from mesh.control.connection import Client
@@ -22,7 +22,7 @@ class Names:
         """Return the escaped name for a node id or an actor, or the first letters of an id that is not a member's."""
         node = who[:ID_LETTERS]
         if node not in self._known:
-            data = self._client.data  # a control socket carries nothing beside a stream
-            with suppress(ControlError), nullcontext(self._client) if data is None else Client(data) as client:
-                self._known |= {each["id"][:ID_LETTERS]: each["name"] for each in client.ask("members", wait=5.0)}
+            with suppress(ControlError):
+                members = self._client.ask("members", wait=5.0)
+                self._known |= {member["id"][:ID_LETTERS]: member["name"] for member in members}
         return escape(self._known.setdefault(node, node[:8]))

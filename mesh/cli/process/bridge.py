@@ -104,7 +104,7 @@ async def _start(options: UpOptions) -> Node:
 async def _shown_on_page(node: Node, own: OwnNode, over: asyncio.Event) -> AsyncIterator[None]:
     """A page reads a control socket. This one is not announced, so commands still find the node beside the bridge."""
     with TemporaryDirectory(prefix="gossamer-bridge-") as folder:
-        server = ControlServer(node, Path(folder), leave=over.set, errors=ROOTS, version=own_version())
+        server = ControlServer(node, Path(folder), leave=over.set, version=own_version())
         try:
             await server.start()
             own.on_ready(Path(folder), node.metrics)

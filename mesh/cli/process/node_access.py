@@ -13,11 +13,9 @@ import msgspec
 
 from mesh.cli.output.task_details import open_questions
 from mesh.control.async_client import AsyncClient
-from mesh.control.errors import UnknownRequest
 from mesh.integrations.gateway.base.mesh_access import CALL_S, Described, Event, Offer, all_offers
 from mesh.integrations.gateway.base.values import with_parts
 from mesh.integrations.mcp.tool_access import Question, TaskInfo
-from mesh.work.agents.extension import FORMER_SPACE
 from mesh.work.agents.records import Capability
 from mesh.work.agents.results import Marked
 from mesh.work.tasks.errors import UnknownTask
@@ -48,25 +46,16 @@ class ControlAccess:
 
     async def call(self, offer: Offer, arguments: Any) -> Marked:
         fields = {"capability": offer.name, "timeout": CALL_S, **self._fields(offer, arguments)}
-        try:
-            return Marked(*await self._ask("marked-call", **fields))
-        except UnknownRequest:  # a node of 457a18f
-            return Marked(await self._ask("call", **fields), None)
+        return Marked(*await self._ask("call", form="marked", **fields))
 
     async def stream(self, offer: Offer, arguments: Any) -> AsyncGenerator[Marked, None]:
         fields = {"capability": offer.name, **self._fields(offer, arguments)}
-        try:
-            async with aclosing(self._stream("marked-call-stream", **fields)) as items:
-                async for item in items:
-                    yield Marked(*item)
-        except UnknownRequest:
-            async with aclosing(self._stream("call-stream", **fields)) as items:
-                async for item in items:
-                    yield Marked(item, None)
+        async with aclosing(self._stream("call-stream", form="marked", **fields)) as items:
+            async for item in items:
+                yield Marked(*item)
 
     async def submit(self, offer: Offer, arguments: Any) -> str:
-        do = "task-submit-2" if self._agent else "task-submit"
-        return str((await self._ask(do, name=offer.name, **self._fields(offer, arguments)))["id"])
+        return str((await self._ask("task-submit", name=offer.name, **self._fields(offer, arguments)))["id"])
 
     def _fields(self, offer: Offer, arguments: Any) -> dict[str, Any]:
         where = {"namespace": self._namespace, "agent": self._agent or None}
@@ -100,15 +89,8 @@ class ControlAccess:
     async def cancel(self, id: str) -> None:
         await self._ask("task-wish", id=id, want="cancel")
 
-    async def changes(self) -> AsyncIterator[Any]:
-        try:
-            async with aclosing(self._stream("watch-agents")) as changes:
-                async for each in changes:
-                    yield each
-        except UnknownRequest:
-            async with aclosing(self._stream("watch", space=FORMER_SPACE)) as changes:
-                async for each in changes:
-                    yield each
+    def changes(self) -> AsyncIterator[Any]:
+        return self._stream("watch-agents")
 
 
 def _question(fields: dict[str, Any]) -> Question:

@@ -273,7 +273,7 @@ async def _run(
 
     secret_file = options.secret_file and str(options.secret_file.absolute())
     server = ControlServer(
-        node, data, leave=over.set, errors=ROOTS, version=own_version(), chaos=options.chaos,
+        node, data, leave=over.set, version=own_version(), chaos=options.chaos,
         invitation={"secret_file": secret_file, "open": options.open, "discovery": options.discovery},
     )  # fmt: skip
     printer = EventPrinter(node, lines)

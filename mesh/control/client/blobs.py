@@ -64,13 +64,9 @@ class RemoteBlobs(Blobs):
                 return
 
     async def __aiter__(self) -> AsyncIterator[BlobRef]:
-        connection, seen = self._connection(), set[str]()
-        attempt = Attempt()
-        while True:
-            with attempt:
-                async with connection.open(BlobList(namespace=self._namespace)) as channel:
-                    async for name, size in channel:
-                        if name not in seen:
-                            seen.add(name)
-                            yield BlobRef(name, size, 0)
-                return
+        seen = set[str]()
+        async with aclosing(self._connection().stream(BlobList(namespace=self._namespace))) as blobs:
+            async for name, size in blobs:
+                if name not in seen:
+                    seen.add(name)
+                    yield BlobRef(name, size, 0)

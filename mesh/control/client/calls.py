@@ -14,7 +14,7 @@ from mesh.control.session import Lost
 from mesh.messaging.content.spans import parent_text
 from mesh.transport.identity import NodeId
 from mesh.work.agents.caller import RETRIES, Answers
-from mesh.work.agents.client_requests import ClientCall, ClientStream, Turn
+from mesh.work.agents.control import Call, CallStream, Turn
 from mesh.work.agents.conversation import Conversation
 from mesh.work.agents.extension import matching
 from mesh.work.agents.parameters import plain
@@ -88,9 +88,9 @@ async def _call(
         with attempt:
             member = (await connection.session()).link.peer
             left = None if deadline is None else max(0.001, deadline - clock())
-            turn = _begin(connection, conversation)
+            fields = selected | _begin(connection, conversation)
             try:
-                request = ClientCall(capability, arguments, selected, turn, left, retries, key, parent_text())
+                request = Call(capability, arguments, timeout=left, retries=retries, key=key, **fields)
                 async with connection.open(request) as it:
                     value, outcome = await it.answer()
             except Lost as lost:
@@ -114,9 +114,8 @@ async def _stream(
     attempt = Attempt()
     while True:
         with attempt:
-            request = ClientStream(
-                capability, plain(arguments), selected, _begin(connection, conversation), parent_text()
-            )
+            member = (await connection.session()).link.peer
+            request = CallStream(capability, plain(arguments), **selected, **_begin(connection, conversation))
             async with connection.open(request) as channel:
                 try:
                     async for item in channel:
@@ -127,7 +126,7 @@ async def _stream(
                     return
                 except Lost as lost:
                     if lost.was_sent:
-                        raise AnswerLost(channel.session.link.peer, capability) from None
+                        raise AnswerLost(member, capability) from None
                     raise
                 except (asyncio.CancelledError, GeneratorExit):
                     _interrupt(conversation)
@@ -140,9 +139,13 @@ def _default_retries(connection: Connection, capability: str, selected: dict[str
     return RETRIES if offers and all(each.idempotent for each in offers) else 0
 
 
-def _begin(connection: Connection, conversation: Conversation | None) -> Turn | None:
-    if conversation is None:
-        return None
+def _begin(connection: Connection, conversation: Conversation | None) -> dict[str, Any]:
+    """The fields that all calls of a client have."""
+    turn = None if conversation is None else _turn(connection, conversation)
+    return {"form": "turn", "turn": turn, "is_external": True, "trace": parent_text()}
+
+
+def _turn(connection: Connection, conversation: Conversation) -> Turn:
     conversation.id = conversation.id or connection.env.entropy(16).hex()
     conversation.sent = len(conversation.observed)
     provider = conversation.provider and (bytes(conversation.provider[0]), conversation.provider[1])

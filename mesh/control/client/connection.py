@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
 
 from mesh.base.errors import AccessDenied, ValueRefused
+from mesh.control import legacy
 from mesh.control.client.errors import MeshUnreachable
 from mesh.control.client.failover import Failover
 from mesh.control.session import Channel, Lost
-from mesh.core.control_request import ControlRequest
 from mesh.storage.errors import UnknownRecord
 from mesh.work.tasks.errors import UnknownTask
 
@@ -21,7 +21,12 @@ if TYPE_CHECKING:
 
 TRIES_MAX = 8  # of one request, whose members keep failing
 
-Request: TypeAlias = ControlRequest | dict[str, Any]
+
+class Request(Protocol):
+    """A ``ControlRequest``, or a dict with its fields."""
+
+    @property
+    def repeatable(self) -> bool: ...
 
 
 class Connection(Failover):
@@ -38,17 +43,16 @@ class Connection(Failover):
             await super().close()
 
     @asynccontextmanager
-    async def open(
-        self, request: Request, patience_s: float = 0.0, *, is_repeatable: bool = False
-    ) -> AsyncIterator[Channel]:
+    async def open(self, request: Request, patience_s: float = 0.0) -> AsyncIterator[Channel]:
         """Send ``request`` once. Leaving the block cancels it. If only its member lacks a right, this raises
-        ``MeshUnreachable``; or ``Lost``, if it ``is_repeatable`` and another member was found."""
+        ``MeshUnreachable``; or ``Lost``, if it is repeatable and another member was found."""
         try:
             raw = msgspec.msgpack.encode(request)
         except (OverflowError, TypeError, RecursionError) as wrong:
             raise ValueRefused(f"this value cannot be sent: {wrong}") from None
-        channel = (await self.session(patience_s)).open(raw)
-        session, member = channel.session, self.members.get(str(channel.session.link.peer))
+        session = await self.session(patience_s)
+        channel = session.open(legacy.downgrade_request(raw) if session.is_legacy else raw)
+        member = self.members.get(str(session.link.peer))
         try:
             yield channel
         except (AccessDenied, UnknownRecord, UnknownTask) as refused:
@@ -57,7 +61,7 @@ class Connection(Failover):
                 raise
             if not await self.lacks_rights(session, to_see=denied is None):
                 raise
-            if await self.leaves(session, patience_s) and is_repeatable:
+            if await self.leaves(session, patience_s) and request.repeatable:
                 raise Lost(was_sent=False) from refused
             lack = f"may not {denied.action}" if denied else "cannot see all tasks that this client may see"
             raise MeshUnreachable(
@@ -68,12 +72,24 @@ class Connection(Failover):
             self._release(session)
 
     async def ask(self, request: Request, patience_s: float = 0.0) -> Any:
-        """The answer to a request that is safe to repeat. Raises the member's error, and ``MeshUnreachable``."""
+        """The answer. Raises the member's error, ``MeshUnreachable``, and ``Lost`` unless it is repeatable."""
         attempt = Attempt()
-        while True:
+        while not attempt.was_sent or request.repeatable:
             with attempt:
-                async with self.open(request, patience_s, is_repeatable=True) as channel:
+                async with self.open(request, patience_s) as channel:
                     return await channel.answer()
+        raise Lost
+
+    async def stream(self, request: Request) -> AsyncGenerator[Any, None]:
+        """The items, which start again at another member. Raises as ``ask`` does."""
+        attempt = Attempt()
+        while not attempt.was_sent or request.repeatable:
+            with attempt:
+                async with self.open(request) as channel:
+                    async for item in channel:
+                        yield item
+                return
+        raise Lost
 
 
 class Attempt:

@@ -16,7 +16,8 @@ from mesh.base.urls.errors import AdapterError
 from mesh.control.client.dialing import REMEDIES, Failure, dial_any
 from mesh.control.client.errors import MeshUnreachable
 from mesh.control.client.invited_mesh import InvitedMesh
-from mesh.control.session import Lost, Session
+from mesh.control.link_session import LinkSession
+from mesh.control.session import Lost
 from mesh.core.membership import Member
 from mesh.core.node import system_env
 from mesh.transport.address import read_join
@@ -90,8 +91,8 @@ class Failover:
         self.agents: dict[str, AgentRecord] = {}
         self.is_open, self.users = True, 0
         self._given: tuple[str | Source, ...] = ()
-        self._session: Session | None = None  # the one for new requests, once it has listed the members
-        self._sessions: dict[Session, None] = {}  # also those whose member is stopping, and finishes requests
+        self._session: LinkSession | None = None  # the one for new requests, once it has listed the members
+        self._sessions: dict[LinkSession, None] = {}  # also those whose member is stopping, and finishes requests
         self._last: NodeId | None = None
         self._better: list[str] = []  # the address of a member that reaches more others, or has more rights
         self._stronger: list[str] = []  # see ``Changes``
@@ -127,7 +128,7 @@ class Failover:
             raise Closed(what, "the client is not connected yet; use it inside `async with`, or `await client.start()`")
         return self
 
-    async def session(self, patience_s: float = 0.0) -> Session:
+    async def session(self, patience_s: float = 0.0) -> LinkSession:
         """The session for a new request. Raises ``MeshUnreachable`` after the timeout, or ``patience_s`` if that is
         longer."""
         asked_in = self._rounds
@@ -153,7 +154,7 @@ class Failover:
                     await self._changed.wait()
         return any(each.text == REMEDIES["revoked"] for each in self._failures.values())
 
-    async def lacks_rights(self, session: Session, *, to_see: bool) -> bool:
+    async def lacks_rights(self, session: LinkSession, *, to_see: bool) -> bool:
         """After a refusal: whether another member may serve the client better. ``to_see``: whether it may know more.
         Raises ``Lost``."""
         if self._is_chosen(session) or not isinstance(self._memory.mesh, InvitedMesh):
@@ -164,7 +165,7 @@ class Failover:
             self._stronger = now.stronger
         return now.is_revoked or (bool(now.stronger) and (now.is_outside or not to_see))
 
-    async def leaves(self, session: Session, patience_s: float) -> bool:
+    async def leaves(self, session: LinkSession, patience_s: float) -> bool:
         """Look for a better member at once. Whether ``session`` is replaced by that, or within ``patience_s``."""
         looks = self._looks
         self._look_now.set()
@@ -174,7 +175,7 @@ class Failover:
                     await self._changed.wait()
         return session.is_leaving or not session.is_open
 
-    def _is_chosen(self, session: Session) -> bool:
+    def _is_chosen(self, session: LinkSession) -> bool:
         """Whether the program has named only this member."""
         return self._given == (session.link.remote,)
 
@@ -209,7 +210,7 @@ class Failover:
                         await self.env.close()
                         raise
 
-    async def _connect(self) -> Session | None:
+    async def _connect(self) -> LinkSession | None:
         """Try each known address once, and then those that the registries list."""
         try:
             self._memory.mesh, self._given = await offloaded(self.env, self._locate)
@@ -244,11 +245,11 @@ class Failover:
             failures[str(registry.url)] = Failure(f"{len(new) - len(some)} more of its nodes were not tried yet")
         return [address for each in some for address in each.addresses]
 
-    async def _dial(self, addresses: list[str], failures: dict[str, Failure]) -> Session | None:
-        found: list[Session] = []
+    async def _dial(self, addresses: list[str], failures: dict[str, Failure]) -> LinkSession | None:
+        found: list[LinkSession] = []
 
         def on_link(link: Link) -> None:
-            found.append(session := Session(link, SILENT_S))
+            found.append(session := LinkSession(link, SILENT_S))
             self._sessions[session] = None
             session.on_close = lambda: self._sessions.pop(session, None)
 
@@ -273,7 +274,7 @@ class Failover:
         better, self._better = self._better, []
         return [*dict.fromkeys([*better, *sorted(found, key=lambda each: self._used.get(each, 0))])]
 
-    async def _watch(self, session: Session) -> bool:
+    async def _watch(self, session: LinkSession) -> bool:
         """Use ``session`` until it ends, or new requests go elsewhere. Returns whether it was ever usable."""
         channel, self._last = session.open(msgspec.msgpack.encode(WatchMesh())), session.link.peer
         session.on_leaving = lambda: channel.fail(Lost())
@@ -282,6 +283,7 @@ class Failover:
         try:
             async for plain in channel:
                 changes: Changes = from_plain(plain, Changes)
+                session.is_legacy = changes.is_legacy
                 if changes.is_revoked and not is_chosen:
                     raise MeshError("it was revoked")
                 stronger, self.is_member_revoked = [] if is_chosen else changes.stronger, changes.is_revoked
@@ -319,12 +321,12 @@ class Failover:
             session.close()
         return self._session is session
 
-    def _release(self, session: Session) -> None:
+    def _release(self, session: LinkSession) -> None:
         """Close a session that takes no new requests, once its last one has ended."""
         if session.is_leaving and not session.channels and not self._loop.is_closed():
             session.close()
 
-    async def _look_for_better(self, session: Session) -> None:
+    async def _look_for_better(self, session: LinkSession) -> None:
         """Change to a member that has more rights, or that reaches more others.
 
         A member that has lost half of the others may be the one that is cut off, so one of those is asked.
@@ -352,7 +354,7 @@ class Failover:
                 session.close()
             await asyncio.sleep(AGAIN_S)  # however many requests are refused
 
-    async def _find_stronger(self, session: Session, members: Mapping[str, Member | None], keys: list[str]) -> bool:
+    async def _find_stronger(self, session: LinkSession, members: Mapping[str, Member | None], keys: list[str]) -> bool:
         """Whether one of the members with these ``keys`` serves this client. It is then the next one to be dialed."""
         untried, alive = _online(members, keys), _alive(members.values())
         for _ in range(MEMBERS_TRIED_MAX):

@@ -180,7 +180,7 @@ class RemoteTasks(Reasons):
         await self._connection().ask(Steer(status.id, "", encode(command), what))
 
     async def list(self, **filters: Any) -> TaskList:
-        connection, since = self._connection(), filters["since"]
+        connection, since = self._connection(), filters.get("since")
         filters["since"] = since.astimezone() if isinstance(since, datetime) else to_seconds(since)
         attempt = Attempt()
         while True:

@@ -6,7 +6,7 @@ from typing import Annotated, Any
 
 from msgspec import Meta
 
-from mesh.core.control_request import ControlRequest
+from mesh.core.control_request import ControlQuery
 from mesh.core.node import CoreNode
 from mesh.integrations.archive.extension import ArchiveExtension
 from mesh.integrations.archive.history import ArchiveList
@@ -16,10 +16,8 @@ ROWS_MAX = 1000  # in one answer
 LARGE = ("arguments", "result", "traceback")
 
 
-class History(ControlRequest, frozen=True, tag="history"):
+class History(ControlQuery, frozen=True, tag="history"):
     """The fields of an ``ArchiveQuery``. ``is_brief``: without arguments, results and tracebacks."""
-
-    for_clients = True
 
     kind: Kind = "task"
     id: str = ""

@@ -11,7 +11,7 @@ import msgspec
 from msgspec import Meta
 
 from mesh.base.errors import MeshError
-from mesh.core.control_request import ControlRequest
+from mesh.core.control_request import ControlQuery
 from mesh.core.extension import Context, Peer
 from mesh.core.metrics import SERIES_MAX
 from mesh.core.node import CoreNode
@@ -43,20 +43,16 @@ class _Calls(msgspec.Struct):
     p99_s: Figure | None
 
 
-class MetricsText(ControlRequest, frozen=True, tag="metrics"):
+class MetricsText(ControlQuery, frozen=True, tag="metrics"):
     """The metrics of this node, for Prometheus."""
-
-    for_clients = True
 
     async def answer(self, node: CoreNode) -> Any:
         return {"text": MetricsExtension.of(node).text()}
 
 
-class MetricsHistory(ControlRequest, frozen=True, tag="metrics-history"):
+class MetricsHistory(ControlQuery, frozen=True, tag="metrics-history"):
     """The latest ``points`` of the series of ``history.figures``, for each member. A member that started less than an
     hour ago has fewer. ``end_ms`` is the time of its last point, by this node's clock."""
-
-    for_clients = True
 
     points: Annotated[int, Meta(ge=1, le=POINTS_MAX)] = POINTS_MAX
 
@@ -70,10 +66,8 @@ class MetricsHistory(ControlRequest, frozen=True, tag="metrics-history"):
         return {"step_s": STEP_S, "members": members, "missing": missing}
 
 
-class AgentMetrics(ControlRequest, frozen=True, tag="agent-metrics"):
+class AgentMetrics(ControlQuery, frozen=True, tag="agent-metrics"):
     """The calls that each capability of each member has answered since that member started."""
-
-    for_clients = True
 
     async def answer(self, node: CoreNode) -> Any:
         rows: Any = Annotated[list[_Calls], Meta(max_length=SERIES_MAX + 1)]

@@ -12,7 +12,7 @@ import msgspec
 from msgspec import Meta
 
 from mesh.base.errors import MeshError
-from mesh.core.control_request import ControlRequest, Name, NotSo
+from mesh.core.control_request import ControlQuery, Name, NotSo
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
 from mesh.messaging.content.spans import LEFT_OUT, Parent
@@ -35,13 +35,11 @@ DAY_MS = 86_400_000
 _TRACE_ID = re.compile("[0-9a-f]{32}")
 
 
-class ShowTrace(ControlRequest, frozen=True, tag="trace"):
+class ShowTrace(ControlQuery, frozen=True, tag="trace"):
     """The spans of a trace, each before its children. ``id``: of a trace or a task, or a W3C ``traceparent``.
 
     ``missing``: the members that are down or do not report. ``incomplete``: spans were dropped or left out, or may be.
     """
-
-    for_clients = True
 
     id: Name
 
@@ -74,10 +72,8 @@ class ShowTrace(ControlRequest, frozen=True, tag="trace"):
         }
 
 
-class ListTraces(ControlRequest, frozen=True, tag="traces"):
+class ListTraces(ControlQuery, frozen=True, tag="traces"):
     """The latest traces, the newest first: each as its first span that a member keeps, with ``trace_id``."""
-
-    for_clients = True
 
     limit: Annotated[int, Meta(ge=1, le=LISTED_MAX)] = 20
     failed: bool = False

@@ -20,7 +20,7 @@ READS = frozenset((
     "agents", "pools", "agent-metrics", "spaces", "space-content", "space-value", "voters.status", "history",
 ))  # fmt: skip
 WITH_CALLER = frozenset(("task-answer", "task-wish", "task-resolve"))  # the task records who did it
-WRITES = WITH_CALLER | {"task-submit-2", "call", "call-stream"}  # a call may have any effect
+WRITES = WITH_CALLER | {"task-submit", "call", "call-stream"}  # a call may have any effect
 
 
 def _line_if_any(value: Any) -> str | None:
@@ -104,7 +104,7 @@ class Api:
             async with asyncio.timeout(wait_s):
                 return await AsyncClient(self._locate()).ask(name, **fields)
         except TimeoutError:
-            raise Unanswered("the node does not answer", "it may hang or be overloaded; try again") from None
+            raise Unanswered.in_time() from None
 
     async def _items(self, name: str, fields: dict[str, Any]) -> dict[str, Any]:
         items: list[Any] = []

@@ -12,8 +12,8 @@ from msgspec import Meta
 from mesh.base.errors import MeshError
 from mesh.consensus.voter_requests import VotersStatus
 from mesh.control.node_requests import Explain, Members, Status
-from mesh.control.state_requests import Key
-from mesh.core.control_request import ControlRequest, Name, NotSo
+from mesh.control.state_requests import Key, SpaceQuery
+from mesh.core.control_request import ControlQuery, NotSo
 from mesh.core.diagnosis import diagnose
 from mesh.core.node import CoreNode
 from mesh.observe.web.excerpts import excerpt
@@ -32,19 +32,15 @@ CONFLICTS_MAX = 100  # in one answer, which also has their number
 Limit = Annotated[int, Meta(ge=1, le=1000)]
 
 
-class Topology(ControlRequest, frozen=True, tag="topology"):
+class Topology(ControlQuery, frozen=True, tag="topology"):
     """The members and the links between them. See ``topology.picture``."""
-
-    for_clients = True
 
     async def answer(self, node: CoreNode) -> Any:
         return {"id": str(node.id), **await WebExtension.of(node).survey.picture()}
 
 
-class Findings(ControlRequest, frozen=True, tag="findings"):
+class Findings(ControlQuery, frozen=True, tag="findings"):
     """What ``gossamer doctor`` prints."""
-
-    for_clients = True
 
     async def answer(self, node: CoreNode) -> Any:
         status, members, explained = [await each.answer(node) for each in (Status(), Members(), Explain())]
@@ -52,10 +48,8 @@ class Findings(ControlRequest, frozen=True, tag="findings"):
         return [asdict(each) for each in diagnose(status, members, explained, groups)]
 
 
-class Readiness(ControlRequest, frozen=True, tag="readiness"):
+class Readiness(ControlQuery, frozen=True, tag="readiness"):
     """Why the node should get no work now, or "" if it is ready."""
-
-    for_clients = True
 
     async def answer(self, node: CoreNode) -> Any:
         context = WebExtension.of(node).context
@@ -67,11 +61,9 @@ class Readiness(ControlRequest, frozen=True, tag="readiness"):
         return "the node is looking for other members" if context.is_joining(0.0) else ""
 
 
-class Questions(ControlRequest, frozen=True, tag="questions"):
+class Questions(ControlQuery, frozen=True, tag="questions"):
     """The newest ``limit`` tasks with open questions, and these questions. A task that cannot be read now has an
     ``error`` instead."""
-
-    for_clients = True
 
     limit: Limit = 20
 
@@ -95,10 +87,8 @@ class Questions(ControlRequest, frozen=True, tag="questions"):
         return {"tasks": tasks, "silent": [each.name for each in listed.silent], "has_more": listed.has_more}
 
 
-class Spaces(ControlRequest, frozen=True, tag="spaces"):
+class Spaces(ControlQuery, frozen=True, tag="spaces"):
     """The first ``limit`` spaces by name. Those that are too large to measure have only their ``operations``."""
-
-    for_clients = True
 
     limit: Limit = 100
 
@@ -117,15 +107,12 @@ class Spaces(ControlRequest, frozen=True, tag="spaces"):
         return found | ({"partial": partial[: self.limit]} if partial else {})
 
 
-class SpaceContent(ControlRequest, frozen=True, tag="space-content"):
+class SpaceContent(SpaceQuery, frozen=True, tag="space-content"):
     """The first ``limit`` keys that contain ``search``, with the beginning of their values, and the conflicts.
 
     Of a space that is too large to measure it has only the names of the keys, unless ``measure`` is set.
     """
 
-    for_clients = True
-
-    space: Name
     search: Key = ""
     limit: Limit = 100
     measure: bool = False
@@ -155,12 +142,9 @@ class SpaceContent(ControlRequest, frozen=True, tag="space-content"):
         return found | {"bytes": stats["bytes"], "conflicts": len(conflicts), "conflict_rows": shown}
 
 
-class SpaceValue(ControlRequest, frozen=True, tag="space-value"):
+class SpaceValue(SpaceQuery, frozen=True, tag="space-value"):
     """The value of one key, or its beginning."""
 
-    for_clients = True
-
-    space: Name
     key: Key
 
     async def answer(self, node: CoreNode) -> Any:

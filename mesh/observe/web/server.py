@@ -12,7 +12,7 @@ from aiohttp import web
 
 from mesh.base.http.admission import Refused
 from mesh.control import errors
-from mesh.control.connection import REQUEST_BYTES_MAX
+from mesh.control.socket_session import REQUEST_BYTES_MAX
 from mesh.observe.web import json_values, typed_values
 from mesh.observe.web.access import Access, Audience
 from mesh.observe.web.api import Api

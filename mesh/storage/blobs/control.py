@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 from msgspec import Meta
 
-from mesh.core.control_request import ControlRequest, ControlStream, ControlUpload, Name, NotSo
+from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, ControlUpload, Name, NotSo
 from mesh.core.node import CoreNode
 from mesh.storage.blobs.extension import BlobsExtension
 from mesh.trust.policy import WRITE_BLOBS
@@ -43,10 +43,8 @@ class BlobPut(BlobRequest, frozen=True, tag="blob-put"):
         return {"ref": str(ref), "bytes": ref.size, "copies": ref.copies}
 
 
-class BlobGet(BlobRequest, ControlStream, frozen=True, tag="blob-get"):
+class BlobGet(BlobRequest, ControlQuery, ControlStream, frozen=True, tag="blob-get"):
     """The content of a blob: a stream of bytes."""
-
-    for_clients = True
 
     ref: Name
 
@@ -58,6 +56,8 @@ class BlobDelete(BlobRequest, frozen=True, tag="blob-delete"):
     """Remove a blob from all members; answered with whether there was one."""
 
     for_clients = True
+    right = WRITE_BLOBS
+    repeatable = True
 
     ref: Name
 
@@ -69,6 +69,7 @@ class BlobUpload(BlobRequest, ControlUpload, frozen=True, tag="blob-upload"):
     """Store the bytes that follow; answered as ``BlobPut`` is."""
 
     for_clients = delays_stop = True
+    right = WRITE_BLOBS
 
     copies: int = 2
     keep: float | None = None
@@ -78,10 +79,8 @@ class BlobUpload(BlobRequest, ControlUpload, frozen=True, tag="blob-upload"):
         return {"ref": str(ref), "bytes": ref.size, "copies": ref.copies}
 
 
-class BlobList(BlobRequest, ControlStream, frozen=True, tag="blob-list"):
+class BlobList(BlobRequest, ControlQuery, ControlStream, frozen=True, tag="blob-list"):
     """The name and the size of each blob."""
-
-    for_clients = True
 
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
         async for each in self.blobs(node):

@@ -1,23 +1,20 @@
-"""The requests by which a client lists and calls agents."""
+"""The requests by which a client follows the members and agents, and chooses its member."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator
-from contextlib import AbstractContextManager, aclosing, nullcontext
 from dataclasses import replace
 from typing import Any
 
 import msgspec
 
-from mesh.core.control_request import ControlRequest, ControlStream
+from mesh.core.control_request import ControlQuery, ControlStream
 from mesh.core.extension import Context
 from mesh.core.membership import Member
 from mesh.core.node import CoreNode
-from mesh.messaging.content.spans import Parent
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import Need
-from mesh.work.agents.conversation import Conversation
 from mesh.work.agents.extension import AgentsExtension
 from mesh.work.agents.records import AgentRecord
 
@@ -30,6 +27,7 @@ class Changes(msgspec.Struct):
     ``stronger``: the keys of all members at which the client could use more of its rights than at this one.
     ``is_outside``: this member is not in one of the client's private namespaces, and so knows none of its tasks.
     ``is_revoked``: this member is, so that its data is out of date.
+    ``is_legacy``: this member runs 0.3, which does not send the field.
     """
 
     members: dict[str, Member | None]
@@ -37,6 +35,7 @@ class Changes(msgspec.Struct):
     stronger: list[str] = []
     is_outside: bool = False
     is_revoked: bool = False
+    is_legacy: bool = True
 
 
 def to_plain(value: Any) -> Any:
@@ -49,10 +48,8 @@ def from_plain(value: Any, kind: Any) -> Any:
     return msgspec.convert(value, kind, dec_hook=lambda _, id: NodeId(id))
 
 
-class WatchMesh(ControlStream, frozen=True, tag="watch-mesh"):
+class WatchMesh(ControlQuery, ControlStream, frozen=True, tag="watch-mesh"):
     """All members and agents, and then what changes: a stream of ``Changes``."""
-
-    for_clients = True
 
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
         extension, changed = AgentsExtension.of(node), asyncio.Event()
@@ -75,10 +72,8 @@ class WatchMesh(ControlStream, frozen=True, tag="watch-mesh"):
                 end()
 
 
-class MemberRights(ControlRequest, frozen=True, tag="member-rights"):
+class MemberRights(ControlQuery, frozen=True, tag="member-rights"):
     """``Changes`` without members and agents. A client that was refused asks, since its stream may lag."""
-
-    for_clients = True
 
     async def answer(self, node: CoreNode) -> Any:
         return to_plain(_with_rights(AgentsExtension.of(node).context, {}, {}))
@@ -86,7 +81,7 @@ class MemberRights(ControlRequest, frozen=True, tag="member-rights"):
 
 def _with_rights(context: Context, members: dict[str, Any], agents: dict[str, Any]) -> Changes:
     is_revoked = context.guard is not None and context.guard.is_out
-    return Changes(members, agents, _stronger(context), context.sees_less_than_caller(), is_revoked)
+    return Changes(members, agents, _stronger(context), context.sees_less_than_caller(), is_revoked, is_legacy=False)
 
 
 def _stronger(context: Context) -> list[str]:
@@ -115,79 +110,3 @@ def _changes(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
         return value and replace(value, rtt_ms=None)
 
     return {key: new.get(key) for key in {**old, **new} if essence(old.get(key)) != essence(new.get(key))}
-
-
-class Turn(msgspec.Struct):
-    """The state of a ``Conversation``, which stays with the client."""
-
-    id: str
-    saved: Any
-    observed: list[Any]
-    interrupted: bool
-    provider: tuple[bytes, str] | None
-
-    def conversation(self) -> Conversation:
-        made = Conversation(self.id, self.saved)
-        made.observed, made.interrupted = self.observed, self.interrupted
-        made.provider = self.provider and (NodeId(self.provider[0]), self.provider[1])
-        return made
-
-
-class BaseCall(ControlRequest, frozen=True):
-    """The arguments of ``Node.call``. ``selected``: the fields of a ``Selector``."""
-
-    for_clients = delays_stop = True
-
-    capability: str
-    arguments: Any
-    selected: dict[str, Any]
-    turn: Turn | None
-
-    async def need(self, node: CoreNode) -> Need:
-        return Need("capability", self.capability, self.selected.get("namespace", "default"))
-
-    def span(self, node: CoreNode, trace: str) -> AbstractContextManager[object]:
-        """A span below that of the client, if ``trace`` names one."""
-        parent = Parent.parse(trace) if trace else None
-        return (
-            AgentsExtension.of(node).context.spans.span("client", self.capability, parent) if parent else nullcontext()
-        )
-
-
-class ClientCall(BaseCall, frozen=True, tag="client-call"):
-    """Answered with the result, and what became of the conversation."""
-
-    timeout: float | None
-    retries: int | None
-    key: str
-    trace: str = ""  # the client's span
-
-    async def answer(self, node: CoreNode) -> Any:
-        agents, conversation = AgentsExtension.of(node), None if self.turn is None else self.turn.conversation()
-        with self.span(node, self.trace):
-            value = await agents.call(
-                self.capability, self.arguments, timeout=self.timeout, retries=self.retries, key=self.key,
-                conversation=conversation, is_external=True, **self.selected,
-            )  # fmt: skip
-        return value, _outcome(conversation)
-
-
-class ClientStream(BaseCall, ControlStream, frozen=True, tag="client-stream"):
-    """Each item in a list of its own; then None, and what became of the conversation."""
-
-    trace: str = ""  # the client's span
-
-    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
-        conversation = None if self.turn is None else self.turn.conversation()
-        answers = AgentsExtension.of(node).call(
-            self.capability, self.arguments, stream=True, conversation=conversation, is_external=True, **self.selected
-        )
-        with self.span(node, self.trace):
-            async with aclosing(answers):
-                async for item in answers:
-                    yield [item]
-        yield None, _outcome(conversation)
-
-
-def _outcome(conversation: Conversation | None) -> Any:
-    return conversation and (conversation.saved, conversation.provider)

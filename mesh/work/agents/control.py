@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator
-from contextlib import aclosing
+from contextlib import AbstractContextManager, aclosing, nullcontext
 from dataclasses import asdict
-from typing import Annotated, Any, ClassVar
+from typing import Any, Literal
 
-from msgspec import Meta
+import msgspec
 
-from mesh.core.control_request import ControlRequest, ControlStream, Name, Seconds, member
+from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, Name, Seconds, member
 from mesh.core.node import CoreNode
+from mesh.messaging.content.spans import Parent
+from mesh.transport.identity import NodeId
 from mesh.trust.policy import Need
+from mesh.work.agents.conversation import Conversation
 from mesh.work.agents.extension import AgentsExtension
 from mesh.work.agents.pools import pools
 from mesh.work.agents.records import AgentRecord, Capability, check_word
@@ -19,10 +22,8 @@ from mesh.work.agents.results import Marked
 from mesh.work.agents.wire import DRAIN
 
 
-class Agents(ControlRequest, frozen=True, tag="agents"):
+class Agents(ControlQuery, frozen=True, tag="agents"):
     """The agents of all nodes. Each field is a filter, except ``all_versions``, which adds "task_versions"."""
-
-    for_clients = True
 
     capability: Name | None = None
     type: Name | None = None
@@ -40,10 +41,8 @@ class Agents(ControlRequest, frozen=True, tag="agents"):
         ]
 
 
-class WatchAgents(ControlStream, frozen=True, tag="watch-agents"):
+class WatchAgents(ControlQuery, ControlStream, frozen=True, tag="watch-agents"):
     """A stream with one item at once, and another whenever the answer to ``Agents`` may have changed."""
-
-    for_clients = True
 
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
         async with aclosing(AgentsExtension.of(node).host.directory.changes()) as changes:
@@ -51,10 +50,8 @@ class WatchAgents(ControlStream, frozen=True, tag="watch-agents"):
                 yield True
 
 
-class Pools(ControlRequest, frozen=True, tag="pools"):
+class Pools(ControlQuery, frozen=True, tag="pools"):
     """The capabilities of a namespace, with how many agents offer each and how busy they are."""
-
-    for_clients = True
 
     namespace: Name = "default"
 
@@ -63,69 +60,108 @@ class Pools(ControlRequest, frozen=True, tag="pools"):
         return [asdict(each) for each in await pools(node, agents)]
 
 
+class Turn(msgspec.Struct):
+    """The state of a ``Conversation``, which stays with the client."""
+
+    id: str
+    saved: Any
+    observed: list[Any]
+    interrupted: bool
+    provider: tuple[bytes, str] | None
+
+    def conversation(self) -> Conversation:
+        made = Conversation(self.id, self.saved)
+        made.observed, made.interrupted = self.observed, self.interrupted
+        made.provider = self.provider and (NodeId(self.provider[0]), self.provider[1])
+        return made
+
+
 class Wanted(ControlRequest, frozen=True):
-    """The base class of calls: the function of an agent, and its arguments. ``is_external``: the call is not made
-    on behalf of this node's agents."""
+    """The base class of calls, with the arguments of ``Node.call``, which checks them.
+
+    ``is_external``: the call is not made on behalf of this node's agents. ``trace``: the caller's span.
+    ``form``: a result is the bare "value", is "marked" (see ``Marked``), or comes with what became of the "turn".
+    """
 
     for_clients = delays_stop = True
-    returns: ClassVar[Any] = None
 
-    capability: Name
+    capability: str
     arguments: Any = None
-    version: Name | None = None
-    namespace: Name = "default"
-    agent: Name | None = None
+    version: Any = None
+    tags: Any = ()
+    namespace: str = "default"
+    agent: str | None = None
     is_external: bool = False
+    form: Literal["value", "marked", "turn"] = "value"
+    turn: Turn | None = None
+    trace: str = ""
 
     async def need(self, node: CoreNode) -> Need:
         return Need("capability", self.capability, self.namespace)
 
+    def call(self, node: CoreNode, **options: Any) -> Any:
+        return AgentsExtension.of(node).call(
+            self.capability,
+            self.arguments,
+            version=self.version,
+            tags=self.tags,
+            namespace=self.namespace,
+            agent=self.agent,
+            is_external=self.is_external,
+            returns=Marked if self.form == "marked" else None,
+            **options,
+        )
+
+    def span(self, node: CoreNode) -> AbstractContextManager[object]:
+        """A span below that of the caller, if it has one."""
+        if self.trace and (parent := Parent.parse(self.trace)):
+            return AgentsExtension.of(node).context.spans.span("client", self.capability, parent)
+        return nullcontext()
+
 
 class Call(Wanted, frozen=True, tag="call"):
-    """The answer of an agent that offers ``capability``."""
+    """The answer of an agent that offers ``capability``. A client repeats it only within ``retries``."""
 
-    timeout: Seconds = 30.0
-    retries: Annotated[int, Meta(ge=0, le=100)] | None = None
+    timeout: float | None = 30.0
+    retries: int | None = None
+    key: str = ""
 
     async def answer(self, node: CoreNode) -> Any:
-        return await AgentsExtension.of(node).call(
-            self.capability, self.arguments, timeout=self.timeout, retries=self.retries, version=self.version,
-            namespace=self.namespace, agent=self.agent, is_external=self.is_external, returns=self.returns,
-        )  # fmt: skip
+        conversation = self.turn.conversation() if self.turn else None
+        with self.span(node):
+            value = await self.call(
+                node, conversation=conversation, timeout=self.timeout, retries=self.retries, key=self.key
+            )
+        return (value, _outcome(conversation)) if self.form == "turn" else value
+
+
+class CallStream(Wanted, ControlStream, frozen=True, tag="call-stream"):
+    """The items that an agent yields. In the form "turn" each is in a list, and None with the outcome follows."""
+
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+        conversation = self.turn.conversation() if self.turn else None
+        answers = self.call(node, conversation=conversation, stream=True)
+        with self.span(node):
+            async with aclosing(answers):
+                async for item in answers:
+                    yield [item] if self.form == "turn" else item
+        if self.form == "turn":
+            yield None, _outcome(conversation)
+
+
+def _outcome(conversation: Conversation | None) -> Any:
+    return conversation and (conversation.saved, conversation.provider)
 
 
 class ExplainCall(Wanted, frozen=True, tag="explain-call"):
     """Which agents would be asked, the best first, and why."""
 
+    repeatable = True
+
     async def answer(self, node: CoreNode) -> Any:
         return AgentsExtension.of(node).explain(
             self.capability, version=self.version, namespace=self.namespace, is_external=self.is_external
         )
-
-
-class CallStream(Wanted, ControlStream, frozen=True, tag="call-stream"):
-    """The items that an agent yields: a stream."""
-
-    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
-        answers = AgentsExtension.of(node).call(
-            self.capability, self.arguments, stream=True, version=self.version, namespace=self.namespace,
-            agent=self.agent, is_external=self.is_external, returns=self.returns,
-        )  # fmt: skip
-        async with aclosing(answers):
-            async for item in answers:
-                yield item
-
-
-class MarkedCall(Call, frozen=True, tag="marked-call"):
-    """Like ``Call``, but the answer is a ``Marked``."""
-
-    returns = Marked
-
-
-class MarkedCallStream(CallStream, frozen=True, tag="marked-call-stream"):
-    """Like ``CallStream``, but each item is a ``Marked``."""
-
-    returns = Marked
 
 
 class Drain(ControlRequest, frozen=True, tag="drain"):

@@ -12,7 +12,7 @@ from typing import Any, Literal
 import msgspec
 from msgspec import Raw
 
-from mesh.core.control_request import ControlRequest, ControlStream
+from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream
 from mesh.core.node import CoreNode
 from mesh.trust.policy import Need
 from mesh.work.tasks import values
@@ -87,6 +87,7 @@ class TaskRequest(ControlRequest, frozen=True):
     """The base class of the requests about one task."""
 
     for_clients = True
+    repeatable = True
 
     id: str
     reader: str
@@ -99,6 +100,7 @@ class PlanTask(ControlRequest, frozen=True, tag="client-plan"):
     """The first step of a submit: answered with a ``Plan`` or None. ``failed``: one that found no majority."""
 
     for_clients = True
+    repeatable = True
 
     submission: Submission
     failed: Plan | None
@@ -116,7 +118,10 @@ class PlanTask(ControlRequest, frozen=True, tag="client-plan"):
 
 
 class Submit(ControlRequest, frozen=True, tag="client-submit"):
-    """Answered with the id of the task, the number of its copies, and a view with its first page."""
+    """The second step: answered with the id of the task, the number of its copies, and a view with its first page.
+
+    A client that sends it again must clear ``is_first``, and mark the plan as a repeat.
+    """
 
     for_clients = delays_stop = True
 
@@ -187,10 +192,8 @@ class Steer(TaskRequest, frozen=True, tag="client-command"):
         await store.command(await history.refresh(), history.status, command, self.what)
 
 
-class Now(ControlRequest, frozen=True, tag="client-now"):
+class Now(ControlQuery, frozen=True, tag="client-now"):
     """The time of the shared clock."""
-
-    for_clients = True
 
     since_ms: int
 
@@ -198,10 +201,8 @@ class Now(ControlRequest, frozen=True, tag="client-now"):
         return await TasksExtension.of(node).engine.now_ms(self.since_ms)
 
 
-class List(ControlStream, frozen=True, tag="client-list"):
+class List(ControlQuery, ControlStream, frozen=True, tag="client-list"):
     """Lists of tasks; then a dict with the ids of the silent members, and whether the list is complete."""
-
-    for_clients = True
 
     filters: dict[str, Any]
 

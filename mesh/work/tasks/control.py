@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import asdict
 from datetime import UTC, datetime
-from typing import Annotated, Any, Literal, TypeAlias
+from typing import Annotated, Any, Literal, Protocol, TypeAlias
 
 from msgspec import Meta
 
 from mesh.base.errors import MeshError
-from mesh.core.control_request import ControlRequest, ControlStream, Name, Priority
+from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, Name, Priority
+from mesh.core.membership import Member
 from mesh.core.node import CoreNode
 from mesh.trust.policy import READ_TASKS, WRITE_RECORDS, Need
 from mesh.trust.statements import Access
@@ -30,10 +31,39 @@ TREE_MAX = 200  # descendants that are read for one answer
 REASON_S = 2.0  # a watcher receives the reason why a task waits after this long without an event
 
 
-class TaskSubmit(ControlRequest, frozen=True, tag="task-submit"):
-    """Submit a task; answered once it is on disk."""
+class Tasks(Protocol):
+    """The engine of a node, or its counterpart in a client."""
+
+    async def submit(self, name: str, arguments: Any, **options: Any) -> TaskHandle: ...
+    async def list(self, **filters: Any) -> Sequence[Any]: ...
+    def task(self, id: str) -> TaskHandle: ...
+
+
+class Members(Protocol):
+    """A node or a client."""
+
+    def members(self) -> list[Member]: ...
+
+
+class TaskChange(ControlRequest, frozen=True):
+    """The base class of requests that create or change a task.
+
+    Sent twice, one would count twice. So a command with ``--join`` runs ``apply`` itself, on the tasks of a client.
+    These give the change an id, and send it in steps that can be repeated: see ``client_requests``.
+    """
 
     for_clients = True
+
+    async def apply(self, tasks: Tasks, node: Members) -> Any:
+        """Make the change, and return the answer."""
+        raise NotImplementedError
+
+    async def answer(self, node: CoreNode) -> Any:
+        return await self.apply(TasksExtension.of(node).engine, node)
+
+
+class TaskSubmit(TaskChange, frozen=True, tag="task-submit"):
+    """Submit a task; answered once it is on disk."""
 
     name: Name
     arguments: Any = None
@@ -42,40 +72,27 @@ class TaskSubmit(ControlRequest, frozen=True, tag="task-submit"):
     priority: Priority = "normal"
     ttl: Annotated[float, Meta(gt=0, le=10**9)] | None = None
     version: Name | None = None
-
-    async def need(self, node: CoreNode) -> Need:
-        return Need("task", self.name, self.namespace)
-
-    async def answer(self, node: CoreNode) -> Any:
-        task = await TasksExtension.of(node).engine.submit(
-            self.name, self.arguments, key=self.key, namespace=self.namespace, priority=self.priority, ttl=self.ttl,
-            version=self.version, **self.options(),
-        )  # fmt: skip
-        return {**task_fields(node, task), "copies": task.copies}
-
-    def options(self) -> dict[str, Any]:
-        return {}
-
-
-class TaskSubmitWithOptions(TaskSubmit, frozen=True, tag="task-submit-2"):
-    """The same with options that an older node would ignore. It refuses this request."""
-
     delay: Annotated[float, Meta(ge=0)] | None = None
     at_ms: Annotated[int, Meta(ge=0)] | None = None
     agent: Name | None = None
 
-    def options(self) -> dict[str, Any]:
-        return {"delay": self.delay, "at": _time(self.at_ms), "agent": self.agent}
+    async def need(self, node: CoreNode) -> Need:
+        return Need("task", self.name, self.namespace)
+
+    async def apply(self, tasks: Tasks, node: Members) -> Any:
+        task = await tasks.submit(
+            self.name, self.arguments, key=self.key, namespace=self.namespace, priority=self.priority, ttl=self.ttl,
+            version=self.version, delay=self.delay, at=_time(self.at_ms), agent=self.agent,
+        )  # fmt: skip
+        return {**task_fields(node, task), "copies": task.copies}
 
 
-class TaskList(ControlRequest, frozen=True, tag="task-list"):
+class TaskList(ControlQuery, frozen=True, tag="task-list"):
     """The newest ``limit`` tasks that match, whether there are more, and the members that did not answer.
 
     ``since_ms`` is the earliest time of submission, in milliseconds since 1970. ``is_open``: only those that have
     not ended. ``is_asking``: only those with an open question.
     """
-
-    for_clients = True
 
     state: State | None = None
     name: str | None = None
@@ -99,10 +116,8 @@ class TaskList(ControlRequest, frozen=True, tag="task-list"):
         return {"tasks": rows, "silent": [each.name for each in tasks.silent], "has_more": tasks.has_more}
 
 
-class TaskShow(ControlRequest, frozen=True, tag="task-show"):
+class TaskShow(ControlQuery, frozen=True, tag="task-show"):
     """All that is known of one task. ``history``: also its timeline, and the tree of its children."""
-
-    for_clients = True
 
     id: TaskId
     history: bool = False
@@ -111,17 +126,15 @@ class TaskShow(ControlRequest, frozen=True, tag="task-show"):
         return await task_need(node, self.id, "read")
 
     async def answer(self, node: CoreNode) -> Any:
-        task = await _found(node, self.id)
+        task = await _found(TasksExtension.of(node).engine, self.id)
         if not self.history:
             return task_fields(node, task)
         timeline = [{**each.as_dict(), "node": _name(node, each.node)} for each in task.known.timeline]
         return {**task_fields(node, task), "timeline": timeline, "children": await _tree(node, task)}
 
 
-class TaskCommand(ControlRequest, frozen=True, tag="task-wish"):
+class TaskCommand(TaskChange, frozen=True, tag="task-wish"):
     """Pause, resume, cancel or retry a task."""
-
-    for_clients = True
 
     id: TaskId
     want: Literal["pause", "resume", "cancel", "retry"]
@@ -130,16 +143,14 @@ class TaskCommand(ControlRequest, frozen=True, tag="task-wish"):
     async def need(self, node: CoreNode) -> Need:
         return await task_need(node, self.id, "write")
 
-    async def answer(self, node: CoreNode) -> Any:
-        task = await _found(node, self.id)
+    async def apply(self, tasks: Tasks, node: Members) -> Any:
+        task = await _found(tasks, self.id)
         await getattr(task, self.want)(self.by)
         return task_fields(node, task)
 
 
-class TaskAnswer(ControlRequest, frozen=True, tag="task-answer"):
+class TaskAnswer(TaskChange, frozen=True, tag="task-answer"):
     """Answer a question of a task."""
-
-    for_clients = True
 
     id: TaskId
     value: Any
@@ -149,17 +160,15 @@ class TaskAnswer(ControlRequest, frozen=True, tag="task-answer"):
     async def need(self, node: CoreNode) -> Need:
         return await task_need(node, self.id, "write")
 
-    async def answer(self, node: CoreNode) -> Any:
-        task = await _found(node, self.id)
+    async def apply(self, tasks: Tasks, node: Members) -> Any:
+        task = await _found(tasks, self.id)
         question = task.question if self.question is None else self.question
         await task.answer(self.value, self.by, question=question, strict=True)
         return {**task_fields(node, task), "answered": question}
 
 
-class TaskResolve(ControlRequest, frozen=True, tag="task-resolve"):
+class TaskResolve(TaskChange, frozen=True, tag="task-resolve"):
     """Settle a ``once`` of a failed task: it continues with ``result``, or runs the step again."""
-
-    for_clients = True
 
     id: TaskId
     step: str
@@ -170,19 +179,17 @@ class TaskResolve(ControlRequest, frozen=True, tag="task-resolve"):
     async def need(self, node: CoreNode) -> Need:
         return await task_need(node, self.id, "write")
 
-    async def answer(self, node: CoreNode) -> Any:
-        task = await _found(node, self.id)
+    async def apply(self, tasks: Tasks, node: Members) -> Any:
+        task = await _found(tasks, self.id)
         await task.resolve(self.step, self.result, run_again=self.run_again, by=self.by)
         return task_fields(node, task)
 
 
-class TaskWatch(ControlStream, frozen=True, tag="task-watch"):
+class TaskWatch(ControlQuery, ControlStream, frozen=True, tag="task-watch"):
     """The events of a task after number ``after``, until it ends: a stream.
 
     With ``reasons``, items ``{"reason": TEXT}`` between them explain why it waits.
     """
-
-    for_clients = True
 
     id: TaskId
     after: Annotated[int, Meta(ge=0)] = 0
@@ -192,7 +199,7 @@ class TaskWatch(ControlStream, frozen=True, tag="task-watch"):
         return await task_need(node, self.id, "read")
 
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
-        task = await _found(node, self.id)
+        task = await _found(TasksExtension.of(node).engine, self.id)
         async with aclosing(task.events(self.after)) as events:
             while True:
                 coming, last_reason = asyncio.ensure_future(anext(events, None)), ""
@@ -251,14 +258,14 @@ def _time(ms: int | None) -> datetime | None:
     return None if ms is None else datetime.fromtimestamp(ms / 1000, UTC)
 
 
-async def _found(node: CoreNode, id: str) -> TaskHandle:
+async def _found(tasks: Tasks, id: str) -> TaskHandle:
     """Return the task with this id or prefix. Raises ``UnknownTask``."""
     if len(id) < ID_CHARS:
-        ids = [each.id for each in await TasksExtension.of(node).engine.list(prefix=id)]
+        ids = [each.id for each in await tasks.list(prefix=id)]
         if len(ids) != 1:
             raise UnknownTask(id) if not ids else ValueError(f"the ids of {len(ids)} tasks begin with {id!r}")
         id = ids[0]
-    task = TasksExtension.of(node).engine.task(id)
+    task = tasks.task(id)
     await task.refresh()
     return task
 
@@ -271,11 +278,11 @@ async def task_need(node: CoreNode, id: str, access: Access, *, is_prefix: bool 
     assert guard is not None
     if not trust.private and guard.allows(guard.actor, by_role := READ_TASKS if access == "read" else WRITE_RECORDS):
         return by_role
-    status = (await _found(node, id)).known if is_prefix else await tasks.engine.task(id).refresh()
+    status = (await _found(tasks.engine, id)).known if is_prefix else await tasks.engine.task(id).refresh()
     return Need("task", status.task.name, status.task.namespace, access)
 
 
-def task_fields(node: CoreNode, task: TaskHandle) -> dict[str, Any]:
+def task_fields(node: Members, task: TaskHandle) -> dict[str, Any]:
     """A task as ``task show --json`` prints it."""
     status = task.known
     steps, can_resolve = list(status.steps), status.state == "failed" and not status.is_final
@@ -305,6 +312,6 @@ def task_fields(node: CoreNode, task: TaskHandle) -> dict[str, Any]:
     }  # fmt: skip
 
 
-def _name(node: CoreNode, id: str) -> str:
+def _name(node: Members, id: str) -> str:
     """Return the name of the node with this id, or the start of the id."""
     return next((each.name for each in node.members() if str(each.id) == id), id[:8])

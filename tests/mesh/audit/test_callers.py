@@ -16,12 +16,9 @@ from gossamer import AccessDenied, Client, Node, Principal
 from mesh.audit.control import ReadLog
 from mesh.audit.extension import AuditExtension
 from mesh.base.http.callers import Caller
-from mesh.cli.process.up import ROOTS
 from mesh.cli.process.web import WebOptions, open_page
-from mesh.control import authorization, requests
+from mesh.control import responder
 from mesh.control.server import ControlServer
-from mesh.core.control_request import ControlRequest
-from mesh.core.extension import Extension
 from mesh.trust.admin_key import AdminKey
 from mesh.trust.statements import Grant, Revocation, Withdrawal, parse
 from tests.mesh.audit.test_rights import clerk, lock, stream
@@ -84,23 +81,19 @@ async def test_a_client_has_the_rights_of_its_own_invitation(hall: Hall) -> None
     assert hall.seen[-1] == Principal("boss", "writer", via="hall")
 
 
-async def test_a_request_that_is_not_listed_needs_an_admin(hall: Hall) -> None:
-    known = requests.requests_in((*requests.CORE, *Extension.control_of(hall.node)))
-    listed = {*authorization.READS, *authorization.SPACE_READS, *authorization.WRITES}
-    open = {tag for tag, each in known.items() if each.for_clients and each.need is ControlRequest.need}
-    assert open ^ listed == {"audit.read", "audit.heads"}
+async def test_reading_the_audit_log_needs_an_admin(hall: Hall) -> None:
     with pytest.raises(AccessDenied, match="role admin"):
-        async with authorization.authorized(AuditExtension.of(hall.node).context, ReadLog(), "hall"):
+        async with responder.authorized(AuditExtension.of(hall.node).context, ReadLog(), "hall"):
             pass
 
 
 async def test_a_caller_of_the_page_has_the_rights_of_its_name(hall: Hall, tmp_path: Path) -> None:
     (tokens := tmp_path / "tokens").write_text(f"{TOKEN} ann\n")
-    control = ControlServer(hall.node, tmp_path, leave=lambda: None, errors=ROOTS, version="0")
+    control = ControlServer(hall.node, tmp_path, leave=lambda: None, version="0")
     await control.start()
     options = WebOptions(address="127.0.0.1:0", write=True, tokens=tokens)
     writes = {"call": {"capability": "price"}, "call-stream": {"capability": "prices"}}
-    writes |= {"task-submit-2": {"name": "approve"}}
+    writes |= {"task-submit": {"name": "approve"}}
     writes |= {"task-wish": {"id": (await hall.node.submit("approve")).id, "want": "cancel"}}
     try:
         async with open_page(options, lambda: tmp_path) as url, aiohttp.ClientSession(headers=BEARER) as http:

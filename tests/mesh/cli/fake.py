@@ -12,7 +12,7 @@ from typing import Any
 
 from crdt import Document
 from mesh import Member
-from mesh.base.errors import HandlerFailed, MeshError, UnknownMember
+from mesh.base.errors import HandlerFailed, UnknownMember
 from mesh.control.node_requests import Process
 from mesh.control.server import ControlServer
 from mesh.core.metrics import Metrics
@@ -25,7 +25,7 @@ ME, OTHER = NodeId(bytes(range(32))), NodeId(bytes(range(1, 33)))
 EXTENSIONS = AgentsExtension, TasksExtension, BlobsExtension  # their requests are read, and not answered
 
 
-class Clash(Exception):
+class Clash(TypeError):
     """As ``crdt.TypeClash``: opened as another type."""
 
 
@@ -136,7 +136,9 @@ class FakeNode:
         if kind not in self._extensions:
             self._extensions[kind] = kind()
             if kind is Process:  # of a mesh without invitations
-                self._extensions[kind].open(SimpleNamespace(trust=None, guard=None, metrics=Metrics()))
+                self._extensions[kind].open(
+                    SimpleNamespace(node=self, id=self.id, trust=None, guard=None, metrics=Metrics())
+                )
         return self._extensions[kind]
 
     def space(self, name: str) -> FakeSpace:
@@ -243,7 +245,7 @@ async def served(data: Path, node: FakeNode | None = None, *, chaos: bool = Fals
         await server.end_leave_requests()
 
     server = ControlServer(
-        node, data, leave=lambda: stopping.append(asyncio.ensure_future(stop())), errors=(Clash, MeshError),
+        node, data, leave=lambda: stopping.append(asyncio.ensure_future(stop())),
         version="0", chaos=chaos,
     )  # fmt: skip
     await server.start()

@@ -265,6 +265,10 @@ def loaded_by(code: str) -> set[str]:
     return set(told.stdout.splitlines()[-1].split())
 
 
+def test_the_client_of_local_commands_is_light() -> None:
+    assert not {"asyncio", "msgspec", "nacl", "cryptography"} & loaded_by("import mesh.control.connection")
+
+
 def test_help_is_quick_and_light() -> None:
     """0.15 s is the promise, and 0.07 what is seen: two thirds of it are click, and it loads little besides. (Counted,
     not timed: a busy machine must not fail this.)"""

@@ -11,21 +11,21 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from mesh.base.version import own_version
 from mesh.cli.output.member_names import Names
-from mesh.cli.process.node_access import ControlAccess
 from mesh.control import requests
-from mesh.control.connection import LENGTH, REQUEST_BYTES_MAX, Client, pack, unknown_to_node, unpack
+from mesh.control.async_client import AsyncClient
+from mesh.control.connection import Client
 from mesh.control.data_directories import SOCKET, socket_of
 from mesh.control.errors import ControlError, NoNode, Refused, UnknownRequest
-from mesh.control.node_requests import Status
+from mesh.control.server import ENVELOPE_BYTES
+from mesh.control.session import pack, unpack
+from mesh.control.socket_session import LENGTH, REQUEST_BYTES_MAX, frame
 from mesh.transport.identity import NodeId, Origin
-from mesh.work.tasks.control import TaskCommand
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.fake import EXTENSIONS, ME, OTHER, FakeNode, eventually, served
 
@@ -133,7 +133,7 @@ async def test_what_is_not_there_and_what_is_of_another_type_is_refused(tmp_path
         await ask(tmp_path, "put", key="k", value=1)
         with pytest.raises(Refused, match="k is a register, not a counter") as failed:
             await ask(tmp_path, "incr", key="k", amount=1)
-        assert failed.value.kind == "Clash"
+        assert failed.value.kind == "TypeError"
 
 
 async def test_a_subscription_tells_what_did_not_arrive(tmp_path: Path) -> None:
@@ -210,28 +210,25 @@ async def test_leave_is_answered_then_the_socket_goes(tmp_path: Path) -> None:
 
         def leave() -> None:
             with Client(tmp_path, timeout=NEVER_S) as client:
-                assert client.ask("leave") is True
-                client.wait_closed(NEVER_S)
+                client.leave()
 
         await asyncio.to_thread(leave)
-        await eventually(lambda: not (tmp_path / SOCKET).exists())
+        assert not (tmp_path / SOCKET).exists()
 
 
-async def test_a_bug_is_told_to_the_client_and_not_swallowed(tmp_path: Path) -> None:
-    surfaced: list[Any] = []
-    asyncio.get_running_loop().set_exception_handler(lambda _, context: surfaced.append(context.get("exception")))
+async def test_a_bug_is_told_to_the_client_and_not_swallowed(tmp_path: Path, caplog) -> None:
     bug = RuntimeError("secret detail")
     async with served(tmp_path, FakeNode(bug=bug)):
         with pytest.raises(Refused, match="the node failed with") as failed:
             await ask(tmp_path, "members")
         assert "secret detail" not in str(failed.value)
-    assert surfaced == [bug]
+    assert [record.exc_info[1] for record in caplog.records] == [bug]
 
 
 @pytest.mark.parametrize(
     "fields",
     [
-        {"do": "nothing"}, {"do": "get"}, {"do": "get", "key": "k" * 513},
+        {}, {"do": "get"}, {"do": "get", "key": "k" * 513},
         {"do": "get", "key": 3},
         {"do": "incr", "key": "k", "amount": 1 << 63}, {"do": "put", "key": "k", "value": 1, "confirm": "some"}, [], 3,
         {"do": "put", "key": "k", "value": 1, "timeout": -1.0}, {"do": "cut", "nodes": ["x"] * 1025},
@@ -240,66 +237,33 @@ async def test_a_bug_is_told_to_the_client_and_not_swallowed(tmp_path: Path) -> 
 async def test_requests_out_of_bounds_are_refused_and_the_conversation_goes_on(tmp_path: Path, fields: Any) -> None:
     async with served(tmp_path):
         reader, writer = await asyncio.open_unix_connection(tmp_path / SOCKET)
+        answers = []
         for message in (fields, {"do": "digest"}):
-            writer.write(pack(message, REQUEST_BYTES_MAX))
-        refused, answered = [
-            unpack(await reader.readexactly(LENGTH.unpack(await reader.readexactly(4))[0])) for _ in "12"
-        ]
-        assert refused["error"] == "Malformed"
-        assert answered == {"ok": "d1"}
+            writer.write(frame(pack(message)))
+            answers.append(unpack(await reader.readexactly(LENGTH.unpack(await reader.readexactly(4))[0])))
+        assert answers[0]["text"].startswith("the request is not valid: ")
+        assert answers[1] == {"ok": "d1"}
         writer.close()
 
 
-@pytest.mark.parametrize("is_released", [False, True])
 async def test_a_request_that_the_node_does_not_know_names_both_versions(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_released: bool
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It was "Invalid value 'task-list' - at `$.do`". Released nodes still answer with only these words."""
-    monkeypatch.setattr(requests, "decode", lambda raw, _: msgspec.msgpack.decode(raw, type=Status | TaskCommand))
-    if is_released:
-        monkeypatch.setattr(
-            "mesh.control.server.ControlServer._refusal", lambda _, wrong: f"the request is not valid: {wrong}"
-        )
-
-    def watch() -> None:
-        with Client(tmp_path, timeout=NEVER_S) as client:
-            client.stream("task-watch", id="1")
-
+    monkeypatch.setattr(requests, "own_version", lambda: "7")
     async with served(tmp_path):
-        for what, asking in (
-            ("the request 'task-list'", lambda: ask(tmp_path, "task-list")),
-            ("the request 'task-watch'", lambda: asyncio.to_thread(watch)),
-            ("the request 'agents'", ControlAccess(tmp_path).offers),
-            ("the request 'watch'", lambda: anext(ControlAccess(tmp_path).changes())),
-        ):
-            with pytest.raises(UnknownRequest) as refused:
-                await asking()
-            assert refused.value.text.endswith(f"{what}: it runs gossamer 0, and this command is {own_version()}")
-            assert "restart the node" in refused.value.remedy
-
-
-async def test_an_older_command_can_print_why_its_request_is_unknown(tmp_path: Path) -> None:
-    async with served(tmp_path):
-        reader, writer = await asyncio.open_unix_connection(tmp_path / SOCKET)
-        writer.write(pack({"do": "former"}, REQUEST_BYTES_MAX))
-        refused = unpack(await reader.readexactly(LENGTH.unpack(await reader.readexactly(4))[0]))
-        assert refused["text"].startswith("the running node (gossamer 0) does not know this request; use the")
-        writer.close()
-
-
-def test_only_a_node_that_does_not_name_the_choices_lacks_a_value() -> None:
-    older = {"error": "Malformed", "text": "the request is not valid: Invalid enum value 'later' - at `$.want`"}
-    assert unknown_to_node(older) == "the value 'later' for want"
-
-
-def test_two_builds_of_one_version_are_not_called_different_versions() -> None:
-    assert UnknownRequest("it", "0.1.0", "0.1.0").text.endswith("different builds of gossamer 0.1.0")
+        for asking in (ask(tmp_path, "later"), anext(AsyncClient(tmp_path).stream("later"))):
+            with pytest.raises(UnknownRequest, match=r"\(gossamer 7\) does not know the request 'later'") as refused:
+                await asking
+            assert f"restart the node with this gossamer ({own_version()})" in refused.value.remedy
+        with pytest.raises(Refused, match="confirm is one of one, quorum, all, not 'some'") as invalid:
+            await ask(tmp_path, "put", key="k", value=1, confirm="some")
+        assert not isinstance(invalid.value, UnknownRequest)
 
 
 async def test_a_giant_is_refused_before_it_is_read(tmp_path: Path) -> None:
     async with served(tmp_path):
         reader, writer = await asyncio.open_unix_connection(tmp_path / SOCKET)
-        writer.write(LENGTH.pack(REQUEST_BYTES_MAX + 1))
+        writer.write(LENGTH.pack(REQUEST_BYTES_MAX + ENVELOPE_BYTES + 1))
         answer = unpack((await reader.read())[4:])
         assert answer["error"] == "TooLarge"
         writer.close()
@@ -330,7 +294,7 @@ async def test_a_giant_that_is_still_being_sent_hears_why(tmp_path: Path) -> Non
             with socket.socket(socket.AF_UNIX) as giant:
                 giant.settimeout(NEVER_S)
                 giant.connect(str(tmp_path / SOCKET))
-                giant.sendall(LENGTH.pack(REQUEST_BYTES_MAX + 1) + bytes(REQUEST_BYTES_MAX))
+                giant.sendall(LENGTH.pack(REQUEST_BYTES_MAX + ENVELOPE_BYTES + 1) + bytes(REQUEST_BYTES_MAX))
                 return giant.recv(1 << 16)
 
         assert unpack((await asyncio.to_thread(send))[4:])["error"] == "TooLarge"
@@ -339,16 +303,20 @@ async def test_a_giant_that_is_still_being_sent_hears_why(tmp_path: Path) -> Non
 @settings(max_examples=50, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(raw=st.binary(max_size=64))
 def test_any_bytes_are_a_request_or_one_typed_error(raw: bytes) -> None:
-    import msgspec
-
     try:
         requests.decode(raw, sum((each.control for each in EXTENSIONS), ()))
-    except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError, ValueError):
+    except ValueError:
         return
 
 
-def test_what_is_no_messagepack_is_refused_before_it_is_sent() -> None:
+async def test_what_is_no_messagepack_is_refused_before_it_is_sent(tmp_path: Path) -> None:
     with pytest.raises(ControlError, match="cannot be sent"):
-        pack({"do": "put", "value": 1 << 70}, REQUEST_BYTES_MAX)
+        await AsyncClient(tmp_path).ask("put", value=1 << 70)
     with pytest.raises(ControlError, match="too large"):
-        pack({"do": "put", "value": "x" * REQUEST_BYTES_MAX}, REQUEST_BYTES_MAX)
+        await AsyncClient(tmp_path).ask("put", value="x" * REQUEST_BYTES_MAX)
+
+
+async def test_a_request_that_is_cancelled_in_the_node_leaves_no_command_waiting(tmp_path: Path) -> None:
+    async with served(tmp_path, FakeNode(bug=asyncio.CancelledError())), asyncio.timeout(NEVER_S):
+        with pytest.raises(ControlError, match="stopped before it answered"):
+            await AsyncClient(tmp_path).ask("members")

@@ -3,106 +3,49 @@
 from __future__ import annotations
 
 import asyncio
-import select
 import socket
-import threading
 from pathlib import Path
 from typing import Any
 
-import msgpack
 import pytest
 
-from mesh.cli.demo.nodes import Conversation
-from mesh.control import requests, server
-from mesh.control.connection import LENGTH, READS, Client, pack
+from mesh.control.async_client import AsyncClient
+from mesh.control.connection import Client
 from mesh.control.data_directories import SOCKET
-from mesh.control.errors import ConnectionLost, NoNode
-from mesh.control.state_requests import Write
+from mesh.control.errors import ConnectionLost
+from mesh.control.session import Kind, pack
+from mesh.control.socket_session import HELLO, frame
 from tests.lan.lan import NEVER_S
-from tests.mesh.cli.fake import EXTENSIONS, FakeNode, served
+from tests.mesh.cli.fake import FakeNode, served
 
 # -- a node that goes away ---------------------------------------------------------------------------------------------
 from tests.mesh.cli.test_control import ask
 
 
-class Fickle:
-    """A node that treats its first ``fates`` connections so, and answers the others: "reset" closes over unread bytes,
-    which resets; "half" does so in the middle of an answer; "gone" has ended before it accepted."""
+@pytest.mark.parametrize("answered_bytes", [0, 2, 50])
+async def test_a_request_whose_answer_breaks_off_is_not_sent_again(tmp_path: Path, answered_bytes: int) -> None:
+    asked = []
 
-    def __init__(self, data: Path, *fates: str) -> None:
-        self.data, self.fates, self.asked = data, list(fates), 0
-        self._listener = socket.socket(socket.AF_UNIX)
-        self._listener.bind(str(data / SOCKET))
-        self._listener.listen()
-        self._thread = threading.Thread(target=self._serve, daemon=True)
-        self._thread.start()
+    async def break_off(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if await reader.read(1000):
+            writer.write(frame(pack({"ok": True})))
+            asked.append(await reader.read(1000))
+            writer.write(frame(pack([1, Kind.END, "x" * 100]))[:answered_bytes])
+        writer.close()
 
-    def _serve(self) -> None:
-        while True:
-            try:
-                peer, _ = self._listener.accept()
-            except OSError:
-                return
-            with peer:
-                fate = self.fates.pop(0) if self.fates else ""
-                if fate == "half":
-                    peer.recv(4)
-                    peer.sendall(pack({"ok": "x" * 100}, 1000)[:50])
-                select.select([peer], [], [])  # there are bytes, and they stay unread
-                if fate:
-                    continue
-                size = LENGTH.unpack(peer.recv(4))[0]
-                request = msgpack.unpackb(peer.recv(size))
-                self.asked += 1
-                peer.sendall(pack({"ok": request["do"]}, 1000))
-                peer.recv(1)
-
-    def __enter__(self) -> Fickle:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._listener.shutdown(socket.SHUT_RDWR)
-        self._listener.close()
-        self._thread.join(NEVER_S)
-        assert not self._thread.is_alive()
-
-
-def test_a_fickle_node_resets(tmp_path: Path) -> None:
-    """What these tests stand on: it is ECONNRESET that the client's socket sees."""
-    with Fickle(tmp_path, "reset"), socket.socket(socket.AF_UNIX) as peer:
-        peer.connect(str(tmp_path / SOCKET))
-        peer.sendall(b"12345678")
-        with pytest.raises(ConnectionResetError):
-            peer.recv(1)
-
-
-@pytest.mark.parametrize("fate", ["reset", "half"])
-def test_what_only_looks_is_asked_again_after_a_reset(tmp_path: Path, fate: str) -> None:
-    with Fickle(tmp_path, fate) as node, Client(tmp_path, timeout=NEVER_S) as client:
-        assert client.ask("members") == "members"
-        assert node.asked == 1
-    with pytest.raises(NoNode):
-        Client(tmp_path)
-
-
-@pytest.mark.parametrize("fate", ["reset", "half"])
-def test_what_changes_something_is_never_asked_again(tmp_path: Path, fate: str) -> None:
-    with Fickle(tmp_path, fate) as node, Client(tmp_path, timeout=NEVER_S) as client:
+    async with await asyncio.start_unix_server(break_off, tmp_path / SOCKET):
         with pytest.raises(ConnectionLost, match="stopped before it answered") as failed:
-            client.ask("incr", key="n", amount=1)
-        assert failed.value.exit_code == 1 and "may or may not have taken effect" in failed.value.remedy
-        assert node.asked == 0 and node.fates == []
+            await ask(tmp_path, "incr", key="n")
+    assert failed.value.exit_code == 1 and "may or may not have taken effect" in failed.value.remedy
+    assert len(asked) == 1
 
 
-def test_after_two_resets_or_with_nobody_to_ask_again_the_error_is_the_first_one(tmp_path: Path) -> None:
-    with Fickle(tmp_path, "reset", "reset"), Client(tmp_path, timeout=NEVER_S) as client, pytest.raises(ConnectionLost):
-        client.ask("members")
-    (tmp_path / SOCKET).unlink()
-    with Fickle(tmp_path, "reset") as node, Client(tmp_path, timeout=NEVER_S) as client:
-        (tmp_path / SOCKET).unlink()
-        with pytest.raises(ConnectionLost):
-            client.ask("members")
-        assert node.asked == 0
+async def test_a_command_outlasts_a_restart_between_its_requests(tmp_path: Path) -> None:
+    async with served(tmp_path):
+        client = Client(tmp_path)
+        assert await asyncio.to_thread(client.ask, "digest") == "d1"
+    async with served(tmp_path):
+        assert await asyncio.to_thread(client.ask, "digest") == "d1"
 
 
 def test_a_node_that_ended_before_it_accepted_went_away(tmp_path: Path) -> None:
@@ -115,19 +58,8 @@ def test_a_node_that_ended_before_it_accepted_went_away(tmp_path: Path) -> None:
             client.ask("status")
 
 
-def test_what_may_be_asked_twice_changes_nothing() -> None:
-    kinds = requests.requests_in((*requests.CORE, *(each.control[0] for each in EXTENSIONS)))
-    writes = {name for name, each in kinds.items() if issubclass(each, Write)}
-    others = {"leave", "retire", "send", "request", "publish", "redeliver", "cut", "heal", "watch", "subscribe"}
-    others |= {"drop-space", "discard-letters", "call", "call-stream", "drain", "blob-put", "blob-get"}
-    others |= {"task-submit", "task-wish", "task-answer", "task-resolve", "task-watch", "blob-delete"}
-    others |= {"admission", "blob-upload", "blob-list", "task-submit-2", "marked-call", "marked-call-stream"}
-    others |= {"trust.cut", "trust.publish", "watch-agents"}
-    assert READS | writes | others == set(kinds) and not READS & (writes | others)
-
-
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
-def test_a_command_that_goes_away_at_any_moment_is_no_bug(tmp_path: Path, loop: str) -> None:
+def test_a_command_that_goes_away_at_any_moment_is_no_bug(tmp_path: Path, loop: str, caplog) -> None:
     """Under uvloop a write to a connection that is gone is a RuntimeError: it surfaced, and "Bug" was told."""
     run = asyncio.run if loop == "asyncio" else pytest.importorskip("uvloop").run
     surfaced: list[Any] = []
@@ -137,9 +69,9 @@ def test_a_command_that_goes_away_at_any_moment_is_no_bug(tmp_path: Path, loop: 
         async with served(tmp_path, SlowNode()):
             for turns in range(40):
                 _, writer = await asyncio.open_unix_connection(str(tmp_path / SOCKET))
-                if turns % 2:
-                    writer.write(pack({"do": "request", "to": "bob", "name": "x", "body": bytes(1 << 20)}, 2 << 20))
-                writer.write(pack({"do": "subscribe", "pattern": "**"}, 1000))
+                large = {"do": "request", "to": "bob", "name": "x", "body": bytes(1 << 20)}
+                raw = pack(large if turns % 2 else {"do": "subscribe", "pattern": "**"})
+                writer.write(frame(HELLO) + frame(pack([1, Kind.REQUEST, raw])) if turns % 3 else frame(raw))
                 for _ in range(turns // 2):
                     await asyncio.sleep(0)
                 writer.transport.abort()
@@ -147,7 +79,7 @@ def test_a_command_that_goes_away_at_any_moment_is_no_bug(tmp_path: Path, loop: 
             assert await ask(tmp_path, "digest") == "d1"
 
     run(story())
-    assert surfaced == []
+    assert surfaced == caplog.records == []
 
 
 class SlowNode(FakeNode):
@@ -160,11 +92,8 @@ class SlowNode(FakeNode):
         return body
 
 
-async def test_who_goes_away_while_it_waits_calls_its_question_off(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_who_goes_away_while_it_waits_calls_its_question_off(tmp_path: Path) -> None:
     """Ctrl-C on a ``gossamer request`` left its handler at work elsewhere, for a day if it was asked so."""
-    monkeypatch.setattr(server, "DISCONNECT_POLL_S", 0.001)
     asked, called_off = asyncio.Event(), asyncio.Event()
 
     class Asked(FakeNode):
@@ -176,20 +105,9 @@ async def test_who_goes_away_while_it_waits_calls_its_question_off(
                 called_off.set()
 
     async with served(tmp_path, Asked()), asyncio.timeout(NEVER_S):
-        _, writer = await asyncio.open_unix_connection(str(tmp_path / SOCKET))
-        writer.write(pack({"do": "request", "to": "bob", "name": "x", "body": 1, "timeout": 86_400.0}, 1000))
+        client = AsyncClient(tmp_path)
+        asking = asyncio.create_task(client.ask("request", to="bob", name="x", body=1, timeout=86_400.0))
         await asked.wait()
-        writer.close()
-        await called_off.wait()
-
-
-async def test_a_question_that_was_called_off_leaves_no_answer_for_the_next(tmp_path: Path) -> None:
-    async with served(tmp_path, SlowNode()):
-        talk = Conversation(*await asyncio.open_unix_connection(str(tmp_path / SOCKET)))
-        asking = asyncio.ensure_future(talk.ask("request", to="bob", name="x", body="mine"))
-        waiting = asyncio.ensure_future(talk.ask("digest"))
-        await asyncio.sleep(0)
         asking.cancel()
-        with pytest.raises(ConnectionLost):
-            await waiting
-        assert talk.is_closed
+        await called_off.wait()
+        assert await client.ask("digest") == "d1"

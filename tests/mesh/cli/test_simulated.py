@@ -22,7 +22,7 @@ from mesh.work.tasks import control
 from sim import World
 from tests.mesh.tasks.support import start
 
-REQUESTS = Agents | Call | CallStream | control.TaskSubmit | control.TaskSubmitWithOptions | control.TaskList
+REQUESTS = Agents | Call | CallStream | control.TaskSubmit | control.TaskList
 RED = "\x1b[31m"
 
 

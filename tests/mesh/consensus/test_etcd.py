@@ -101,7 +101,7 @@ async def test_a_write_that_may_have_an_effect_is_not_sent_again(scripted, error
 async def test_a_node_with_a_url_shows_its_endpoints_and_becomes_no_voter(scripted, tmp_path: Path, capsys) -> None:
     local = {"listen": "127.0.0.1:0", "discovery": False}
     async with Node("ann", data=tmp_path / "ann", consensus=scripted[0], **local) as ann:
-        server = ControlServer(ann, tmp_path, leave=lambda: None, errors=(), version="0")
+        server = ControlServer(ann, tmp_path, leave=lambda: None, version="0")
         await server.start()
         assert await asyncio.to_thread(run, ["status", "--data", str(tmp_path)]) == 0
         await server.stop()

@@ -11,7 +11,7 @@ pytest.importorskip("mcp", reason="needs gossamer[mcp]")
 
 from mcp import Client
 
-from mesh import Agent, MeshError
+from mesh import Agent
 from mesh.cli.process.node_access import ControlAccess
 from mesh.control.server import ControlServer
 from mesh.integrations.gateway.base.mesh_access import offers_of
@@ -39,7 +39,7 @@ async def test_the_listed_version_answers(tmp_path: Any) -> None:
         await is_warm.wait()
 
     async with two_nodes(old) as (_, door), MCPGateway(door) as gateway, Client(gateway.url) as client:
-        control = ControlServer(door, tmp_path, leave=lambda: None, errors=(MeshError,), version="0")
+        control = ControlServer(door, tmp_path, leave=lambda: None, version="0")
         await control.start()
         door.add(new)
         try:

@@ -21,7 +21,7 @@ from mcp.client.streamable_http import streamable_http_client
 from mcp.shared._httpx_utils import create_mcp_http_client
 from pydantic import create_model
 
-from mesh import Agent, MeshError, Node, Part, TaskContext
+from mesh import Agent, Node, Part, TaskContext
 from mesh.base.http.callers import Caller
 from mesh.control.server import ControlServer
 from mesh.integrations.mcp.forms import form_for
@@ -164,7 +164,7 @@ async def test_a_task_is_unknown_to_other_callers(node: Node) -> None:
 async def test_stdio_has_forms_and_agents_and_outlasts_its_node(node: Node, tmp_path: Any) -> None:
     @asynccontextmanager
     async def reachable(node: Node) -> AsyncIterator[None]:
-        server = ControlServer(node, tmp_path, leave=lambda: None, errors=(MeshError,), version="0")
+        server = ControlServer(node, tmp_path, leave=lambda: None, version="0")
         await server.start()
         try:
             yield

@@ -17,10 +17,9 @@ from a2a.client import create_client
 from a2a.types import GetTaskRequest, Message, TaskState
 from mcp import Client
 
-from mesh import Agent, MeshError, Node, Part, TaskContext
+from mesh import Agent, Node, Part, TaskContext
 from mesh.base.values.plain import plain
 from mesh.cli.process.node_access import ControlAccess
-from mesh.control import requests
 from mesh.control.server import ControlServer
 from mesh.integrations.a2a.gateway import A2AGateway
 from mesh.integrations.a2a.parts import from_a2a
@@ -85,7 +84,7 @@ def table(*numbers: int) -> Agent:
 @asynccontextmanager
 async def over_socket(node: Node, data: Path) -> AsyncIterator[Client]:
     """The server of ``gossamer mcp``, in this process."""
-    server = ControlServer(node, data, leave=lambda: None, errors=(MeshError,), version="0")
+    server = ControlServer(node, data, leave=lambda: None, version="0")
     await server.start()
     try:
         async with Client(ToolServer(lambda _: ControlAccess(data), name="test").server) as client:
@@ -146,16 +145,6 @@ async def test_a_local_function_keeps_its_parts(value: Any) -> None:
 
     for function in (lambda turn: value, stream):
         assert [*(await LocalBackend().send(function, Turn((TEXT,)))).parts] == parts_of(value)
-
-
-async def test_keys_decide_behind_the_socket_of_an_older_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    decode = requests.decode
-    monkeypatch.setattr(
-        requests, "decode", lambda raw, kinds: decode(raw.replace(b"marked-call", b"absent-call"), kinds)
-    )
-    async with two_nodes(table(3)) as (_, node), over_socket(node, tmp_path) as client:
-        for name in ("call3", "stream3"):
-            assert [*map(from_content, (await client.call_tool(name)).content)] == [TEXT]
 
 
 async def test_one_limit_holds_for_what_tasks_take_and_give(tmp_path: Path) -> None:

@@ -59,7 +59,7 @@ def test_one_member_reports_for_all(world: World, mesh: list[SimNode]) -> None:
     assert (boil["agent"], boil["capability"], boil["calls"], boil["errors"]) == ("kitchen", "boil", 4, 1)
     assert 0.1 < boil["p50_s"] < boil["p99_s"] <= 0.25
     assert ask(world, asked, "metrics")["text"].startswith("# HELP gossamer_")
-    with pytest.raises(msgspec.ValidationError, match="points"):
+    with pytest.raises(ValueError, match=r"not valid.*points"):
         ask(world, asked, "metrics-history", points=0)
 
 

@@ -401,7 +401,7 @@ def test_a_space_with_fixed_members_is_not_even_named_to_others(world: World) ->
 
 def test_commands_fetch_a_space_for_a_moment_and_show_its_holders(world: World) -> None:
     (keeper,), (a,) = kept(world, 2, 1)
-    assert world.run_in(a, Get("n", "orders").answer(a.node)) == 1
+    assert world.run_in(a, Get("n", space="orders").answer(a.node)) == 1
     (row,) = world.run_in(a, Spaces().answer(a.node))["partial"]
     assert [(each["name"], each["role"]) for each in row["holders"]] == [(keeper.name, "keeper"), (a.name, "user")]
     world.run_until(lambda _: holders(world) == [keeper], within=12.0)

@@ -25,10 +25,10 @@ from gossamer import (
     UnknownBlob,
     UnknownTask,
 )
-from mesh.control.authorization import READS, authorized
 from mesh.control.requests import CORE, requests_in
+from mesh.control.responder import authorized
 from mesh.control.trust_requests import Cut
-from mesh.core.control_request import ControlStream, NotSo
+from mesh.core.control_request import ControlQuery, ControlStream, NotSo
 from mesh.core.extension import Extension
 from mesh.trust.statements import Grant, Privacy, Withdrawal, parse
 from mesh.trust.trust import Trust
@@ -226,7 +226,7 @@ def test_no_request_of_the_page_or_a_client_shows_private_data(world: World) -> 
     async def ask_all(caller: str) -> None:
         requests = []
         for tag, kind in requests_in((*CORE, *Extension.control_of(team.ann.node))).items():
-            is_read = tag in {*READS, "dump", "get", "task-show", "task-watch", "client-read", "space-content"}
+            is_read = issubclass(kind, ControlQuery) or tag in {"subscribe", "client-read"}
             if is_read and not tag.startswith(("consensus.", "trust.", "voters.")):
                 fields = {name: known[name] for name in kind.__struct_fields__ if name in known}
                 requests.append(kind(**fields))

@@ -12,7 +12,6 @@ from typing import Any
 import aiohttp
 
 from mesh import Agent, Node
-from mesh.cli.process.up import ROOTS
 from mesh.cli.process.web import WebOptions, open_page
 from mesh.control.server import ControlServer
 from tests.lan.lan import NEVER_S
@@ -51,7 +50,7 @@ async def served(
         for each in agents:
             nodes[-1].add(each)
         await asyncio.gather(*(each.wait_for_members(len(nodes), NEVER_S) for each in nodes))
-        control = ControlServer(nodes[0], folder, leave=lambda: None, errors=ROOTS, version="0")
+        control = ControlServer(nodes[0], folder, leave=lambda: None, version="0")
         await control.start()
         opened.push_async_callback(control.stop)
         url = await opened.enter_async_context(open_page(WebOptions(address="127.0.0.1:0", **options), lambda: folder))

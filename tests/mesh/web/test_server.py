@@ -16,9 +16,9 @@ import pytest
 from mesh import Agent, TaskContext
 from mesh.base.http.admission import Limits
 from mesh.control.async_client import AsyncClient
-from mesh.control.connection import REQUEST_BYTES_MAX
 from mesh.control.errors import NoNode
 from mesh.control.requests import CORE, requests_in
+from mesh.control.socket_session import REQUEST_BYTES_MAX
 from mesh.core.extension import Extension
 from mesh.observe.web import api, control
 from mesh.observe.web.access import Access, Unprotected

@@ -140,7 +140,7 @@ function Try({ offer }) {
   const wanted = { namespace: offer.agent.namespace, agent: offer.agent.name, version: offer.version || null };
   const send = (value) =>
     isTask
-      ? action.run("task-submit-2", { ...wanted, name: offer.name, arguments: value })
+      ? action.run("task-submit", { ...wanted, name: offer.name, arguments: value })
       : action.run(offer.streams ? "call-stream" : "call", { ...wanted, capability: offer.name, arguments: value, is_external: true });
   return html`<${Card} title=${isTask ? "Submit a task" : "Try a call"} id="try">
     <div class="body">

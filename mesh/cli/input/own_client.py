@@ -1,0 +1,170 @@
+"""A ``Client`` for commands with ``--join``, and for locks and keys. Its errors become those of a command."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
+from contextlib import aclosing, contextmanager
+from pathlib import Path
+from typing import Any
+
+import click
+from click.core import ParameterSource
+
+from mesh.base.error_values import EXPECTED, to_value
+from mesh.base.errors import MeshError
+from mesh.cli.input.key_files import read_invite
+from mesh.cli.output.printer import complain
+from mesh.client import Client
+from mesh.control import connection, requests
+from mesh.control.client.background import Background
+from mesh.control.client.blobs import RemoteBlobs
+from mesh.control.client.errors import MeshUnreachable
+from mesh.control.client.tasks import RemoteTasks
+from mesh.control.connection import ANSWER_WAIT_S, END, connect
+from mesh.control.errors import ConnectionLost, ControlError, Misused, NoNode, Refused, Unanswered
+from mesh.control.session import Lost, pack
+from mesh.core.control_request import NotSo
+from mesh.work.tasks.control import TaskChange
+
+CAUSE_S = 2.0  # how long a command that has lost its member tries to learn why
+REVOKED = "the member has ended the connection, since this client's invitation was revoked"
+
+
+def new_client(data: Path | None, mesh: str | None) -> Client:
+    """A client of the member of ``--join``, or of a node on this machine. Raises ``ControlError``."""
+    ctx = click.get_current_context()
+    try:
+        if not (join := ctx.meta.get("gossamer.join")):
+            return Client(data=connect(data, mesh, is_any=True, warn=complain).data)
+        if ctx.get_parameter_source("data") is ParameterSource.COMMANDLINE:
+            raise click.UsageError("--join and --data cannot be combined")
+        given = ctx.meta["gossamer.invite"]
+        invite = None if given is None else read_invite(given).text
+        return Client(join, mesh=mesh, secret_file=ctx.meta["gossamer.secret_file"], invite=invite)
+    except (ValueError, OSError, ImportError) as wrong:
+        raise Misused(getattr(wrong, "strerror", None) or str(wrong)) from None
+
+
+@contextmanager
+def own_client(data: Path | None, mesh: str | None) -> Iterator[Client]:
+    """The same, for a block that then raises ``ControlError``."""
+    try:
+        yield new_client(data, mesh)
+    except ValueError as wrong:
+        raise Misused(str(wrong)) from None
+    except MeshError as failed:
+        raise _for_command(failed) from None
+
+
+def _for_command(failed: Exception) -> ControlError:
+    if not isinstance(failed, MeshUnreachable):
+        return Refused.of(to_value(failed))
+    if failed.may_take_effect:
+        return Unanswered(failed.why, "the command may have taken effect")
+    if click.get_current_context().meta.get("gossamer.join"):
+        return NoNode(failed.why, "check --join, --mesh, and --secret-file or --invite")
+    return NoNode(failed.why.replace('join="HOST:PORT"', "--join HOST:PORT").replace("data=", "--data "))
+
+
+class NamedRequest(dict[str, Any]):
+    """A request as a command gives it. Finding its class imports all of a node, so that waits for a failure."""
+
+    @property
+    def repeatable(self) -> bool:
+        from mesh.node import Node
+
+        modules = [module for extension in Node._EXTENSIONS for module in extension.control]
+        kind = requests.requests_in((*requests.CORE, *modules)).get(self["do"])
+        return kind is not None and kind.repeatable
+
+
+async def answer_through(client: Client, do: str, fields: dict[str, Any]) -> Any:
+    """What cannot simply be repeated is left to the methods of ``client``, so that it outlasts a member too."""
+    if do == "blob-put":  # the member cannot read the files of this machine
+        blobs = RemoteBlobs(client._connection, fields["namespace"])
+        ref = await blobs.put(fields["path"], fields["copies"], keep=fields["keep"])
+        return {"ref": str(ref), "bytes": ref.size, "copies": ref.copies}
+    if do == "call":
+        return await client.call(**{name: value for name, value in fields.items() if name != "is_external"})
+    kind = requests.requests_in((TaskChange.__module__,)).get(do)
+    # A client refuses the empty key, which a command accepts.
+    if kind is not None and issubclass(kind, TaskChange) and fields.get("key") != "":
+        change = requests.decode_as(pack(fields), kind)
+        session = await client._connection().session()
+        by = client._connection().members[str(session.link.peer)].name
+        try:
+            return await change.apply(RemoteTasks(client._connection, by), client)
+        except MeshUnreachable as failed:
+            failed.may_take_effect |= not session.is_open  # an earlier step may have made the change
+            raise
+    return await client._connection().ask(NamedRequest(fields, do=do))
+
+
+async def items_through(client: Client, do: str, fields: dict[str, Any]) -> AsyncGenerator[Any, None]:
+    """The parts of a blob and the events of a task continue at another member."""
+    request = NamedRequest(fields, do=do)
+    items: Any
+    if do == "blob-get":
+        items = RemoteBlobs(client._connection, fields["namespace"]).read(fields["ref"])
+    else:
+        items = client._connection().stream(request)
+    async with aclosing(items):
+        async for item in items:
+            if do == "task-watch" and "seq" in item:
+                request["after"] = item["seq"]
+            yield item
+
+
+class RemoteControl(connection.Client):
+    """Lets ``client`` take the place of the control socket."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._thread = Background(self._start)
+        self.data = None
+
+    async def _start(self) -> None:
+        await self._client.start()
+        if self._client._connection().is_member_revoked:
+            complain("this member was revoked, so its data is out of date", "give --join another member of the mesh")
+
+    def ask(self, do: str, /, *, wait: float = ANSWER_WAIT_S, **fields: Any) -> Any:
+        async def answer() -> Any:
+            await self._client.start()  # the wait for a member has its own limit
+            try:
+                async with asyncio.timeout(wait) as limit:
+                    return await answer_through(self._client, do, fields)
+            except Lost:
+                is_revoked = await self._client._connection().is_revoked(CAUSE_S)
+                why = REVOKED if is_revoked else "the member failed before it answered"
+                raise ConnectionLost(why, "the command may have taken effect") from None
+            except TimeoutError:
+                if limit.expired():
+                    raise Unanswered("the member does not answer", "it may be overloaded; try again") from None
+                raise
+
+        return self._run(answer)
+
+    def stream(self, do: str, /, **fields: Any) -> Iterator[Any]:
+        self._run(self._client.start)
+        items = items_through(self._client, do, fields)
+
+        async def next_item() -> Any:
+            try:
+                return await anext(items, END)
+            except Lost:
+                if await self._client._connection().is_revoked(CAUSE_S):
+                    raise Refused("AccessDenied", f"{REVOKED}; ask for a new one") from None
+                raise ConnectionLost("the member has failed or stopped", "run the command again") from None
+
+        return iter(lambda: self._run(next_item), END)
+
+    def _run(self, work: Callable[[], Coroutine[Any, Any, Any]]) -> Any:
+        try:
+            return self._thread.run(work)
+        except (*EXPECTED, NotSo) as failed:
+            raise _for_command(failed) from None
+
+    def close(self) -> None:
+        self._thread.finish(self._client.stop)

@@ -1,0 +1,98 @@
+"""A session over the link between a client and a member.
+
+A message is cut into frames, each of which begins with a byte that is 1 if more follow.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable
+from typing import Any
+
+from mesh.base.error_values import from_value
+from mesh.control.session import MESSAGE_BYTES_MAX, Channel, Kind, Session, pack, unpack
+from mesh.transport.base import Lane, Link
+
+FRAME_BYTES = 256 << 10
+QUEUED_BYTES_MAX = 1 << 30  # of messages that the link has not taken; the session ends beyond it
+PING_S = 1.0
+
+
+async def changed(channel: Channel) -> None:
+    """Return at the next change of ``channel``."""
+    event = asyncio.Event()
+    channel.on_change = event.set
+    await event.wait()
+
+
+class LinkSession(Session):
+    """It ends after ``silent_s`` without a sign of life."""
+
+    def __init__(self, link: Link, silent_s: float, on_request: Callable[[Channel, bytes], None] | None = None) -> None:
+        super().__init__(on_request)
+        self.link = link
+        self.queued_bytes = 0
+        self._outgoing: deque[bytes] = deque()
+        self._incoming = bytearray()
+        self._silent = 0
+        self._silent_max = silent_s / PING_S
+        self._timer = asyncio.get_running_loop().call_later(PING_S, self._ping)
+        link.on_frame = self._on_frame
+        link.on_writable = self._flush
+        link.on_close = self._end
+
+    def send(self, number: int, kind: Kind, value: Any) -> None:
+        raw = pack((number, kind, value))
+        if not self.is_open:
+            return
+        for at in range(0, len(raw), FRAME_BYTES):
+            self._outgoing.append(bytes((at + FRAME_BYTES < len(raw),)) + raw[at : at + FRAME_BYTES])
+        self.queued_bytes += len(raw)
+        if self.queued_bytes > QUEUED_BYTES_MAX:
+            self.close()
+        self._flush()
+
+    async def wait(self, channel: Channel) -> None:
+        await changed(channel)
+
+    def error_from(self, value: Any) -> Exception:
+        return from_value(value)
+
+    def close(self) -> None:
+        self.link.close("closed")
+        self._end()
+
+    def _flush(self, lane: Lane = Lane.DIRECT) -> None:
+        while self._outgoing and self.link.try_send(Lane.DIRECT, self._outgoing[0]):
+            self.queued_bytes -= len(self._outgoing.popleft()) - 1
+
+    def _ping(self) -> None:
+        """Silence is counted in runs of this timer, so a process that was held up does not blame the other end."""
+        self._silent += 1
+        if self._silent > self._silent_max:
+            self.close()
+            return
+        self.link.try_send(Lane.CONTROL, b"\0")
+        self._timer = asyncio.get_running_loop().call_later(PING_S, self._ping)
+
+    def _on_frame(self, lane: Lane, frame: bytes) -> None:
+        self._silent = 0
+        if lane is Lane.CONTROL or not self.is_open:
+            return
+        self.link.consumed(lane, len(frame))
+        self._incoming += frame[1:]
+        if len(self._incoming) > MESSAGE_BYTES_MAX:
+            self.close()
+        elif frame[:1] != b"\1":
+            raw = bytes(self._incoming)
+            self._incoming.clear()
+            try:
+                self.receive(*unpack(raw))
+            except (ValueError, TypeError, AttributeError):
+                self.close()
+
+    def _end(self, cause: str = "") -> None:
+        self._timer.cancel()
+        self._outgoing.clear()
+        super().close()

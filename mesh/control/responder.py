@@ -1,0 +1,104 @@
+"""Answers control requests inside a node, with the rights of their callers, whichever session carries them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from typing import Any
+
+from mesh.base.error_values import EXPECTED, to_value
+from mesh.base.errors import Closed, MeshError
+from mesh.base.loggers import escaping_logger
+from mesh.control import requests
+from mesh.control.session import Channel, Kind, Lost
+from mesh.core.control_request import ControlRequest, ControlStream, ControlUpload, NotSo
+from mesh.core.extension import Context, Extension
+from mesh.core.node import CoreNode
+from mesh.transport.identity import NodeId
+
+log = escaping_logger("gossamer.clients")
+
+
+class Responder:
+    """Runs each request in a task that ``spawn`` starts. ``running`` has these tasks."""
+
+    def __init__(self, context: Context, spawn: Callable[..., Any]) -> None:
+        self._context = context
+        self._spawn = spawn
+        self.running: dict[asyncio.Task[Any], tuple[Channel, ControlRequest]] = {}
+
+    def start(self, channel: Channel, raw: bytes, client: NodeId | None = None) -> None:
+        """Answer the request in ``raw``. Without ``client`` it comes from the control socket."""
+        task = self._spawn(self._serve(channel, raw, client), "request of a client")
+
+        def cancel() -> None:
+            channel.session.channels.pop(channel.number, None)
+            asyncio.get_running_loop().call_soon(task.cancel)  # by then it has begun
+
+        channel.on_cancel = cancel
+
+    async def _serve(self, channel: Channel, raw: bytes, client: NodeId | None) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        node = self._context.node
+        try:
+            request = requests.decode(raw, Extension.control_of(node))
+            self.running[task] = (channel, request)
+            async with authorized(self._context, request, self._caller(request, raw, client)) as check:
+                answer = await _answer(node, request, channel, check)
+                check()
+                channel.end(Kind.END, answer)
+        except (*EXPECTED, NotSo, Lost) as error:
+            if isinstance(error, Lost | Closed) and client is not None:
+                channel.close()  # the client takes another member
+            else:
+                channel.end(Kind.ERROR, to_value(error))
+        except Exception as bug:
+            log.exception("a control request failed")
+            # Its text stays in the log: it may have data that the caller has no right to.
+            channel.end(Kind.ERROR, to_value(MeshError(f"the node failed with {type(bug).__name__}; see its output")))
+        finally:
+            self.running.pop(task, None)
+            if client is None and channel in channel.session.channels.values():
+                channel.session.close()  # no answer will come, and a socket has no pings that would show it
+
+    def _caller(self, request: ControlRequest, raw: bytes, client: NodeId | None) -> NodeId | str:
+        """Only the owner of the control socket may name a caller: it has all rights of the node already."""
+        if client is None:
+            return requests.Head.of(raw).acting_for or self._context.id
+        if not request.for_clients:
+            raise NotSo(f"{request.__struct_config__.tag!r} is possible only on the machine of a node")
+        return self._context.principal(client)
+
+
+@asynccontextmanager
+async def authorized(context: Context, request: ControlRequest, who: NodeId | str) -> AsyncIterator[Callable[[], None]]:
+    """The block in which ``request`` is answered for ``who``. Raises ``AccessDenied``.
+
+    Call what it yields before each answer, since the right to a private namespace may have ended meanwhile.
+    """
+    if (guard := context.guard) is None or who == context.id:
+        yield lambda: None
+        return
+    with guard.acting_for(who):
+        need = await request.need(context.node)
+        guard.require(need, who)
+        yield lambda: context.require_still_inside(need.namespace, who)
+
+
+async def _answer(node: CoreNode, request: ControlRequest, channel: Channel, check: Callable[[], None]) -> Any:
+    if isinstance(request, ControlUpload):
+        await channel.send(None)  # the client may begin
+        return await request.receive(node, channel)
+    if not isinstance(request, ControlStream):
+        return await request.answer(node)
+    items = request.items(node)
+    async for item in items:
+        try:
+            check()
+            await channel.send(item)
+        except (Exception, asyncio.CancelledError):
+            await items.aclose()
+            raise
+    return None

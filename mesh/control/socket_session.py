@@ -1,0 +1,135 @@
+"""A client's session over the control socket: a unix socket in the data directory, for the owner alone.
+
+Each message follows four bytes with its length. The client begins with ``HELLO``, and the node answers
+``{"ok": true}`` or ``{"error": KIND, "text": …}``. Every release can read these, and earlier ones answer "Malformed".
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+import struct
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from gossamer.root import ValueRefused
+from mesh.control import data_directories, legacy
+from mesh.control.errors import ConnectionLost, ControlError, NoNode, Refused, Unanswered
+from mesh.control.session import MESSAGE_BYTES_MAX, Channel, Kind, Session, pack, unpack
+
+REQUEST_BYTES_MAX = 5 << 20  # above the 4 MiB that the arguments of a call may have
+LENGTH = struct.Struct(">I")
+HELLO = pack({"do": "session"})
+
+_UNKNOWN_OUTCOME = (
+    "the command may or may not have taken effect; check the node's output, and restart it with gossamer up"
+)
+
+
+def frame(raw: bytes) -> bytes:
+    """An encoded message as it is on the socket."""
+    return LENGTH.pack(len(raw)) + raw
+
+
+class SocketSession(Session):
+    """Carries one request to the node with this data directory. Its methods raise ``ControlError``.
+
+    Its coroutines block for up to ``timeout`` seconds at a time, and never suspend, so they need no event loop.
+    """
+
+    def __init__(self, data: Path, timeout: float) -> None:
+        super().__init__()
+        self.socket = socket.socket(socket.AF_UNIX)
+        self.socket.settimeout(timeout)
+        self.on_close = self.socket.close
+        self._data = data
+        self._do = ""
+        self._outgoing = frame(HELLO)
+
+    def connect(self) -> None:
+        """Raises ``NoNode`` if no node listens."""
+        try:
+            self.socket.connect(os.fspath(data_directories.socket_of(self._data)))
+        except BlockingIOError:  # its backlog is full
+            raise Unanswered.in_time() from None
+        except OSError as failed:
+            if failed.errno == errno.EACCES:
+                raise NoNode(f"{self._data}: belongs to another user", "use that user's account") from None
+            raise NoNode(f"no node runs with the data directory {self._data}", "start one: gossamer up") from None
+
+    async def request(self, do: str, fields: dict[str, Any]) -> Channel:
+        """Connect, and send the request."""
+        self._do = do
+        try:
+            raw = pack({**fields, "do": do})
+        except ValueRefused as wrong:
+            raise ControlError(str(wrong), "use JSON with integers of at most 64 bits") from None
+        if len(raw) > REQUEST_BYTES_MAX:
+            raise ControlError(f"too large: {len(raw)} bytes, the maximum is {REQUEST_BYTES_MAX}")
+        self.connect()
+        match await self._next_message():
+            case {"error": "Malformed"}:
+                self.is_legacy = True
+            case {"error": kind, "text": text}:
+                raise Refused(kind, text)
+        channel = self.open(raw)
+        await self._flush()
+        return channel
+
+    def send(self, number: int, kind: Kind, value: Any) -> None:
+        if not self.is_legacy:
+            self._outgoing += frame(pack((number, kind, value)))
+        elif kind is Kind.REQUEST:
+            self._outgoing += frame(legacy.downgrade_request(value))
+
+    async def wait(self, channel: Channel) -> None:
+        message = await self._next_message()
+        if self.is_legacy:
+            legacy.receive_answer(channel, self._do, message)
+            return
+        try:
+            self.receive(*message)
+        except (ValueError, TypeError) as wrong:
+            raise _unreadable(wrong) from None
+
+    async def _flush(self) -> None:
+        if self._outgoing:
+            with suppress(OSError):  # the node's last messages may still be readable, and then the read reports it
+                await self._write(self._outgoing)
+            self._outgoing = b""
+
+    async def _next_message(self) -> Any:
+        await self._flush()
+        (size,) = LENGTH.unpack(await self._read_exactly(LENGTH.size))
+        if size > MESSAGE_BYTES_MAX:
+            raise _unreadable("it is too large")
+        try:
+            return unpack(await self._read_exactly(size))
+        except ValueError as wrong:
+            raise _unreadable(wrong) from None
+
+    async def _read_exactly(self, count: int) -> bytes:
+        parts = bytearray()
+        while len(parts) < count:
+            try:
+                part = await self._read(min(count - len(parts), 1 << 20))
+            except TimeoutError:
+                raise Unanswered.in_time() from None
+            except OSError:
+                part = b""
+            if not part:
+                raise ConnectionLost("the node stopped before it answered", _UNKNOWN_OUTCOME)
+            parts += part
+        return bytes(parts)
+
+    async def _write(self, raw: bytes) -> None:
+        self.socket.sendall(raw)
+
+    async def _read(self, count: int) -> bytes:
+        return self.socket.recv(count)
+
+
+def _unreadable(why: object) -> Unanswered:
+    return Unanswered(f"cannot read the node's answer ({why})", "check whether it has another version")
