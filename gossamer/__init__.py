@@ -476,10 +476,12 @@ if TYPE_CHECKING:
     from mesh.work.agents.records import AgentRecord, Capability
     from mesh.work.quotas.events import QuotaOverdrawn, QuotaReclaimed, QuotaRevoked
     from mesh.work.quotas.quota import Quota
-    from mesh.work.tasks.child_records import ChildTask
-    from mesh.work.tasks.context import TaskContext
-    from mesh.work.tasks.entries import Asked
-    from mesh.work.tasks.errors import (
+    from mesh.work.tasks.api.handle import TaskHandle
+    from mesh.work.tasks.execution.context import TaskContext
+    from mesh.work.tasks.execution.step_options import StepOptions
+    from mesh.work.tasks.journal.child_records import ChildTask
+    from mesh.work.tasks.journal.entries import Asked
+    from mesh.work.tasks.journal.errors import (
         AlreadyAnswered,
         Fatal,
         KeyTaken,
@@ -497,12 +499,10 @@ if TYPE_CHECKING:
         UnfitValue,
         UnknownTask,
     )
-    from mesh.work.tasks.handle import TaskHandle
-    from mesh.work.tasks.listing import TaskList, TaskSummary
-    from mesh.work.tasks.status import Attempt, TaskEvent
-    from mesh.work.tasks.status import Status as TaskStatus
-    from mesh.work.tasks.step_options import StepOptions
-    from mesh.work.tasks.timeline import TimelineEntry
+    from mesh.work.tasks.journal.status import Attempt, TaskEvent
+    from mesh.work.tasks.journal.status import Status as TaskStatus
+    from mesh.work.tasks.journal.timeline import TimelineEntry
+    from mesh.work.tasks.store.listing import TaskList, TaskSummary
 
     __version__: str
 else:
@@ -511,15 +511,15 @@ else:
     _HOMES = {
         "Answers": "mesh.work.agents.caller.Answers",
         "AntiEntropyConfig": "mesh.protocol.antientropy.AntiEntropyConfig",
-        "Asked": "mesh.work.tasks.entries.Asked",
-        "Attempt": "mesh.work.tasks.status.Attempt",
+        "Asked": "mesh.work.tasks.journal.entries.Asked",
+        "Attempt": "mesh.work.tasks.journal.status.Attempt",
         "Backend": "mesh.integrations.gateway.backends.base.Backend",
         "BlobRef": "mesh.storage.blobs.blobs.BlobRef",
         "Blobs": "mesh.storage.blobs.blobs.Blobs",
         "BlockingNode": "mesh.blocking_types.BlockingNode",
         "Bounded": "crdt.Bounded",
         "Capability": "mesh.work.agents.records.Capability",
-        "ChildTask": "mesh.work.tasks.child_records.ChildTask",
+        "ChildTask": "mesh.work.tasks.journal.child_records.ChildTask",
         "BlockingClient": "mesh.blocking_types.BlockingClient",
         "Client": "mesh.client.Client",
         "MeshUnreachable": "mesh.control.client.errors.MeshUnreachable",
@@ -578,13 +578,13 @@ else:
         "Reply": "mesh.integrations.gateway.backends.base.Reply",
         "Scan": "mesh.state.store.Scan",
         "Set": "crdt.Set",
-        "StepOptions": "mesh.work.tasks.step_options.StepOptions",
+        "StepOptions": "mesh.work.tasks.execution.step_options.StepOptions",
         "SuspicionConfig": "mesh.protocol.suspicion.SuspicionConfig",
         "SwimConfig": "mesh.protocol.swim.SwimConfig",
-        "TaskList": "mesh.work.tasks.listing.TaskList",
-        "TaskStatus": "mesh.work.tasks.status.Status",
+        "TaskList": "mesh.work.tasks.store.listing.TaskList",
+        "TaskStatus": "mesh.work.tasks.journal.status.Status",
         "Text": "crdt.Text",
-        "TimelineEntry": "mesh.work.tasks.timeline.TimelineEntry",
+        "TimelineEntry": "mesh.work.tasks.journal.timeline.TimelineEntry",
         "Traced": "mesh.messaging.content.trace.Arrived",
         "Transaction": "mesh.state.space.Transaction",
         "Turn": "mesh.integrations.gateway.backends.base.Turn",

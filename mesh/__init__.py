@@ -59,7 +59,7 @@ if TYPE_CHECKING:
     import mesh.storage.records.events
     import mesh.work.agents.errors
     import mesh.work.quotas.events
-    import mesh.work.tasks.errors
+    import mesh.work.tasks.journal.errors
     from crdt.core.errors import (
         BoundExceeded,
         ChangeTooLarge,
@@ -100,17 +100,17 @@ if TYPE_CHECKING:
     from mesh.work.agents.errors import *  # noqa: F403
     from mesh.work.agents.records import AgentRecord
     from mesh.work.quotas.events import *  # noqa: F403
-    from mesh.work.tasks.context import TaskContext
-    from mesh.work.tasks.errors import *  # noqa: F403
-    from mesh.work.tasks.handle import TaskHandle
-    from mesh.work.tasks.listing import TaskSummary
-    from mesh.work.tasks.status import TaskEvent
+    from mesh.work.tasks.api.handle import TaskHandle
+    from mesh.work.tasks.execution.context import TaskContext
+    from mesh.work.tasks.journal.errors import *  # noqa: F403
+    from mesh.work.tasks.journal.status import TaskEvent
+    from mesh.work.tasks.store.listing import TaskSummary
 
     __all__ += mesh.base.errors.__all__
     __all__ += mesh.work.agents.errors.__all__
     __all__ += mesh.work.quotas.events.__all__
     __all__ += mesh.storage.records.events.__all__
-    __all__ += mesh.work.tasks.errors.__all__
+    __all__ += mesh.work.tasks.journal.errors.__all__
     __all__ += mesh.storage.errors.__all__
     __all__ += mesh.storage.records.errors.__all__
     __all__ += mesh.protocol.facts.__all__
@@ -140,16 +140,16 @@ else:
         "StateConfig": "mesh.base.state_config",
         "Store": "mesh.state.store",
         "Subscription": "mesh.messaging.topics.subscription",
-        "TaskContext": "mesh.work.tasks.context",
-        "TaskEvent": "mesh.work.tasks.status",
-        "TaskHandle": "mesh.work.tasks.handle",
-        "TaskSummary": "mesh.work.tasks.listing",
+        "TaskContext": "mesh.work.tasks.execution.context",
+        "TaskEvent": "mesh.work.tasks.journal.status",
+        "TaskHandle": "mesh.work.tasks.api.handle",
+        "TaskSummary": "mesh.work.tasks.store.listing",
         "TopicMessage": "mesh.messaging.topics.subscription",
         "Trace": "mesh.messaging.content.metadata",
     }
     _HOMES |= {name: "crdt.core.errors" for name in __all__ if name not in _HOMES}
     _MODULES = (  # all that their ``__all__`` names
-        "mesh.base.errors", "mesh.protocol.facts", "mesh.work.agents.errors", "mesh.work.tasks.errors",
+        "mesh.base.errors", "mesh.protocol.facts", "mesh.work.agents.errors", "mesh.work.tasks.journal.errors",
         "mesh.storage.errors", "mesh.storage.records.errors", "mesh.work.quotas.events", "mesh.storage.records.events",
     )  # fmt: skip
     del __all__  # ``import *`` asks ``__getattr__`` for it, and gets all that type checkers see

@@ -64,17 +64,17 @@ from mesh.trust.principal import Principal
 from mesh.work.agents.conversation import Conversation
 from mesh.work.agents.pools import Pool
 from mesh.work.agents.records import AgentRecord
-from mesh.work.tasks.context import P
-from mesh.work.tasks.context import T as T__
-from mesh.work.tasks.entries import Priority
-from mesh.work.tasks.handle import Result
-from mesh.work.tasks.handle import T as T_
-from mesh.work.tasks.head import State
-from mesh.work.tasks.listing import TaskList
-from mesh.work.tasks.status import Status
-from mesh.work.tasks.status import TaskEvent
-from mesh.work.tasks.step_options import P as P_
-from mesh.work.tasks.step_options import T as T___
+from mesh.work.tasks.api.handle import Result
+from mesh.work.tasks.api.handle import T as T_
+from mesh.work.tasks.execution.context import P
+from mesh.work.tasks.execution.context import T as T__
+from mesh.work.tasks.execution.step_options import P as P_
+from mesh.work.tasks.execution.step_options import T as T___
+from mesh.work.tasks.journal.entries import Priority
+from mesh.work.tasks.journal.head import State
+from mesh.work.tasks.journal.status import Status
+from mesh.work.tasks.journal.status import TaskEvent
+from mesh.work.tasks.store.listing import TaskList
 from os import PathLike
 from pathlib import Path
 from ssl import SSLContext

@@ -21,11 +21,11 @@ if TYPE_CHECKING:
     from mesh.work.agents.conversation import Conversation
     from mesh.work.agents.extension import AgentsExtension
     from mesh.work.agents.records import AgentRecord
+    from mesh.work.tasks.api.handle import TaskHandle
     from mesh.work.tasks.engine import Engine
-    from mesh.work.tasks.entries import Priority
-    from mesh.work.tasks.handle import TaskHandle
-    from mesh.work.tasks.head import State
-    from mesh.work.tasks.listing import TaskList
+    from mesh.work.tasks.journal.entries import Priority
+    from mesh.work.tasks.journal.head import State
+    from mesh.work.tasks.store.listing import TaskList
 
 T = TypeVar("T")
 

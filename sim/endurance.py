@@ -160,7 +160,7 @@ class _Observer:
         self.on_point(len(self.points) - 1)
 
     def _wrap(self, context: TaskContext, owner: tuple[int, str]) -> None:
-        from mesh.work.tasks.attempt import STEP
+        from mesh.work.tasks.execution.attempt import STEP
 
         called, replayed = self.called.setdefault(owner, set()), self.replayed.setdefault(owner, [])
 
@@ -233,7 +233,7 @@ class _Trial:
     def run(self, fault: Fault | None = None, point: int = -1) -> _Outcome:
         """One run, in which the owner has ``fault`` at the point of that number."""
         from mesh import MeshError
-        from mesh.work.tasks.errors import UnfitValue
+        from mesh.work.tasks.journal.errors import UnfitValue
 
         victim: list[SimNode] = []
         reached = asyncio.Event()

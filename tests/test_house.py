@@ -43,10 +43,10 @@ CORES = (
     *(f"mesh/consensus/embedded/{each}.py" for each in ("wire", "history", "store", "machine")),
     *(f"mesh/observe/web/{each}.py" for each in ("topology", "excerpts", "json_values")),
     "mesh/messaging/calls/idempotency.py", "mesh/messaging/content/metadata.py",
-    *(f"mesh/work/tasks/{each}.py" for each in ("entries", "status", "decisions", "replay", "queue", "wire", "errors")),
-    "mesh/work/tasks/failures.py",
-    "mesh/work/tasks/pace.py", "mesh/work/tasks/timeline.py", "mesh/work/tasks/child_records.py",
-    "mesh/work/tasks/head.py", "mesh/work/tasks/format_2.py",
+    *(f"mesh/work/tasks/journal/{each}.py" for each in ("entries", "status", "wire", "errors", "failures")),
+    *(f"mesh/work/tasks/journal/{each}.py" for each in ("timeline", "child_records", "head")),
+    "mesh/work/tasks/scheduling/decisions.py", "mesh/work/tasks/scheduling/queue.py",
+    "mesh/work/tasks/execution/replay.py", "mesh/work/tasks/execution/pace.py",
     *(f"mesh/integrations/archive/{each}.py" for each in ("errors", "interface", "items", "columns", "sql")),
     "mesh/base/urls/errors.py", "mesh/base/archive_config.py", "mesh/base/audit_config.py",
     *(f"mesh/audit/{each}.py" for each in ("chain", "witness", "flood")),
@@ -87,7 +87,7 @@ DOORS = (
     "mesh/integrations/mcp/transports.py",  # a thread reads the error output of a real process
     "mesh/observe/tracing/pipeline.py",  # threads send the last spans to a real collector
     "mesh/integrations/connections/worker.py",  # a thread for the client library of a real server
-    "mesh/base/values/validation.py", "mesh/work/tasks/failures.py",  # import the class UUID, and generate none
+    "mesh/base/values/validation.py", "mesh/work/tasks/journal/failures.py",  # import the class UUID, and generate none
 )  # fmt: skip
 WORLD_MODULES = frozenset({"time", "uuid", "secrets", "threading", "concurrent", "multiprocessing"})
 WORLD_CALLS = ("os.urandom", "os.getrandom", "datetime.now", "datetime.utcnow", "date.today", "asyncio.to_thread")
@@ -366,10 +366,9 @@ PLAIN_ENGLISH = (
     "mesh/integrations/*",
     "mesh/observe/web/*",
     "mesh/audit/*",
-    "mesh/work/agents/*",
+    "mesh/work/*",
     "mesh/cli/*",
     "mesh/control/*",
-    "mesh/work/quotas/*",
     "mesh/base/http/*",
     "mesh/base/urls/*",
     "mesh/base/values/*",

@@ -11,7 +11,7 @@ import pytest
 
 from gossamer.moved import present_path
 from gossamer.old_paths import OLD_PATHS
-from mesh.work.tasks.failures import describe, rebuild
+from mesh.work.tasks.journal.failures import describe, rebuild
 
 ROOT = Path(__file__).parent.parent
 

@@ -173,7 +173,7 @@ def text_of(content: bytes, source: str) -> str:
 
 def read_result(text: str, schema: Any, step: str) -> Reading:
     """Read the result of ``step``, whose ``schema`` may be None. Raises ``Misused`` and ``ValueUnreadable``."""
-    from mesh.work.tasks.values import ValueUnfit, check_answer
+    from mesh.work.tasks.journal.values import ValueUnfit, check_answer
 
     expected, warnings = Expected.of(schema), list[Complaint]()
     value = _as_expected(_read_value(text, "--result", expected), expected, warnings)

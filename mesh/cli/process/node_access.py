@@ -18,7 +18,7 @@ from mesh.integrations.gateway.base.values import with_parts
 from mesh.integrations.mcp.tool_access import Question, TaskInfo
 from mesh.work.agents.records import Capability
 from mesh.work.agents.results import Marked
-from mesh.work.tasks.errors import UnknownTask
+from mesh.work.tasks.journal.errors import UnknownTask
 
 SHOWN_MAX = 1000  # tasks whose last shown question is remembered; the oldest is forgotten
 

@@ -14,7 +14,7 @@ from mesh.control.client.errors import MeshUnreachable
 from mesh.control.client.failover import Failover
 from mesh.control.session import Channel, Lost
 from mesh.storage.errors import UnknownRecord
-from mesh.work.tasks.errors import UnknownTask
+from mesh.work.tasks.journal.errors import UnknownTask
 
 if TYPE_CHECKING:
     from mesh.consensus.recipes.service import Service

@@ -18,15 +18,15 @@ from mesh.control.client.connection import Attempt, Connection
 from mesh.storage.records.errors import NoQuorum, NotWritten
 from mesh.transport.base import MILLISECOND
 from mesh.transport.identity import NodeId
-from mesh.work.tasks import values
+from mesh.work.tasks.api.handle import PATIENCE_S, TaskHandle
 from mesh.work.tasks.client_requests import List, Load, Note, Now, PlanTask, Read, Steer, Submit, View
-from mesh.work.tasks.entries import AnyEntry, Command, decode, encode, large_of
-from mesh.work.tasks.handle import PATIENCE_S, TaskHandle
-from mesh.work.tasks.journal import Source
-from mesh.work.tasks.listing import TaskList, TaskSummary
-from mesh.work.tasks.reasons import Reasons
-from mesh.work.tasks.status import Status
-from mesh.work.tasks.submission import Plan, Submission, prepare
+from mesh.work.tasks.journal import values
+from mesh.work.tasks.journal.entries import AnyEntry, Command, decode, encode, large_of
+from mesh.work.tasks.journal.interface import Source
+from mesh.work.tasks.journal.status import Status
+from mesh.work.tasks.journal.submission import Plan, Submission, prepare
+from mesh.work.tasks.scheduling.reasons import Reasons
+from mesh.work.tasks.store.listing import TaskList, TaskSummary
 
 PLANS_MAX, PLAN_AGAIN_S = 16, 0.1  # for one task, with growing pauses: as long in all as a node tries
 

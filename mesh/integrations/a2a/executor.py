@@ -37,10 +37,10 @@ from mesh.integrations.gateway.base.values import to_parts, with_parts
 from mesh.messaging.content.part import Part
 from mesh.transport.tasks import start_later
 from mesh.work.agents.agent import Agent
-from mesh.work.tasks.context import TaskContext, status_of
-from mesh.work.tasks.entries import Answered
-from mesh.work.tasks.errors import Fatal
+from mesh.work.tasks.execution.context import TaskContext, status_of
 from mesh.work.tasks.extension import TasksExtension
+from mesh.work.tasks.journal.entries import Answered
+from mesh.work.tasks.journal.errors import Fatal
 
 CANCEL_S = 4.0  # time for an executor's ``cancel``; a gateway waits a little longer for the end of the task
 

@@ -31,7 +31,7 @@ from mesh.work.agents.extension import AgentsExtension
 from mesh.work.agents.results import Marked
 
 if TYPE_CHECKING:
-    from mesh.work.tasks.handle import TaskHandle
+    from mesh.work.tasks.api.handle import TaskHandle
 
 TASK = "gossamer.task"  # in the state of a request: the id of its durable task, once that is known
 

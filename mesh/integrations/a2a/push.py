@@ -26,9 +26,9 @@ from mesh.integrations.a2a.task_origins import SPACE
 from mesh.integrations.a2a.tasks import Tasks, snapshot
 from mesh.integrations.gateway.http.outbound import NotAllowed, Outbound
 from mesh.transport.tasks import start_later
-from mesh.work.tasks.errors import UnknownTask
+from mesh.work.tasks.api.firm_handle import FirmHandle
 from mesh.work.tasks.extension import TasksExtension
-from mesh.work.tasks.firm_handle import FirmHandle
+from mesh.work.tasks.journal.errors import UnknownTask
 
 GATEWAY = "gateway/"
 POLL_S = 5.0  # how often the set of live gateways is checked

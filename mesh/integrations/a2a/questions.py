@@ -8,9 +8,9 @@ from mesh.integrations.a2a.task_view import View
 from mesh.integrations.gateway.base.shown_questions import note_question
 
 if TYPE_CHECKING:
-    from mesh.work.tasks.entries import Asked
-    from mesh.work.tasks.handle import TaskHandle
-    from mesh.work.tasks.status import Status
+    from mesh.work.tasks.api.handle import TaskHandle
+    from mesh.work.tasks.journal.entries import Asked
+    from mesh.work.tasks.journal.status import Status
 
 
 def next_question(status: Status) -> Asked | None:

@@ -9,7 +9,7 @@ from a2a.types import Message
 from mesh.integrations.gateway.base.task_owners import origin_in
 
 if TYPE_CHECKING:
-    from mesh.work.tasks.handle import TaskHandle
+    from mesh.work.tasks.api.handle import TaskHandle
 
 SPACE = "mesh.a2a"  # the other state that all gateways share
 USED = "a2a/used"  # a note in a task's record: its caller has used its id, so the answer with that id has arrived

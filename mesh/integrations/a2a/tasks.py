@@ -32,12 +32,12 @@ from mesh.integrations.gateway.base.numbers import Rounded, with_integers
 from mesh.integrations.gateway.base.shown_questions import was_shown
 from mesh.integrations.gateway.base.values import to_answer
 from mesh.storage.records.errors import NoQuorum
-from mesh.work.tasks.entries import Answered
-from mesh.work.tasks.errors import AlreadyAnswered, KeyTaken, NotAsked, TaskOver, UnknownTask
-from mesh.work.tasks.firm_handle import FirmHandle
+from mesh.work.tasks.api.firm_handle import FirmHandle
+from mesh.work.tasks.journal.entries import Answered
+from mesh.work.tasks.journal.errors import AlreadyAnswered, KeyTaken, NotAsked, TaskOver, UnknownTask
 
 if TYPE_CHECKING:
-    from mesh.work.tasks.handle import TaskHandle
+    from mesh.work.tasks.api.handle import TaskHandle
 
 CANCEL_S = 5.0  # how long to wait for a canceled task to end; then its current state is reported
 SAME_MAX = 100  # tasks that one message may start

@@ -13,7 +13,7 @@ from mesh.integrations.archive.interface import valid_time
 from mesh.integrations.archive.items import Item, encode, holders_of
 from mesh.messaging.content.spans import ACTIVE
 from mesh.work.agents.call import Answered
-from mesh.work.tasks.entries import INLINE_BYTES_MAX
+from mesh.work.tasks.journal.entries import INLINE_BYTES_MAX
 
 ERROR_CHARS_MAX = 1000
 

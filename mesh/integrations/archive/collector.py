@@ -25,7 +25,7 @@ from mesh.integrations.archive.losses import Losses
 from mesh.storage.records.index import END, FIRST, ended_ms_of, key_of
 from mesh.storage.records.keeper import Keeper
 from mesh.storage.records.wire import Kind, Row
-from mesh.work.tasks.entries import Ended, decode
+from mesh.work.tasks.journal.entries import Ended, decode
 
 WRITE_AFTER_S = 0.5  # from the first item of a batch
 WRITE_EVERY_S = 5.0  # at most, unless a database waits for them: a commit costs as much as a hundred items

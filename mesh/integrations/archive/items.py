@@ -12,9 +12,18 @@ import msgspec
 from msgspec import Struct
 
 from mesh.integrations.archive.interface import ArchiveRow, Time, valid_time
-from mesh.work.tasks.entries import NOTHING, Ended, StepCompleted, StepFailed, Submitted, decode, shown, stored_of
-from mesh.work.tasks.head import Head, decode_head
-from mesh.work.tasks.status import Status, TaskEvent
+from mesh.work.tasks.journal.entries import (
+    NOTHING,
+    Ended,
+    StepCompleted,
+    StepFailed,
+    Submitted,
+    decode,
+    shown,
+    stored_of,
+)
+from mesh.work.tasks.journal.head import Head, decode_head
+from mesh.work.tasks.journal.status import Status, TaskEvent
 
 HOLDER_BYTES = 8  # of the id of a node, in ``Item.holders``
 BIRTH_CHARS = 17  # at the beginning of a row id: 16 digits and a slash

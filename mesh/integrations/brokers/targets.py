@@ -24,10 +24,10 @@ from mesh.storage.records.extension import RecordsExtension
 from mesh.transport.codec import encode_value
 from mesh.work.agents.extension import AgentsExtension
 from mesh.work.agents.records import Capability
-from mesh.work.tasks.errors import KeyTaken
 from mesh.work.tasks.extension import TasksExtension
-from mesh.work.tasks.submission import prepare
-from mesh.work.tasks.wire import id_of
+from mesh.work.tasks.journal.errors import KeyTaken
+from mesh.work.tasks.journal.submission import prepare
+from mesh.work.tasks.journal.wire import id_of
 
 SHAPE_VALID_S = 0.5  # how long a schema from the directory is used
 

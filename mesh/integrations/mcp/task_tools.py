@@ -37,7 +37,7 @@ from mesh.integrations.mcp.tool_access import Question, ToolAccess
 from mesh.messaging.content.part import Part
 from mesh.transport.tasks import start_later
 from mesh.work.agents.large_values import VALUE_BYTES_MAX
-from mesh.work.tasks.errors import UnknownTask
+from mesh.work.tasks.journal.errors import UnknownTask
 
 CANCEL_S = 15.0  # longer than a cancel waits for a majority
 CANCEL_AGAIN_S, CANCEL_MAX_S = 1.0, 3600.0  # between attempts, and for all; a longer outage has an operator

@@ -21,10 +21,10 @@ from mesh.observe.tracing.journals import spans_in
 from mesh.observe.tracing.tree import TASK_ID, Report, SpanRecord, joined
 from mesh.transport.identity import NodeId
 from mesh.work.tasks.control import ID_CHARS
-from mesh.work.tasks.errors import UnknownTask
 from mesh.work.tasks.extension import TasksExtension
-from mesh.work.tasks.spans import origin_of, place_of
-from mesh.work.tasks.status import Status
+from mesh.work.tasks.journal.errors import UnknownTask
+from mesh.work.tasks.journal.spans import origin_of, place_of
+from mesh.work.tasks.journal.status import Status
 
 ANSWER_S = 3.0  # for all members together, and again for all journals
 ASKED_MAX = 64  # members at a time

@@ -17,7 +17,7 @@ from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
 from mesh.messaging.content.spans import ACTIVE, Span, valid
 from mesh.observe.tracing.reports import attributes_of, kind_of, name_of
-from mesh.work.tasks.spans import STATE
+from mesh.work.tasks.journal.spans import STATE
 
 log = escaping_logger("gossamer.traces")
 

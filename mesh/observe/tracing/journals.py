@@ -7,8 +7,8 @@ from collections.abc import Callable, Container, Iterator
 from mesh.messaging.content.spans import error_text
 from mesh.observe.tracing.reports import name_of
 from mesh.observe.tracing.tree import OPEN, TASK_ID, SpanRecord
-from mesh.work.tasks.spans import attributes_of, error_of, place_of
-from mesh.work.tasks.status import Status
+from mesh.work.tasks.journal.spans import attributes_of, error_of, place_of
+from mesh.work.tasks.journal.status import Status
 
 MILLISECOND = 1_000_000
 OPERATIONS = {

@@ -15,15 +15,15 @@ from msgspec import Raw
 from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream
 from mesh.core.node import CoreNode
 from mesh.trust.policy import Need
-from mesh.work.tasks import values
+from mesh.work.tasks.api.handle import new_source
 from mesh.work.tasks.control import task_need
 from mesh.work.tasks.engine import Engine
-from mesh.work.tasks.entries import Command, decode, encode
 from mesh.work.tasks.extension import TasksExtension
-from mesh.work.tasks.handle import new_source
-from mesh.work.tasks.history import History
-from mesh.work.tasks.journal import Source
-from mesh.work.tasks.submission import Plan, Submission
+from mesh.work.tasks.journal import values
+from mesh.work.tasks.journal.entries import Command, decode, encode
+from mesh.work.tasks.journal.history import History
+from mesh.work.tasks.journal.interface import Source
+from mesh.work.tasks.journal.submission import Plan, Submission
 
 READERS_MAX = 50_000  # of all clients of a member; the one that was used longest ago is dropped
 PART_BYTES = 1 << 20  # of a large value in one message

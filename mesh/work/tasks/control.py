@@ -17,12 +17,12 @@ from mesh.core.membership import Member
 from mesh.core.node import CoreNode
 from mesh.trust.policy import READ_TASKS, WRITE_RECORDS, Need
 from mesh.trust.statements import Access
-from mesh.work.tasks.entries import StepFailed
-from mesh.work.tasks.errors import UnknownTask
+from mesh.work.tasks.api.handle import TaskHandle
 from mesh.work.tasks.extension import TasksExtension
-from mesh.work.tasks.handle import TaskHandle
-from mesh.work.tasks.head import State
-from mesh.work.tasks.status import TaskEvent
+from mesh.work.tasks.journal.entries import StepFailed
+from mesh.work.tasks.journal.errors import UnknownTask
+from mesh.work.tasks.journal.head import State
+from mesh.work.tasks.journal.status import TaskEvent
 
 TaskId: TypeAlias = Annotated[str, Meta(min_length=1, max_length=256)]
 

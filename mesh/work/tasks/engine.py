@@ -17,26 +17,27 @@ from mesh.storage.records.wire import Config
 from mesh.trust.policy import WRITE_RECORDS, Need
 from mesh.work.agents.directory import Directory
 from mesh.work.agents.runner import Runner
-from mesh.work.tasks import forwarding, values
-from mesh.work.tasks.assigner import Assigner
-from mesh.work.tasks.audit_entries import caller_fields
-from mesh.work.tasks.children import cancel_children
-from mesh.work.tasks.entries import Submitted
-from mesh.work.tasks.errors import KeyTaken
-from mesh.work.tasks.handle import TaskHandle
-from mesh.work.tasks.listing import TaskList, list_tasks
-from mesh.work.tasks.metrics import TaskMetrics
-from mesh.work.tasks.pending_count import PendingCount
-from mesh.work.tasks.reasons import Reasons
-from mesh.work.tasks.schedule import Schedule
-from mesh.work.tasks.status import Status
-from mesh.work.tasks.store import TaskStore
-from mesh.work.tasks.submission import Plan, Submission, prepare
-from mesh.work.tasks.wire import id_of
-from mesh.work.tasks.worker import Worker
+from mesh.work.tasks.api.handle import TaskHandle
+from mesh.work.tasks.execution.children import cancel_children
+from mesh.work.tasks.execution.worker import Worker
+from mesh.work.tasks.journal import values
+from mesh.work.tasks.journal.audit_entries import caller_fields
+from mesh.work.tasks.journal.entries import Submitted
+from mesh.work.tasks.journal.errors import KeyTaken
+from mesh.work.tasks.journal.status import Status
+from mesh.work.tasks.journal.submission import Plan, Submission, prepare
+from mesh.work.tasks.journal.wire import id_of
+from mesh.work.tasks.scheduling.assigner import Assigner
+from mesh.work.tasks.scheduling.metrics import TaskMetrics
+from mesh.work.tasks.scheduling.pending_count import PendingCount
+from mesh.work.tasks.scheduling.reasons import Reasons
+from mesh.work.tasks.scheduling.schedule import Schedule
+from mesh.work.tasks.store import forwarding
+from mesh.work.tasks.store.listing import TaskList, list_tasks
+from mesh.work.tasks.store.store import TaskStore
 
 if TYPE_CHECKING:
-    from mesh.work.tasks.key_registry import KeyRegistry
+    from mesh.work.tasks.store.key_registry import KeyRegistry
 
 CLOCK_S = 0.5  # how long a task without `delay`, `at` or `ttl` waits for the shared clock; a guess, above a round trip
 
@@ -242,7 +243,7 @@ class Engine(Reasons):
             return None
         if self._registry is None:
             from mesh.consensus.coordination import CoordinationExtension
-            from mesh.work.tasks.key_registry import KeyRegistry
+            from mesh.work.tasks.store.key_registry import KeyRegistry
 
             backend = CoordinationExtension.of(self._node).service.backend
             self._registry = KeyRegistry(self._context, self.store.records, backend, self._rough_now_ms)

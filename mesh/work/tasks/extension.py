@@ -11,7 +11,7 @@ from mesh.core.extension import Context, Extension
 from mesh.messaging.content.received import Request
 from mesh.storage.records.extension import RecordsExtension
 from mesh.work.agents.extension import AgentsExtension
-from mesh.work.tasks.metrics import TaskMetrics
+from mesh.work.tasks.scheduling.metrics import TaskMetrics
 
 if TYPE_CHECKING:
     from mesh.work.agents.runner import Runner
@@ -42,7 +42,7 @@ class TasksExtension(Extension):
             if context.guard is not None:
                 context.guard.on_shut_out.add(self._on_rights)
         if context.guard is not None:
-            from mesh.work.tasks.wire import FORWARD
+            from mesh.work.tasks.journal.wire import FORWARD
 
             context.serve(FORWARD, self._on_forward)
 
@@ -59,7 +59,7 @@ class TasksExtension(Extension):
         return b""  # this node stops, as the asker sees soon
 
     async def _on_forward(self, request: Request[AsyncIterator[bytes]]) -> list[Any]:
-        from mesh.work.tasks.forwarding import answer
+        from mesh.work.tasks.store.forwarding import answer
 
         return await answer(self.context, self.engine, request.sender, request.body)
 

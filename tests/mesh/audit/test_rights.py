@@ -17,7 +17,7 @@ from mesh.storage.records import wire
 from mesh.storage.records.extension import RecordsExtension
 from mesh.trust.statements import Grant, Statement, Withdrawal, parse
 from mesh.work.tasks.extension import TasksExtension
-from mesh.work.tasks.submission import Plan, Submission
+from mesh.work.tasks.journal.submission import Plan, Submission
 from sim import SimNode, World
 from tests.mesh.audit.support import logged
 

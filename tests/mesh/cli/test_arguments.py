@@ -19,7 +19,7 @@ from mesh.cli.input.schemas import Expected
 from mesh.cli.output.values import ValueUnreadable
 from mesh.control.errors import Misused
 from mesh.work.agents.parameters import Parameters
-from mesh.work.tasks.values import answer_schema
+from mesh.work.tasks.journal.values import answer_schema
 
 
 @dataclass

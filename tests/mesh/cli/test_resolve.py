@@ -10,7 +10,7 @@ import pytest
 from mesh.cli.input.arguments import Input, read_result
 from mesh.cli.input.schemas import Expected
 from mesh.control.errors import Misused
-from mesh.work.tasks import values
+from mesh.work.tasks.journal import values
 
 
 def read(text: str, returns: Any) -> Any:

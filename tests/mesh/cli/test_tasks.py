@@ -11,8 +11,8 @@ from mesh.control.connection import TASK_WAIT_S
 from mesh.core.extension import JOIN_S
 from mesh.storage.records.listing import LIST_SILENT_S
 from mesh.storage.records.records import CREATE_S
-from mesh.work.tasks.handle import LOADED_BYTES_MAX
-from mesh.work.tasks.store import COMMAND_S
+from mesh.work.tasks.api.handle import LOADED_BYTES_MAX
+from mesh.work.tasks.store.store import COMMAND_S
 from tests.mesh.cli.nodes import Nodes, read_until, until
 
 

@@ -38,7 +38,7 @@ from mesh.integrations.mcp.content import (
 )
 from mesh.work.agents.parameters import Parameters, schema_of
 from mesh.work.agents.records import Capability
-from mesh.work.tasks.values import answer_schema, check_answer
+from mesh.work.tasks.journal.values import answer_schema, check_answer
 from tests.mesh.gateway.test_parts import is_same, json, values
 
 ID = 1234567890123456789

@@ -27,7 +27,7 @@ from mesh.control.server import ControlServer
 from mesh.integrations.mcp.forms import form_for
 from mesh.integrations.mcp.server import MCPGateway
 from mesh.integrations.mcp.task_tools import ROUNDS_MAX
-from mesh.work.tasks.values import answer_schema, check_answer
+from mesh.work.tasks.journal.values import answer_schema, check_answer
 from tests.mesh.cli.fake import eventually
 from tests.mesh.gateway.agents import ANY
 from tests.test_docs import environment

@@ -16,8 +16,8 @@ from msgspec import Raw
 from mesh.integrations.a2a.parts import from_a2a
 from mesh.integrations.a2a.raw import packed
 from mesh.integrations.a2a.task_view import View
-from mesh.work.tasks import entries, values
-from mesh.work.tasks.status import Status
+from mesh.work.tasks.journal import entries, values
+from mesh.work.tasks.journal.status import Status
 
 
 def viewed(story: str, stands_for: dict[str, Any]) -> tuple[Any, Any]:

@@ -12,7 +12,7 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from gossamer import Agent, Node, TaskContext, TaskFailed
-from mesh.work.tasks.loop_timers import next_timer
+from mesh.work.tasks.execution.loop_timers import next_timer
 from sim import World
 from tests.mesh.tasks.test_same_path import OneNode, work
 

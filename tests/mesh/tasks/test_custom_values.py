@@ -15,7 +15,7 @@ from mesh.base.values.converter import forget_converters
 from mesh.base.values.custom import REGISTERED
 from mesh.storage.blobs.blobs import BlobRef
 from mesh.work.agents.parameters import ArgumentsRefused, Parameters, schema_of
-from mesh.work.tasks.values import ValueUnfit, answer_schema, check_answer, decode, encode, fingerprint
+from mesh.work.tasks.journal.values import ValueUnfit, answer_schema, check_answer, decode, encode, fingerprint
 from sim import World
 from tests.mesh.tasks.support import start
 

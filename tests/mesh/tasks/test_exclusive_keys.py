@@ -8,8 +8,8 @@ from mesh import NoQuorum
 from mesh.consensus.base.backend import Range
 from mesh.consensus.coordination import CoordinationExtension
 from mesh.storage.records.records import Records
-from mesh.work.tasks import key_registry
-from mesh.work.tasks.wire import id_of
+from mesh.work.tasks.journal.wire import id_of
+from mesh.work.tasks.store import key_registry
 from sim import SimNode, World
 from tests import inside
 from tests.mesh.tasks.support import Shop, result_of, start, submit, waiting_order

@@ -28,7 +28,7 @@ from yarl import URL
 
 from mesh import Fatal, NodeId, RequestTimeout, TaskFailed, Uncertain
 from mesh.base.error_texts import leaves
-from mesh.work.tasks.failures import FAILURE_BYTES_MAX, TEXT_CHARS_MAX, Failure, chain, describe, rebuild
+from mesh.work.tasks.journal.failures import FAILURE_BYTES_MAX, TEXT_CHARS_MAX, Failure, chain, describe, rebuild
 
 
 class Declined(Fatal):

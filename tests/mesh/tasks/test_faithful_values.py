@@ -18,7 +18,7 @@ from typing_extensions import TypedDict
 
 from mesh import TaskContext, UnfitValue
 from mesh.work.agents.parameters import ArgumentsRefused, Parameters
-from mesh.work.tasks import values
+from mesh.work.tasks.journal import values
 from sim import World
 from tests.mesh.tasks.test_same_path import OneNode
 

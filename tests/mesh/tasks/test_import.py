@@ -10,9 +10,9 @@ from msgspec.msgpack import decode, encode
 
 from mesh import AlreadyAnswered, KeepersUnreachable, TaskCanceled, TaskFailed, UnknownTask
 from mesh.storage.blobs.wire import Line
-from mesh.work.tasks.entries import EMPTY_NAME
-from mesh.work.tasks.format_2 import read_entry
-from mesh.work.tasks.wire import id_of
+from mesh.work.tasks.importer.format_2 import read_entry
+from mesh.work.tasks.journal.entries import EMPTY_NAME
+from mesh.work.tasks.journal.wire import id_of
 from sim import SimNode, World
 from tests.mesh.tasks.support import WITHIN_S, Shop, events_named, start, step_until, submit
 from tests.mesh.test_outdated import WAY, use_releases

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from mesh import KeyTaken, NoQuorum
-from mesh.work.tasks.wire import id_of
+from mesh.work.tasks.journal.wire import id_of
 from sim import World
 from tests import inside
 from tests.mesh.tasks.support import Shop, events_named, result_of, start, submit

@@ -13,8 +13,9 @@ from hypothesis import strategies as st
 
 from gossamer import NotAsked, TaskContext, TaskFailed
 from gossamer.sim import World
-from mesh.work.tasks import entries, handle, values
-from mesh.work.tasks.attempt import Attempt
+from mesh.work.tasks.api import handle
+from mesh.work.tasks.execution.attempt import Attempt
+from mesh.work.tasks.journal import entries, values
 from tests.mesh.tasks.test_faithful_values import Cat, Cents, Dog, Excluded, Keys, Order
 from tests.mesh.tasks.test_same_path import OneNode
 

@@ -15,8 +15,8 @@ from hypothesis import strategies as st
 from mesh.cli.input.arguments import Input
 from mesh.cli.input.schemas import Expected
 from mesh.work.agents.parameters import ArgumentsRefused, Parameters, plain, schema_of
-from mesh.work.tasks.failures import describe, rebuild
-from mesh.work.tasks.values import ValueUnfit, answer_schema, check_answer, decode, encode, fingerprint
+from mesh.work.tasks.journal.failures import describe, rebuild
+from mesh.work.tasks.journal.values import ValueUnfit, answer_schema, check_answer, decode, encode, fingerprint
 
 pydantic = pytest.importorskip("pydantic", minversion="2.11")
 BaseModel, Field = pydantic.BaseModel, pydantic.Field

@@ -10,7 +10,7 @@ import pytest
 
 from mesh import Agent, Fatal, NoQuorum, NotUncertain, TaskCanceled, TaskContext, TaskFailed, TaskOver, UnknownTask
 from mesh.work.tasks.control import task_fields
-from mesh.work.tasks.journal import GATHER_S
+from mesh.work.tasks.journal.interface import GATHER_S
 from sim import World
 from tests.mesh.tasks.support import Shop, owner_of, result_of, start, submit
 

@@ -11,7 +11,7 @@ import pytest
 
 from gossamer import Agent, Fatal, NodeConfig, StateConfig, TaskContext, TaskFailed, UnknownTask
 from gossamer.sim import World
-from mesh.work.tasks import submission
+from mesh.work.tasks.journal import submission
 from tests.mesh.tasks.support import events_of, start
 
 

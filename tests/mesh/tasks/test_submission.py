@@ -12,7 +12,7 @@ import pytest
 from gossamer import Agent, TaskFailed, TasksFull
 from gossamer.sim import World
 from mesh.work.tasks.extension import TasksExtension
-from mesh.work.tasks.submission import Submission, prepare
+from mesh.work.tasks.journal.submission import Submission, prepare
 from tests.mesh.tasks.support import keepers_of, result_of, start
 
 
@@ -63,7 +63,7 @@ def test_a_wrong_clock_of_the_submitter_moves_no_time_of_a_task(world: World, sk
 
 
 def test_too_many_delayed_tasks_are_refused_until_some_are_canceled(world: World, monkeypatch) -> None:
-    monkeypatch.setattr("mesh.work.tasks.pending_count.DELAYED_MAX", 3)
+    monkeypatch.setattr("mesh.work.tasks.scheduling.pending_count.DELAYED_MAX", 3)
     (node,) = start(world, 1, Starts(world))
 
     def submit(**options: Any) -> Any:

@@ -85,7 +85,7 @@ def test_a_schedule_on_three_nodes_runs_once(world: World, mesh) -> None:
 
 
 def test_too_many_waiting_tasks_are_refused(world: World, mesh, monkeypatch) -> None:
-    monkeypatch.setattr("mesh.work.tasks.pending_count.PENDING_MAX", 20)
+    monkeypatch.setattr("mesh.work.tasks.scheduling.pending_count.PENDING_MAX", 20)
 
     async def fill() -> int:
         for number in range(100):

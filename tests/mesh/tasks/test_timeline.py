@@ -9,7 +9,7 @@ import pytest
 
 from gossamer import Agent, TaskContext
 from gossamer.sim import World
-from mesh.work.tasks.entries import (
+from mesh.work.tasks.journal.entries import (
     NOTHING,
     Command,
     Ended,
@@ -20,7 +20,7 @@ from mesh.work.tasks.entries import (
     StepCompleted,
     Submitted,
 )
-from mesh.work.tasks.status import Status
+from mesh.work.tasks.journal.status import Status
 from tests.mesh.tasks.support import owner_of, result_of, start, submit
 
 

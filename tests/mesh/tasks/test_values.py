@@ -40,7 +40,7 @@ from msgspec import Meta
 
 from mesh.base.values.packing import DEPTH_MAX
 from mesh.work.agents.parameters import plain, schema_of
-from mesh.work.tasks.values import (
+from mesh.work.tasks.journal.values import (
     ValueUnfit,
     answer_schema,
     check_answer,

@@ -19,7 +19,7 @@ from mesh.integrations.brokers import bodies
 from mesh.messaging.content.body import encode_body
 from mesh.state.store import encode_record
 from mesh.transport.codec import CONTAINERS_MAX, DEPTH_MAX, VALUE_BYTES_MAX, decode_value
-from mesh.work.tasks import entries, values
+from mesh.work.tasks.journal import entries, values
 from tests.mesh.values.samples import SAMPLES
 
 GOLDEN = json.loads(Path(__file__).with_name("golden.json").read_text())  # written by 0.3, for each sample that it took

@@ -21,11 +21,11 @@ from mesh.storage.records.members import Members
 from mesh.storage.records.records import Records
 from mesh.storage.records.repair import Repair
 from mesh.storage.records.store import RecordStore
-from mesh.work.tasks import values
-from mesh.work.tasks.attempt import Attempt
 from mesh.work.tasks.engine import Engine
-from mesh.work.tasks.entries import Answered, StepFailed, TimedOut
-from mesh.work.tasks.status import Status
+from mesh.work.tasks.execution.attempt import Attempt
+from mesh.work.tasks.journal import values
+from mesh.work.tasks.journal.entries import Answered, StepFailed, TimedOut
+from mesh.work.tasks.journal.status import Status
 from tests.mesh.tasks.promises.generator import case_of
 from tests.mesh.tasks.promises.laws import violations
 from tests.mesh.tasks.promises.simulation import simulate

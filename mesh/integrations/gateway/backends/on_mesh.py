@@ -16,11 +16,11 @@ from mesh.work.agents.agent import Agent
 from mesh.work.agents.conversation import Conversation
 from mesh.work.agents.extension import AgentsExtension
 from mesh.work.agents.results import Marked
-from mesh.work.tasks.errors import UnknownTask
+from mesh.work.tasks.journal.errors import UnknownTask
 
 if TYPE_CHECKING:
-    from mesh.work.tasks.handle import TaskHandle
-    from mesh.work.tasks.status import TaskEvent
+    from mesh.work.tasks.api.handle import TaskHandle
+    from mesh.work.tasks.journal.status import TaskEvent
 
 
 class MeshBackend:

@@ -23,14 +23,14 @@ from mesh.work.agents.conversation import Conversation
 from mesh.work.agents.extension import AgentsExtension
 from mesh.work.agents.records import AgentRecord, Capability
 from mesh.work.agents.results import Marked
-from mesh.work.tasks.errors import UnknownTask
+from mesh.work.tasks.api.firm_handle import FirmHandle
 from mesh.work.tasks.extension import TasksExtension
-from mesh.work.tasks.firm_handle import FirmHandle
+from mesh.work.tasks.journal.errors import UnknownTask
 
 if TYPE_CHECKING:
+    from mesh.work.tasks.api.handle import TaskHandle
     from mesh.work.tasks.engine import Engine
-    from mesh.work.tasks.handle import TaskHandle
-    from mesh.work.tasks.listing import TaskList
+    from mesh.work.tasks.store.listing import TaskList
 
 log = escaping_logger("gossamer.gateway")
 

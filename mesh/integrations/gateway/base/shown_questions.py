@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from mesh.base.errors import MeshError
 
 if TYPE_CHECKING:
-    from mesh.work.tasks.handle import TaskHandle
+    from mesh.work.tasks.api.handle import TaskHandle
 
 NOTED_MAX = 500  # questions of one task, which take half the space for notes; later ones count as shown
 

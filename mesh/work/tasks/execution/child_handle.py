@@ -1,0 +1,116 @@
+"""The handle that a parent has of its child."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from typing import Any, Literal, cast
+
+from mesh.work.tasks.api.handle import Result, TaskHandle
+from mesh.work.tasks.execution.attempt import STEP
+from mesh.work.tasks.execution.children import Children
+from mesh.work.tasks.journal.errors import Fatal, TaskFailed, TaskOver, UnknownTask
+from mesh.work.tasks.journal.head import State
+from mesh.work.tasks.journal.history import History
+from mesh.work.tasks.journal.status import Status
+
+
+class ChildHandle(TaskHandle[Result]):
+    """What ``ctx.submit`` returns. The result comes from the parent's journal, through ``join``, which takes its type.
+
+    ``name``: of the child in its parent. ``record`` runs a command unless it is replayed. What changes while the child
+    runs is not recorded, so it can be read only in a step.
+    """
+
+    def __init__(
+        self, children: Children, name: str, returns: Any, join: Callable[[Any], Awaitable[Any]],
+        record: Callable[[str, Callable[[], Awaitable[None]]], Awaitable[Any]],
+    ) -> None:  # fmt: skip
+        super().__init__(children.engine, children.started(name).id, returns=returns)
+        self._children, self._name, self._join, self._record = children, name, join, record
+        self._end_state: State | None = None  # as the function has seen it
+
+    @property
+    def status(self) -> Status:
+        """Raises ``Fatal`` outside of a step, and so do the properties that come from it."""
+        self._check_in_step()
+        return super().status
+
+    async def refresh(self) -> Status:
+        """Raises ``Fatal`` outside of a step."""
+        self._check_in_step()
+        return await super().refresh()
+
+    def _check_in_step(self) -> None:
+        if STEP.get() is None:
+            raise Fatal(
+                f"a replay would see another status of the child {self._name!r}: read it in a step that returns what "
+                "you need, such as `(await child.refresh()).state`, or wait for its end with `await child`"
+            )
+        self._follow_replacement()
+
+    @property
+    def state(self) -> State:
+        """After the parent has waited for its end, the state in which it ended."""
+        return self._end_state or super().state
+
+    @property
+    def name(self) -> str:
+        """The name of its task."""
+        return self._children.started(self._name).task
+
+    @property
+    def namespace(self) -> str:
+        """The namespace of its task."""
+        return self._children.started(self._name).namespace
+
+    async def _result(self, timeout: float | None, returns: Any) -> Any:
+        try:
+            value = await self._within(lambda: self._join(returns), timeout)
+        except TaskFailed as failed:
+            self._end_state = cast(State, failed.state)
+            raise
+        finally:
+            self._follow_replacement()
+        self._end_state = "completed"
+        return value
+
+    def _follow_replacement(self) -> None:
+        if (id := self._children.started(self._name).id) != self.id:
+            self.id, self._history, self._following = id, History(self._tasks.store, id), None
+
+    async def _request(self, do: Literal["pause", "resume", "cancel", "retry"], by: str) -> None:
+        if do == "retry":
+            raise _cannot_restart("retry")
+        if do == "cancel":
+            await self._children.give_up(self._name)
+            await self._send(do, by)
+        else:  # unlike a cancel, it would undo a later command
+            await self._record(do, partial(self._send, do, by))
+
+    async def _send(self, do: Literal["pause", "resume", "cancel"], by: str) -> None:
+        self._follow_replacement()
+        with suppress(TaskOver, UnknownTask):  # on replay it may have ended
+            await super()._request(do, by)
+
+    async def resolve(self, step: str, result: Any = None, *, run_again: bool = False, by: str = "") -> None:
+        """Raises ``Fatal``: the parent would keep the end that it has recorded."""
+        raise _cannot_restart("resolve")
+
+    async def answer(self, value: Any, by: str = "", *, question: str | None = None, strict: bool = False) -> None:
+        """Raises ``Fatal`` outside of a step."""
+        if STEP.get() is None:
+            raise Fatal(
+                "a replay would repeat `child.answer`, so nothing was sent: call it in a step, as in "
+                '`ctx.step("answer", child.answer, value)`'
+            )
+        self._follow_replacement()
+        await super().answer(value, by, question=question, strict=strict)
+
+
+def _cannot_restart(method: str) -> Fatal:
+    return Fatal(
+        f"a parent cannot {method} its child, since it keeps the end that it has seen: submit another child with a new "
+        "`name=`, or let the parent fail and retry that"
+    )

@@ -1,0 +1,465 @@
+"""The context of a task's function: recorded steps, questions, timers, progress."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable
+from datetime import datetime, timedelta
+from functools import partial
+from typing import Any, ParamSpec, TypeVar, cast, overload
+
+from mesh.base import durations
+from mesh.base.loggers import escaping_logger
+from mesh.core import function_threads as threads
+from mesh.core.blocking import Blocking
+from mesh.messaging.content.part import is_parts
+from mesh.trust.principal import Principal
+from mesh.work.agents.task_function import BaseTaskContext
+from mesh.work.tasks.api.handle import TaskHandle
+from mesh.work.tasks.execution import operations
+from mesh.work.tasks.execution.attempt import STEP, Attempt
+from mesh.work.tasks.execution.child_handle import ChildHandle
+from mesh.work.tasks.execution.children import Children
+from mesh.work.tasks.execution.name_reuse import digest_of
+from mesh.work.tasks.execution.operations import Step
+from mesh.work.tasks.execution.progress import ProgressReports
+from mesh.work.tasks.execution.replay import Operation
+from mesh.work.tasks.execution.step_options import DEFAULT, Policy, StepOptions, policy_of
+from mesh.work.tasks.journal import submission, values
+from mesh.work.tasks.journal.entries import EMPTY_NAME, INLINE_BYTES_MAX, PRIORITIES, TIMER, Priority
+from mesh.work.tasks.journal.errors import NotAwaited, TooFewCopies, UnfitValue
+from mesh.work.tasks.journal.interface import BACKLOG_BYTES_MAX
+from mesh.work.tasks.journal.status import Status
+from mesh.work.tasks.journal.submission import Submission, encoded
+
+STEPS_WARNED = 10_000
+
+P = ParamSpec("P")
+T = TypeVar("T")
+Pending = Coroutine[Any, Any, Any]
+
+log = escaping_logger("gossamer.tasks")
+
+
+class TaskContext(BaseTaskContext):
+    """Gives a running task its steps, timers, questions and children.
+
+    Annotate a parameter with this class to receive it. In a plain ``def``, the methods block and need no ``await``;
+    type checkers know that if the annotation is ``gossamer.blocking.BlockingTaskContext``.
+
+    After a restart, the function runs again from its first line. Each step, question and sleep that has already
+    finished returns or raises what it did before. They are identified by name, so use each name only once in a run.
+
+    ``id`` is the id of the task. ``attempt`` counts from 1. ``epoch`` increases with each new owner; with
+    ``exclusive=True`` it is a fencing token.
+    ``parent`` is the id of the task that submitted this one as its child, or None.
+    ``caller`` has the name and the role of its submitter in a mesh by invitation, and is None otherwise.
+    """
+
+    def __init__(self, attempt: Attempt, children: Callable[[], Children], restored: Any = None) -> None:
+        self._children = children
+        self._attempt, self._loop = attempt, asyncio.get_running_loop()
+        status = attempt.status
+        self.id: str = status.id
+        self.parent: str | None = status.task.parent
+        self.caller: Principal | None = status.task.caller
+        self.attempt: int = len(status.attempts) + 1
+        self.epoch: int = attempt.own.epoch
+        self._restored, self._is_restored_read = restored, False
+
+    @property
+    def restored(self) -> Any:
+        """The last checkpoint as plain values, or None."""
+        self._is_restored_read = True
+        return self._restored
+
+    @restored.setter
+    def restored(self, value: Any) -> None:
+        self._restored = value
+
+    # -- recorded ----------------------------------------------------------------------------------------------------
+
+    @overload
+    def step(
+        self, name: str, function: Callable[P, Awaitable[T]], /, *arguments: P.args, **named: P.kwargs
+    ) -> Coroutine[Any, Any, T]: ...
+
+    @overload
+    def step(
+        self, name: str, function: Callable[P, T], /, *arguments: P.args, **named: P.kwargs
+    ) -> Coroutine[Any, Any, T]: ...
+
+    def step(self, name: str, function: Callable[..., Any], /, *arguments: Any, **named: Any) -> Pending:
+        """Call ``function(*arguments, **named)``, record its result and return it. A finished step does not run again.
+
+        A step that raises is tried again as often as the task's ``retries``, unless it raises ``Fatal``; see
+        ``options``. Then its error is recorded. A step that is interrupted runs again. A plain function runs in a
+        thread.
+
+        The result has the type of the function's return annotation, or consists of plain values if there is none,
+        or if it does not fit. Raises ``UnfitValue`` if the result cannot be recorded.
+        """
+        return self._step(name, function, arguments, named, DEFAULT, is_once=False)
+
+    @overload
+    def once(
+        self, name: str, function: Callable[P, Awaitable[T]], /, *arguments: P.args, **named: P.kwargs
+    ) -> Coroutine[Any, Any, T]: ...
+
+    @overload
+    def once(
+        self, name: str, function: Callable[P, T], /, *arguments: P.args, **named: P.kwargs
+    ) -> Coroutine[Any, Any, T]: ...
+
+    def once(self, name: str, function: Callable[..., Any], /, *arguments: Any, **named: Any) -> Pending:
+        """Like ``step``, but the function runs at most once and is never retried.
+
+        It starts only after a majority of the task's keepers has recorded the start. If it was interrupted, this call
+        raises ``Uncertain`` from then on.
+        """
+        return self._step(name, function, arguments, named, DEFAULT, is_once=True)
+
+    def options(
+        self, *, retries: int | None = None, timeout: float | timedelta | None = None, backoff: float | timedelta = 1.0,
+        fatal: type[BaseException] | Iterable[type[BaseException]] = (),
+    ) -> StepOptions:  # fmt: skip
+        """Options for steps: ``await ctx.options(retries=5, timeout=30).step("fetch", fetch, url)``.
+
+        - ``retries``: the number of tries after the first one. The default is the task's ``retries``.
+        - ``timeout``: the time limit of one try, in seconds. A try that takes longer fails with ``TookTooLong``.
+        - ``backoff``: the pause before the second try, in seconds. It is doubled for each further one, up to 5 minutes.
+          A longer one stays as it is.
+        - ``fatal``: classes of errors after which the step is not tried again.
+        """
+        return StepOptions(self._step, policy_of(retries, timeout, backoff, fatal))
+
+    @overload
+    def submit(
+        self, task: Callable[..., Awaitable[T]], /, arguments: Any = None, *, name: str | None = None,
+        detached: bool = False, delay: float | timedelta | None = None, at: datetime | None = None,
+        agent: str | None = None, namespace: str | None = None, priority: Priority | None = None,
+        ttl: float | timedelta | None = None, version: str | int | None = None, about: Any = None, returns: None = None,
+    ) -> Coroutine[Any, Any, TaskHandle[T]]: ...  # fmt: skip
+
+    @overload
+    def submit(
+        self, task: Callable[..., T], /, arguments: Any = None, *, name: str | None = None,
+        detached: bool = False, delay: float | timedelta | None = None, at: datetime | None = None,
+        agent: str | None = None, namespace: str | None = None, priority: Priority | None = None,
+        ttl: float | timedelta | None = None, version: str | int | None = None, about: Any = None, returns: None = None,
+    ) -> Coroutine[Any, Any, TaskHandle[T]]: ...  # fmt: skip
+
+    @overload
+    def submit(
+        self, task: str | Callable[..., Any], /, arguments: Any = None, *, name: str | None = None,
+        detached: bool = False, delay: float | timedelta | None = None, at: datetime | None = None,
+        agent: str | None = None, namespace: str | None = None, priority: Priority | None = None,
+        ttl: float | timedelta | None = None, version: str | int | None = None, about: Any = None, returns: type[T],
+    ) -> Coroutine[Any, Any, TaskHandle[T]]: ...  # fmt: skip
+
+    @overload
+    def submit(
+        self, task: str | Callable[..., Any], /, arguments: Any = None, *, name: str | None = None,
+        detached: bool = False, delay: float | timedelta | None = None, at: datetime | None = None,
+        agent: str | None = None, namespace: str | None = None, priority: Priority | None = None,
+        ttl: float | timedelta | None = None, version: str | int | None = None, about: Any = None, returns: Any = None,
+    ) -> Coroutine[Any, Any, TaskHandle[Any]]: ...  # fmt: skip
+
+    def submit(
+        self, task: str | Callable[..., Any], /, arguments: Any = None, *, name: str | None = None,
+        detached: bool = False, delay: float | timedelta | None = None, at: datetime | None = None,
+        agent: str | None = None, namespace: str | None = None, priority: Priority | None = None,
+        ttl: float | timedelta | None = None, version: str | int | None = None, about: Any = None, returns: Any = None,
+    ) -> Coroutine[Any, Any, TaskHandle[Any]]:  # fmt: skip
+        """Submit a child task, and return its handle. Await that for the result; the parent holds no slot meanwhile.
+
+        A replay gets the same child, and the same result or ``TaskFailed``. The submission waits while the parent
+        lacks a majority of its keepers, and while too many tasks are pending.
+
+        - ``task``: a name, or a function with ``@agent.task``.
+        - ``name``: identifies the child in this task, like the name of a step. The default is the name of ``task``.
+        - ``detached``: let it continue after this task has ended. Otherwise it is canceled then.
+        - ``namespace``, ``priority``: by default those of this task; for a function, the namespace of its agent.
+
+        The other options are those of ``node.submit``.
+        """
+        attempt, own = self._attempt, self._attempt.status.task
+        prepared, returns = submission.prepare(
+            task, arguments, namespace=namespace or ("default" if callable(task) else own.namespace),
+            priority=priority or cast(Priority, [*PRIORITIES][own.priority]), ttl=ttl, version=version, about=about,
+            delay=delay, at=at, agent=agent, returns=returns, is_checked_later=True,
+        )  # fmt: skip
+        is_in_thread = self._attempt.is_plain and asyncio._get_running_loop() is not self._loop
+        refusal: Exception | None = None
+        try:
+            submission.check_arguments(task, arguments, prepared)  # now, since the caller may change them
+        except Exception as wrong:  # noqa: BLE001 - validators of the application raise anything
+            refusal = wrong
+
+        async def submit(operation: Operation) -> Any:
+            if refusal is not None and operation.name not in attempt.status.child_records:
+                raise refusal  # a child that exists may be of older code
+            children = self._children()
+            await children.submit(attempt, operation, prepared, detached=bool(detached))
+            join, record = partial(self._join, operation.name, prepared), partial(self._command, operation.name)
+            handle = ChildHandle[Any](children, operation.name, returns, join, record)
+            return Blocking(handle, threads.RunningLoop()) if is_in_thread else handle
+
+        return self._operate(prepared.name if name is None else name, submit, arguments, is_child=True)
+
+    def _join(self, child: str, prepared: Submission, returns: Any) -> Pending:
+        return self._on_child(child, lambda it: self._children().join(self._attempt, it, child, prepared, returns))
+
+    def _command(self, child: str, do: str, give: Callable[[], Awaitable[None]]) -> Pending:
+        return self._on_child(f"{child}/{TIMER}{do}", lambda it: operations.command(self._attempt, it, give))
+
+    def _on_child(self, name: str, work: Callable[[Operation], Pending]) -> Pending:
+        attempt, thread = self._attempt, threads.waiting_thread()
+        is_cleanup = attempt.why is not None and attempt.is_cleanup(thread.handled if thread else sys.exception())
+        return self._run(lambda: attempt.names.join(name, STEP.get()), work, is_cleanup)
+
+    def checkpoint(self, value: Any, replicas: int = 2, *, strict: bool = False) -> Coroutine[Any, Any, int]:
+        """Save ``value`` as the point from which a long loop continues. ``restored`` has the last saved value.
+
+        Returns the number of members that have stored it. With ``strict``, raises ``TooFewCopies`` if that is fewer
+        than ``replicas``.
+        """
+
+        async def save(operation: Operation) -> int:
+            raw = encoded(value, "the checkpoint")
+            copies = await operations.checkpoint(self._attempt, operation, raw)
+            self.restored = values.decode(raw)
+            if strict and 0 < copies < replicas:
+                raise TooFewCopies(self.id, copies, replicas)
+            return copies
+
+        return self._operate(_unnamed, save)
+
+    def safe_point(self) -> Coroutine[Any, Any, None]:
+        """Allow the task to be paused or moved to another node here. Each step, checkpoint and wait also does that."""
+
+        async def stand(operation: Operation) -> None:
+            if not self._attempt.is_catching_up:
+                await self._attempt.safe_point(operation)
+
+        return self._operate(_unnamed, stand)
+
+    # -- waiting -----------------------------------------------------------------------------------------------------
+
+    def sleep(self, seconds: float | timedelta, name: str | None = None) -> Coroutine[Any, Any, None]:
+        """Wait for ``seconds`` without holding a slot. After a restart, wait only for the remaining time.
+
+        A sleep without a ``name`` is identified by its enclosing step, its duration, and its position among equal
+        sleeps since the last checkpoint.
+        """
+        duration, attempt, caller = durations.seconds("a sleep", seconds), self._attempt, sys._getframe(1)
+        place = "" if name is not None else f"{caller.f_code.co_name}:{caller.f_lineno - caller.f_code.co_firstlineno}"
+
+        def naming() -> str:
+            if name is not None:
+                return attempt.names.use(name, STEP.get(), is_timer=True)
+            return attempt.names.sleep(round(duration * 1000), STEP.get(), place, attempt.status)
+
+        return self._operate(naming, lambda it: operations.sleep(attempt, it, duration, place))
+
+    @overload
+    def ask(
+        self, question: str, data: Any, returns: type[T],
+        timeout: float | timedelta | None = None, *, name: str | None = None,
+    ) -> Coroutine[Any, Any, T]: ...  # fmt: skip
+
+    @overload
+    def ask(
+        self, question: str, data: Any = None, *, returns: type[T],
+        timeout: float | timedelta | None = None, name: str | None = None,
+    ) -> Coroutine[Any, Any, T]: ...  # fmt: skip
+
+    @overload
+    def ask(
+        self, question: str, data: Any = None, returns: Any = None,
+        timeout: float | timedelta | None = None, *, name: str | None = None,
+    ) -> Coroutine[Any, Any, Any]: ...  # fmt: skip
+
+    def ask(
+        self,
+        question: str,
+        data: Any = None,
+        returns: Any = None,
+        timeout: float | timedelta | None = None,
+        *,
+        name: str | None = None,
+    ) -> Pending:
+        """Ask a person ``question``, wait for the answer, and return it.
+
+        Answer with ``gossamer task answer ID VALUE`` or ``TaskHandle.answer``. ``data`` is stored with the question.
+        ``returns`` is the type of the answer; answers of other types are rejected. Give a ``name`` if the same question
+        is asked twice.
+
+        By default there is no time limit. Raises ``TimeoutError`` after ``timeout`` seconds without an answer, and a
+        later answer is rejected.
+        """
+        seconds = None if timeout is None else durations.seconds("a timeout", timeout)
+        found = self._operate(
+            name or question, lambda it: operations.ask(self._attempt, it, question, data, returns, seconds), data
+        )
+        return found if self._attempt.is_plain else _Answer(found)
+
+    # -- for watchers ------------------------------------------------------------------------------------------------
+
+    def progress(self, fraction: float, text: str | None = None) -> None:
+        """Report the task's progress, from 0 to 1, with an optional ``text``. Reports in quick succession are combined.
+
+        Raises ``ValueError`` if ``fraction`` is out of range, and ``UnfitValue`` for a text above 96 KiB.
+        """
+        if not 0.0 <= fraction <= 1.0:
+            raise ValueError(f"progress is a number from 0 to 1, not {fraction!r}")
+        if text is not None and len(encoded(text, "the progress text", str)) > INLINE_BYTES_MAX:
+            raise UnfitValue("the progress text", f"it has more than {INLINE_BYTES_MAX} bytes; use `ctx.emit`")
+
+        def report(reports: ProgressReports) -> None:
+            status = self._attempt.status
+            is_old = fraction < status.progress or (fraction == status.progress and text in (None, status.text))
+            if not (self._attempt.is_replaying and is_old):
+                reports.progress(float(fraction), text)
+
+        self._report(report)
+
+    def emit(self, value: Any) -> None:
+        """Send a partial result to watchers, as an event with this ``value``. Texts within 50 ms are concatenated.
+
+        Raises ``UnfitValue`` for a value above 96 KiB, and ``BufferError`` while 64 MiB wait to be written.
+        """
+        raw = encoded(value, "the emitted value")
+        if len(raw) > INLINE_BYTES_MAX:
+            why = f"an event has at most {INLINE_BYTES_MAX} bytes; put it into node.blobs, and emit str(ref)"
+            raise UnfitValue("the emitted value", why)
+        if self._attempt.journal.backlog > BACKLOG_BYTES_MAX:
+            raise BufferError(
+                f"{BACKLOG_BYTES_MAX} bytes of the task {self.id} wait for its keepers, so nothing was emitted; "
+                "`await ctx.checkpoint(…)` now and then waits for them"
+            )
+        self._report(
+            lambda reports: reports.emit_text(value) if type(value) is str else reports.emit(raw, is_parts(value))
+        )
+
+    def _report(self, report: Callable[[Any], None]) -> None:
+        attempt = self._attempt
+        if asyncio._get_running_loop() is not self._loop:  # the thread of a plain function or step
+            if not attempt.is_closed:
+                threads.run_on(self._loop, self._report_there(report))
+        elif not attempt.is_closed or ((step := STEP.get()) is not None and step.is_in_once):
+            attempt.limits.heartbeat()
+            report(attempt.own.reports)
+
+    async def _report_there(self, report: Callable[[Any], None]) -> None:
+        self._report(report)
+
+    # -- inside ------------------------------------------------------------------------------------------------------
+
+    def _step(
+        self, name: str, function: Callable[..., Any], arguments: Any, named: Any, policy: Policy, *, is_once: bool
+    ) -> Pending:
+        if not isinstance(name, str) or not callable(function):
+            raise TypeError(
+                f'a step is a name, a function and its arguments, as in `ctx.step("search", search, topic)`; '
+                f"not {name!r:.80}, {function!r:.80}"
+            )
+
+        def work(operation: Operation) -> Pending:
+            return Step(self._attempt, operation, function, arguments, named, policy).result(is_once=is_once)
+
+        return self._operate(name, work, (arguments, named))
+
+    def _operate(
+        self,
+        name: str | Callable[[], str],
+        work: Callable[[Operation], Pending],
+        arguments: Any = None,
+        *,
+        is_child: bool = False,
+    ) -> Pending:
+        """Begin an operation; in a plain function, return its result. Whether it cleans up is seen here, in the
+        caller's frame."""
+        attempt, digest = self._attempt, digest_of(arguments) if self._is_restored_read else None
+        run = partial(self._run, name, work, digest=digest, is_child=is_child)
+        if not self._attempt.is_plain:
+            pending = run(attempt.why is not None and attempt.is_cleanup(sys.exception()))
+            if asyncio._get_running_loop() is None and (step := STEP.get()) is not None:
+                step.to_await.append(pending)
+            elif name is not _unnamed and asyncio._get_running_loop() is self._loop:
+                attempt.forgotten.add(pending)
+            return pending
+        if asyncio._get_running_loop() is self._loop:
+            if STEP.get() is None:
+                raise RuntimeError(
+                    "the simulator runs a plain function in one step: make one that uses its context async"
+                )
+            return run(attempt.is_cleanup(sys.exception()))  # an async step of a plain function
+        if attempt.is_closed and STEP.get() is None:
+            raise asyncio.CancelledError("the attempt has ended")
+        is_cleanup = attempt.why is not None and attempt.is_cleanup(sys.exception())
+        return cast(Pending, threads.run_on(self._loop, run(is_cleanup)))
+
+    async def _run(
+        self,
+        name: str | Callable[[], str],
+        work: Callable[[Operation], Pending],
+        is_cleanup: bool,
+        digest: int | None = None,
+        is_child: bool = False,
+    ) -> Any:
+        attempt, name = self._attempt, EMPTY_NAME if name == "" else name
+        await attempt.admit(is_named=name is not _unnamed)
+        await attempt.check(Operation(name if isinstance(name, str) else "", STEP.get(), is_cleanup))
+        if name is _unnamed:
+            with attempt.operation("", is_cleanup=is_cleanup) as operation:
+                return await work(operation)
+        if callable(name):
+            key = name()
+        elif digest is not None and STEP.get() is None:
+            key = attempt.reuse.use(name, digest, attempt.status, is_child=is_child)
+        else:
+            key = attempt.names.use(name, STEP.get())
+        if len(attempt.names) == STEPS_WARNED:
+            log.warning("the task %s has %d steps: a checkpoint now and then costs less", self.id, STEPS_WARNED)
+        with attempt.operation(key, is_cleanup=is_cleanup) as operation:
+            try:
+                return await attempt.recorded(operation, work(operation))
+            except BaseException:
+                if key not in attempt.status.begun:  # a ``once`` never gets a second try
+                    attempt.names.fail(key)
+                raise
+
+
+class _Answer(Coroutine[Any, Any, Any]):
+    """The coroutine of a question. Any other would count as a yes in ``if ctx.ask(…)``."""
+
+    def __init__(self, pending: Pending) -> None:
+        self._pending = pending
+
+    def __bool__(self) -> bool:
+        self.close()
+        raise NotAwaited("`ctx.ask` was called")
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        return self._pending.__await__()
+
+    def send(self, value: Any) -> Any:
+        return self._pending.send(value)
+
+    def throw(self, *error: Any) -> Any:
+        return self._pending.throw(*error)
+
+    def close(self) -> None:
+        self._pending.close()
+
+
+def status_of(context: TaskContext) -> Status:
+    """The status of a running task, as its owner has it. For the gateways, which must not change it."""
+    return context._attempt.status
+
+
+def _unnamed() -> str:
+    """Stands for the name of an operation that has no outcome."""
+    return ""

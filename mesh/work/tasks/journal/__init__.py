@@ -1,0 +1,3 @@
+"""What is recorded of a task, and the status that follows from it."""
+
+__all__: list[str] = []

@@ -1,0 +1,19 @@
+"""The log line for a task that ends without a result, and without an exception of its function."""
+
+from __future__ import annotations
+
+from mesh.base.loggers import escaping_logger
+from mesh.work.tasks.journal.entries import Ended
+from mesh.work.tasks.journal.status import Status
+
+log = escaping_logger("gossamer.tasks")
+
+
+def log_end(status: Status, end: Ended) -> None:
+    """A failure or a rejection is a warning. A cancel was requested, so it has the level info."""
+    id, name = status.id, status.task.name
+    if end.state == "canceled":
+        log.info("the task %s (%.200r) was canceled: %.300r", id, name, end.error)
+    elif end.state != "completed":
+        verb = "failed" if end.state == "failed" else "was rejected"
+        log.warning("the task %s (%.200r) %s: %.300r", id, name, verb, end.error)

@@ -1,0 +1,181 @@
+"""Checks and encodes what ``submit`` was given. This needs no node, and does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from datetime import datetime, timedelta
+from functools import cache
+from typing import Any
+
+import msgspec
+
+from mesh.base.durations import positive_seconds, seconds
+from mesh.base.loggers import escaping_logger
+from mesh.base.values.fields import has_fields
+from mesh.base.values.hints import Unresolved
+from mesh.messaging.content.spans import parent_text
+from mesh.storage.records.wire import Place
+from mesh.work.agents.parameters import ArgumentsRefused
+from mesh.work.agents.records import check_word
+from mesh.work.tasks.journal import values
+from mesh.work.tasks.journal.entries import NOTHING, PRIORITIES, Priority
+from mesh.work.tasks.journal.errors import UnfitValue
+
+log = escaping_logger("gossamer.tasks")
+
+
+class Plan(msgspec.Struct, frozen=True, array_like=True):
+    """What a node decides about a new task. Given this, all nodes create the same record."""
+
+    place: Place
+    at_ms: int
+    start_ms: int | None
+    until_ms: int | None
+
+
+class Submission(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
+    """A task that is not stored yet. ``stored`` and ``stored_about`` are encoded values.
+
+    Its id follows from ``key``, or else is ``id``, or else is new. It starts after ``delay_ms``, or at the wall-clock
+    time ``start_ms``. ``at_ms``: when a schedule has submitted it; ``is_made_up``: for a time that this node has
+    missed. ``parent``: the id of a task. ``is_exclusive``: None unless it has a key, and its function was given.
+    """
+
+    name: str
+    namespace: str = "default"
+    stored: bytes = bytes(NOTHING)
+    stored_about: bytes = bytes(NOTHING)
+    key: str | None = None
+    fingerprint: bytes = b""
+    priority: int = 1
+    version: str | None = None
+    agent: str | None = None
+    ttl_ms: int = 0
+    delay_ms: int = 0
+    start_ms: int | None = None
+    at_ms: int | None = None
+    by: str = ""
+    id: str | None = None
+    parent: str | None = None
+    plan: Plan | None = None
+    trace: str = ""
+    is_exclusive: bool | None = None
+    is_made_up: bool = False
+
+
+def prepare(
+    task: str | Callable[..., Any],
+    arguments: Any = None,
+    *,
+    key: str | None = None,
+    namespace: str = "default",
+    priority: Priority = "normal",
+    ttl: float | timedelta | None = None,
+    version: str | int | None = None,
+    about: Any = None,
+    delay: float | timedelta | None = None,
+    at: datetime | None = None,
+    agent: str | None = None,
+    returns: Any = None,
+    at_ms: int | None = None,
+    is_made_up: bool = False,
+    by: str = "",
+    id: str | None = None,
+    is_checked_later: bool = False,
+) -> tuple[Submission, Any]:
+    """The submission, and the type of its result or None. Raises ``ValueError``, ``TypeError`` and ``UnfitValue``.
+
+    A function with ``@agent.task`` gives its name. Its namespace, version and return annotation are the defaults.
+    ``is_checked_later``: the caller uses ``check_arguments`` itself.
+    """
+    stored = encoded(arguments, "the arguments")
+    if key == "":
+        if callable(task) or id is not None:
+            raise ValueError("the key is empty, so all such submissions would be one task: pass `key=None` for no key")
+        _warn_of_empty_key()
+    version, given = None if version is None else str(version) or None, task
+    is_exclusive = None
+    if callable(task):
+        owner, function = getattr(task, "task", (None, None))
+        if owner is None or function is None:
+            raise TypeError(f"{task!r:.200} is no task: give a function that has the decorator @agent.task, or a name")
+        task, namespace = function.name, owner.namespace if namespace == "default" else namespace
+        version = version or function.version or ""
+        is_exclusive = None if key is None else function.exclusive
+        if returns is None and (annotated := values.result_type(function.call)) is not Unresolved:
+            returns = annotated
+    name = check_word("task", task)
+    check_word("namespace", namespace)
+    if priority not in PRIORITIES:
+        raise ValueError(f"a priority is one of {', '.join(PRIORITIES)}, not {priority!r}")
+    if key is not None and not isinstance(key, str):
+        raise TypeError(f"a key is a str, not {key!r:.80}")
+    if version is not None and len(str(version)) > 64:
+        raise ValueError(f"a version has at most 64 characters, not {version!r:.80}")
+    if delay is not None and at is not None:
+        raise ValueError("give `delay` or `at`, not both")
+    for each in arguments.values() if isinstance(arguments, dict) else (arguments,):
+        check_faithful(each, "the arguments")
+    submission = Submission(
+        name=name,
+        namespace=namespace,
+        stored=stored,
+        stored_about=encoded(about, "`about`"),
+        key=key,
+        fingerprint=b"" if key is None else values.fingerprint(arguments),
+        priority=PRIORITIES[priority],
+        version=version,
+        agent=None if agent is None else check_word("agent", agent),
+        ttl_ms=0 if ttl is None else max(1, round(positive_seconds("ttl", ttl) * 1000)),
+        delay_ms=0 if delay is None else round(seconds("a delay", delay) * 1000),
+        start_ms=None if at is None else _wall_ms(at),
+        at_ms=at_ms,
+        is_made_up=is_made_up,
+        by=by,
+        id=id,
+        trace=parent_text(),
+        is_exclusive=is_exclusive,
+    )
+    if not is_checked_later:
+        check_arguments(given, arguments, submission)
+    return submission, returns
+
+
+def check_arguments(task: str | Callable[..., Any], arguments: Any, submission: Submission) -> None:
+    """Raise ``UnfitValue`` if ``task`` is the function that will run, and would not receive ``arguments``."""
+    _, function = getattr(task, "task", (None, None))
+    if function is not None and (function.version or "") == submission.version:
+        try:
+            values.check_arguments(arguments, submission.stored, function.parameters)
+        except (ArgumentsRefused, values.ValueUnfit) as wrong:
+            raise UnfitValue(f"the arguments of the task {submission.name!r}", str(wrong)) from None
+
+
+@cache
+def _warn_of_empty_key() -> None:
+    log.warning('`key=""` is a key like any other, so all such submissions are one task: pass `key=None` for no key')
+
+
+def check_faithful(value: Any, what: str) -> None:
+    """Raise ``UnfitValue`` for a model that leaves out a field, or changes it again when it is read."""
+    if has_fields(type(value)):
+        try:
+            values.encode_result(value, type(value))  # a loose field does no harm: the reader's annotation decides
+        except values.ValueUnfit as wrong:
+            raise UnfitValue(what, str(wrong)) from None
+
+
+def encoded(value: Any, what: str, wanted: Any = Any) -> bytes:
+    """``value`` as it is recorded. Raises ``UnfitValue``, which names it as ``what``."""
+    try:
+        return values.encode(value, wanted)
+    except values.ValueUnfit as wrong:
+        raise UnfitValue(what, str(wrong)) from None
+
+
+def _wall_ms(at: datetime) -> int:
+    if not isinstance(at, datetime):
+        raise TypeError(f"`at` is a datetime with a time zone, not {at!r:.80}; for a duration use `delay`")
+    if at.utcoffset() is None:
+        raise ValueError(f"`at` needs a time zone, since nodes may be in different ones: {at!r} has no `tzinfo`")
+    return round(at.timestamp() * 1000)

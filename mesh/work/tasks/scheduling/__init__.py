@@ -1,0 +1,3 @@
+"""Decides when and on which node a task runs."""
+
+__all__: list[str] = []

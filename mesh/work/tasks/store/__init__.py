@@ -1,0 +1,3 @@
+"""Creates, finds and writes the journals of tasks in replicated records."""
+
+__all__: list[str] = []

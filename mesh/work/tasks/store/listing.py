@@ -1,0 +1,152 @@
+"""Lists of tasks, read from the heads of their records alone."""
+
+from __future__ import annotations
+
+import builtins
+from collections.abc import Callable
+from dataclasses import asdict, dataclass
+from datetime import datetime, timedelta
+from difflib import get_close_matches
+from typing import TYPE_CHECKING, Any, get_args
+
+from msgspec.structs import replace
+
+from mesh.base.durations import to_seconds
+from mesh.core.membership import Member
+from mesh.storage.records.labels import Query
+from mesh.work.tasks.journal.entries import PRIORITIES
+from mesh.work.tasks.journal.head import ENDED, Head, State
+
+if TYPE_CHECKING:
+    from mesh.work.tasks.store.store import TaskStore
+
+STATES: tuple[State, ...] = get_args(State)
+SINCE_MAX_S = 1e11  # 3,000 years
+LIMIT_MAX = 1 << 40
+
+
+@dataclass(frozen=True, slots=True)
+class TaskSummary:
+    """One task in the result of ``node.tasks()``.
+
+    ``at_ms`` is the wall-clock time of its submission, in milliseconds since 1970, and ``by`` is who submitted it.
+    ``attempts`` counts the failed attempts. ``node`` is the id of the node that owns it, or "" if there is none.
+    ``ended_ms`` is the time of its end, or None. ``parent`` is the id of the task whose child it is, or None.
+    ``provisional``: it has ended, but no majority of its keepers is known to have that end, so it may be replaced.
+    """
+
+    id: str
+    name: str
+    namespace: str
+    state: State
+    progress: float
+    text: str
+    question: str | None
+    version: str | None
+    priority: str
+    by: str
+    at_ms: int
+    attempts: int
+    node: str
+    error: str
+    ended_ms: int | None = None
+    parent: str | None = None
+    provisional: bool = False
+
+    def as_dict(self) -> dict[str, Any]:
+        """Return the fields as a dict of plain values, suitable for JSON."""
+        return asdict(self)
+
+
+class TaskList(builtins.list[TaskSummary]):
+    """A list of ``TaskSummary``, newest first.
+
+    ``silent`` has the members that did not answer. Tasks that only they know are missing from the list.
+    ``has_more`` is true if older tasks match too, and were left out because of ``limit``.
+    ``is_complete`` is true if neither is the case, and this node has heard of all members since it started.
+    """
+
+    silent: tuple[Member, ...] = ()
+    has_more: bool = False
+    is_complete: bool = True
+
+
+async def list_tasks(
+    store: TaskStore, members: Callable[[], list[Member]], state_of: Callable[[State, str, bool, str], State],
+    *, state: State | None = None, name: str | None = None, namespace: str | None = None,
+    since: float | timedelta | datetime | None = None, limit: int | None = None, prefix: str = "",
+    is_open: bool = False, is_asking: bool = False,
+) -> TaskList:  # fmt: skip
+    """The tasks that match, the newest first. ``prefix``: of their ids. ``is_open``: only those that have not ended.
+    ``is_asking``: only those with an open question, in whatever state. ``state_of`` adds what this node knows of an
+    owner. Raises ``ValueError`` for a filter that is not valid."""
+    _check(state, name, namespace, limit)
+    if "/" in prefix or len(prefix) > 128:
+        return TaskList()
+    is_open = is_open or is_asking or state in ("recovering", "paused")
+    states = tuple(each for each in STATES if each not in ENDED) if is_open else (state,) if state else ()
+    query = Query(
+        name, namespace, states, await _since_ms(store, since), 0 if limit is None else min(limit, LIMIT_MAX) + 1,
+        prefix, with_sealed=not is_open and (state is None or state in ENDED), is_asking=is_asking,
+    )  # fmt: skip
+    while True:
+        heads, silent, is_cut = await store.list(query)
+        found = [
+            summary(id, head, state_of(head.state, head.owner, bool(head.left), head.request), is_provisional)
+            for id, head, is_provisional in heads
+            if query.matches(id, head.name, head.namespace, head.state, head.at_ms, head.question)
+        ]
+        found = [each for each in found if state in (None, each.state)]
+        if limit is None or len(found) > limit or not is_cut:
+            break
+        query = replace(query, limit=4 * query.limit)  # some were in another state than their keepers had recorded
+    listed = TaskList(sorted(found, key=lambda each: (-each.at_ms, each.id))[:limit])
+    listed.silent, listed.has_more = tuple(each for each in members() if each.id in silent), len(found) > len(listed)
+    listed.is_complete = not silent and not listed.has_more
+    return listed
+
+
+def _check(state: object, name: object, namespace: object, limit: object) -> None:
+    if state is not None and state not in STATES:
+        word = str(state).lower()
+        close = ["processing"] if word == "running" else get_close_matches(word, STATES, 1)
+        remedy = f"did you mean {close[0]!r}?" if close else f"use one of {', '.join(STATES)}"
+        raise ValueError(f"{state!r:.80} is not a state of a task: {remedy}")
+    for what, given in (("name", name), ("namespace", namespace)):
+        if given is not None and not isinstance(given, str):
+            raise ValueError(f"{what} is a str or None, not {given!r:.80}")
+    if limit is not None and (type(limit) is not int or limit < 0):
+        raise ValueError(f"limit is a number of tasks from 0, or None, not {limit!r:.80}")
+
+
+async def _since_ms(store: TaskStore, since: float | timedelta | datetime | None) -> int | None:
+    if since is None:
+        return None
+    if isinstance(since, datetime):
+        return round(since.timestamp() * 1000)
+    if not isinstance(seconds := to_seconds(since), int | float) or not seconds >= 0:
+        raise ValueError(f"since is a number of seconds from 0, a timedelta or a datetime, not {since!r:.80}")
+    return await store.records.clock.now_ms() - round(min(seconds, SINCE_MAX_S) * 1000)
+
+
+def summary(id: str, head: Head, state: State, is_provisional: bool) -> TaskSummary:
+    """What the head of a record says."""
+    return TaskSummary(
+        id=id,
+        name=head.name,
+        namespace=head.namespace,
+        state=state,
+        progress=head.progress,
+        text=head.text,
+        question=head.question,
+        version=head.version,
+        priority=next((word for word, rank in PRIORITIES.items() if rank == head.priority), "normal"),
+        by=head.by,
+        at_ms=head.at_ms,
+        attempts=head.attempts,
+        node=head.owner,
+        error=head.error,
+        ended_ms=head.ended_ms,
+        parent=head.parent or None,
+        provisional=is_provisional and state in ENDED,
+    )
