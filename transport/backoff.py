@@ -7,14 +7,15 @@ from random import Random
 # A pause is shortened by up to this fraction, so that nodes that failed together do not retry together. It is never
 # lengthened, so the limit holds.
 JITTER = 0.25
+FULL_JITTER = 1.0  # for many callers that contend for one thing: any pause up to the limit
 DOUBLINGS_MAX = 60  # beyond every limit, and far from an overflow
 
 
-def pause_after(failures: int, first_s: float, max_s: float, rng: Random) -> float:
+def pause_after(failures: int, first_s: float, max_s: float, rng: Random, jitter: float = JITTER) -> float:
     """The pause after that many failures in a row: about ``first_s`` after one, and doubled up to ``max_s``."""
     doublings = min(max(failures - 1, 0), DOUBLINGS_MAX)
     ceiling_s = min(first_s * 2.0**doublings, max_s)
-    return ceiling_s * (1 - JITTER * rng.random())
+    return ceiling_s * rng.uniform(1 - jitter, 1)
 
 
 class Backoff:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from .backoff import FULL_JITTER, pause_after
 from .base import MILLISECOND, SECOND, Env
 from .candidates import Candidate, CandidateTable, Key
 from .config import DialerConfig
@@ -112,8 +113,8 @@ class Schedule:
 
     def backoff_ns(self, failures: int) -> int:
         """How long to wait after so many rounds in vain: full jitter, never nothing."""
-        ceiling = min(self._config.backoff_max_s, self._config.backoff_min_s * 2 ** min(failures - 1, 20))
-        return 10 * MILLISECOND + round(self._rng.uniform(0, ceiling) * SECOND)
+        pause_s = pause_after(failures, self._config.backoff_min_s, self._config.backoff_max_s, self._rng, FULL_JITTER)
+        return 10 * MILLISECOND + round(pause_s * SECOND)
 
     def pause_ns(self, candidate: Candidate) -> int:
         """Before the next link to a peer whose links end as soon as they are up."""

@@ -18,6 +18,7 @@ from mesh.audit.witness import DIGESTS_MAX, Proof, Witnessed, witness
 from mesh.base.errors import Closed, MeshError, NoHandler
 from mesh.core.extension import Context, Peer
 from mesh.messaging.content.received import Request
+from mesh.transport.backoff import Backoff
 from mesh.transport.base import StorageFault
 from mesh.transport.identity import NodeId
 
@@ -49,13 +50,18 @@ class Sharing:
         self._task.cancel()
 
     async def _run(self) -> None:
-        pause = SHARE_S
+        backoff = Backoff(2 * SHARE_S, RETRY_MAX_S, self._context.rng("backoff"))
+        retry_s = None
         while True:
             with suppress(TimeoutError):
-                async with asyncio.timeout(None if pause == SHARE_S else pause):
+                async with asyncio.timeout(retry_s):
                     await self._grown.wait()
             self._grown.clear()
-            pause = SHARE_S if await self.share() else min(2 * pause, RETRY_MAX_S)
+            if await self.share():
+                backoff.reset()
+                retry_s = None
+            else:
+                retry_s = backoff.next_s()
             await asyncio.sleep(SHARE_S)
 
     async def share(self) -> bool:

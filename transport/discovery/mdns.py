@@ -15,6 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ..address import join_address
+from ..backoff import Backoff
 from ..base import Announcement, Env, Hint, Timer
 from ..identity import NodeId
 from ..interfaces import Interface, Interfaces, system_interfaces
@@ -96,7 +97,7 @@ class MulticastDns:
 
     async def _run(self, announcement: Announcement) -> None:
         """One zeroconf after the other: each lives until the interfaces change or it fails."""
-        wait_s = RETRY_S[0]
+        backoff = Backoff(*RETRY_S, self._env.rng("backoff"))
         try:
             self._state = "waiting"
             if START_S:
@@ -110,18 +111,16 @@ class MulticastDns:
                 if self._interfaces:
                     try:
                         await self._serve(announcement)
-                        wait_s = RETRY_S[0]
+                        backoff.reset()
                         continue
                     except Exception as failed:  # noqa: BLE001 - of a library we do not own; noted, and tried again
                         self._note(failed)
-                    self._state = f"failed; next try in {wait_s:.0f} s"
-                else:
-                    self._state = "no interface"
+                wait_s = backoff.next_s()
+                self._state = f"failed; next try in {wait_s:.0f} s" if self._interfaces else "no interface"
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(wait_s):
                         await self._changed.wait()
                 self._changed.clear()
-                wait_s = min(RETRY_S[1], wait_s * 2)
         finally:
             self._ended.set()
 

@@ -9,6 +9,7 @@ import sys
 from collections.abc import Iterator, Mapping
 from contextlib import nullcontext, suppress
 from pathlib import Path
+from random import Random
 
 import click
 import msgspec
@@ -25,6 +26,7 @@ from mesh.cli.process.stopping import handle_signals, stop_timeout_s
 from mesh.control.data_directories import folder_name, state_folder
 from mesh.control.errors import Misused
 from mesh.transport.address import join_address, read_advertised, split_address
+from mesh.transport.backoff import Backoff
 
 __all__ = ["Crew", "Member", "Role", "read_crew", "run"]
 
@@ -54,15 +56,18 @@ class Member:
 
     async def run(self) -> None:
         """Start the process, and restart it according to its role. Cancelling this stops it gracefully."""
-        wait, loop = RESTART_MIN_S, asyncio.get_running_loop()
+        backoff = Backoff(RESTART_MIN_S, RESTART_MAX_S, Random())
+        loop = asyncio.get_running_loop()
         while True:
             began = loop.time()
             code = await self._run_once()
             if self._role.restart == "never" or (code == 0 and self._role.restart == "on-failure"):
                 self._say(f"ended with exit code {code}")
                 return
-            wait = RESTART_MIN_S if loop.time() - began > RESTART_MAX_S else min(2 * wait, RESTART_MAX_S)
-            self._say(f"ended with exit code {code}; restarting in {wait:g} s")
+            if loop.time() - began > RESTART_MAX_S:
+                backoff.reset()
+            wait = backoff.next_s()
+            self._say(f"ended with exit code {code}; restarting in {wait:.0f} s")
             await asyncio.sleep(wait)
 
     async def _run_once(self) -> int:

@@ -17,6 +17,7 @@ from mesh.consensus.recipes.listing import read_all
 from mesh.consensus.recipes.service import Service, wait_for_all
 from mesh.consensus.recipes.values import decode_value, encode_text, encode_value, prefix_of
 from mesh.consensus.recipes.watch import Feed, KeyWatch
+from mesh.transport.backoff import FULL_JITTER, pause_after
 
 UPDATES_MAX = 100  # attempts of one ``update``
 PAUSE_S, PAUSE_MAX_S = 0.002, 0.25  # at most between them, doubled
@@ -154,7 +155,7 @@ class KeyValues:
         except VersionMismatch:
             if attempt == UPDATES_MAX:
                 raise
-            await asyncio.sleep(self._service().rng.random() * min(PAUSE_S * 2**attempt, PAUSE_MAX_S))
+            await asyncio.sleep(pause_after(attempt + 1, PAUSE_S, PAUSE_MAX_S, self._service().rng, FULL_JITTER))
             return False
         return True
 

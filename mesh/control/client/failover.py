@@ -21,6 +21,7 @@ from mesh.control.session import Lost
 from mesh.core.membership import Member
 from mesh.core.node import system_env
 from mesh.transport.address import read_join
+from mesh.transport.backoff import Backoff
 from mesh.transport.base import Env, Link
 from mesh.transport.identity import Mesh, NodeId
 from mesh.transport.mesh_keys import admission, spelled
@@ -182,17 +183,16 @@ class Failover:
     # -- members -----------------------------------------------------------------------------------------------------
 
     async def _live(self) -> None:
-        pause = AGAIN_S
+        backoff = Backoff(AGAIN_S, AGAIN_MAX_S, self.env.rng("client"))
         try:
             while True:
                 if (session := await self._connect()) is not None and await self._watch(session):
-                    pause = AGAIN_S
+                    backoff.reset()
                     continue
                 self._rounds += 1
                 self._is_wanted.clear()
                 self._notify()
-                await asyncio.sleep(0 if self._is_hopeless else pause * (0.5 + self.env.rng("client").random()))
-                pause = min(2 * pause, AGAIN_MAX_S)
+                await asyncio.sleep(0 if self._is_hopeless else backoff.next_s())
                 if self._is_hopeless:
                     await self._is_wanted.wait()
         finally:
@@ -331,6 +331,7 @@ class Failover:
 
         A member that has lost half of the others may be the one that is cut off, so one of those is asked.
         """
+        backoff = Backoff(2 * LOOK_S, LOOK_MAX_S, self.env.rng("backoff"))
         pause = LOOK_S
         while True:
             with suppress(TimeoutError):
@@ -348,7 +349,11 @@ class Failover:
             down = [each for each in self.members.values() if each.state == "down"]
             alive = _alive(self.members.values())
             is_minority = len(down) >= alive
-            pause = min(2 * pause, LOOK_MAX_S) if is_minority or _online(self.members, self._stronger) else LOOK_S
+            if is_minority or _online(self.members, self._stronger):
+                pause = backoff.next_s()
+            else:
+                backoff.reset()
+                pause = LOOK_S
             if is_minority and (found := await self._ask_any(down)) and _alive(found[1].members.values()) > alive:
                 self._better = [found[0]]
                 session.close()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from contextlib import aclosing
+from random import Random
 from typing import Any
 
 import httpx
@@ -14,6 +15,7 @@ from a2a.utils.errors import A2AError
 
 from mesh.base.loggers import escaping_logger
 from mesh.integrations.a2a.replies import ReplyBuilder
+from mesh.transport.backoff import Backoff
 
 POLL_S, POLL_MAX_S = 0.05, 2.0  # between questions about a task that is not streamed; the pause doubles
 LINGER_S = 1.0  # for more events after a task has ended or asked: some agents keep the stream open
@@ -35,10 +37,10 @@ async def exchange(client: Client, request: Any, builder: ReplyBuilder) -> None:
         if is_running:
             log.warning("the stream of the task %.100r broke, so the task is polled: %.300s", builder.task_id, failed)
             builder.take(await _get(client, GetTaskRequest(id=builder.task_id)))
-    pause, is_polled = POLL_S, builder.is_working
+    backoff = Backoff(POLL_S, POLL_MAX_S, Random())
+    is_polled = builder.is_working
     while builder.is_working:
-        await asyncio.sleep(pause)
-        pause = min(2 * pause, POLL_MAX_S)
+        await asyncio.sleep(backoff.next_s())
         builder.take(await _get(client, GetTaskRequest(id=builder.task_id, history_length=0)))
     if builder.is_left_open or builder.lacks_earlier or (builder.is_bare and (is_polled or not builder.reply().parts)):
         try:
@@ -66,7 +68,9 @@ async def _read(client: Client, request: Any, builder: ReplyBuilder) -> None:
 
 async def _get(client: Client, request: Any) -> Any:
     """Return a task. The request is repeated during an outage, since the task itself may be healthy."""
-    clock, pause = asyncio.get_running_loop().time, POLL_S
+    backoff = Backoff(POLL_S, POLL_MAX_S, Random())
+    has_warned = False
+    clock = asyncio.get_running_loop().time
     until = clock() + OUTAGE_S
     while True:
         try:
@@ -74,10 +78,10 @@ async def _get(client: Client, request: Any) -> Any:
         except A2AError as failed:
             if not _is_passing(failed) or clock() >= until:
                 raise
-            if pause == POLL_S:
+            if not has_warned:
+                has_warned = True
                 log.warning("the task %.100r cannot be read, and is asked for again: %.300s", request.id, failed)
-        await asyncio.sleep(pause)
-        pause = min(2 * pause, POLL_MAX_S)
+        await asyncio.sleep(backoff.next_s())
 
 
 def _is_passing(failed: A2AError) -> bool:

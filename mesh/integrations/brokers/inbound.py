@@ -25,6 +25,7 @@ from mesh.integrations.brokers.table import RouteTable
 from mesh.integrations.brokers.targets import TARGETS, Publication
 from mesh.integrations.brokers.via import digest
 from mesh.integrations.connections.supervisor import CALL_S, CHECK_SERVER
+from mesh.transport.backoff import Backoff
 
 T = TypeVar("T")
 
@@ -83,7 +84,10 @@ class Inbound(Flow):
     async def deliver(self, records: Sequence[Record]) -> Sequence[Publication] | None:
         """Retry until the target has the records. Returns None if the route stops first. Raises ``Unusable``."""
         clock, began = self.context.clock, self.context.clock()
-        wait_s, retry_s, retries = WAIT_MIN_S, RETRY_MIN_S, self.ends.mesh.retries
+        rng = self.context.rng("backoff")
+        while_unreached = Backoff(WAIT_MIN_S, WAIT_MAX_S, rng)
+        while_failing = Backoff(RETRY_MIN_S, RETRY_MAX_S, rng)
+        retries = self.ends.mesh.retries
         while True:
             try:
                 publications = await self.target.deliver(records)
@@ -91,10 +95,12 @@ class Inbound(Flow):
                 if not wrong.may_pass or len(records) > 1 or not retries:
                     self.set_waiting("")
                     raise
-                pause_s, retry_s, retries = retry_s, min(2 * retry_s, RETRY_MAX_S), retries - 1
+                retries -= 1
+                pause_s = while_failing.next_s()
                 reason = str(wrong)
             except (MeshError, StorageFault) as failed:
-                pause_s, wait_s, reason = wait_s, min(2 * wait_s, WAIT_MAX_S), str(failed)
+                pause_s = while_unreached.next_s()
+                reason = str(failed)
             else:
                 self._delivered_at = clock()
                 if self.waiting_for:

@@ -16,6 +16,7 @@ from mesh.base.urls.url import Url
 from mesh.core.metrics import Count
 from mesh.integrations.connections.events import AdapterDown, AdapterUp
 from mesh.protocol.facts import Fact
+from mesh.transport.backoff import Backoff
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -54,10 +55,12 @@ class Supervisor(Generic[T]):
         self.error: AdapterError | None = None  # while it is down
         self.detail: Callable[[], str] = lambda: ""
         self.is_closed = False
-        self._create, self._emit, self._rng = create, emit, rng
+        self._create = create
+        self._emit = emit
+        self._backoff = Backoff(PAUSE_MIN_S, PAUSE_MAX_S, rng or Random(0))
         self._open: tuple[T, AsyncExitStack] | None = None
         self._changing = asyncio.Lock()  # held while a connection is opened or closed
-        self._pause_s = self._retry_at = 0.0
+        self._retry_at = 0.0
         self._count = count or Count()  # of failures
 
     @asynccontextmanager
@@ -93,7 +96,10 @@ class Supervisor(Generic[T]):
 
     def succeeded(self) -> None:
         """Report that the server works. The end of a ``use`` does so; a block that runs for long calls this itself."""
-        was, self.state, self.error, self._pause_s = self.state, "up", None, 0.0
+        was = self.state
+        self.state = "up"
+        self.error = None
+        self._backoff.reset()
         if was != "up":
             self._emit(AdapterUp(self.kind, str(self.url)))
 
@@ -101,9 +107,7 @@ class Supervisor(Generic[T]):
         """Report that it does not work. ``use`` does so; an owner that stops for its own reason calls this itself."""
         was, self.state, self.error = self.state, "down", error
         self._count.add()
-        self._pause_s = min(PAUSE_MAX_S, max(PAUSE_MIN_S, 2 * self._pause_s))
-        jitter = self._rng.uniform(0.5, 1) if self._rng else 1
-        self._retry_at = asyncio.get_running_loop().time() + self._pause_s * jitter
+        self._retry_at = asyncio.get_running_loop().time() + self._backoff.next_s()
         if was != "down":
             self._emit(AdapterDown(self.kind, str(self.url), error.reason, error.remedy))
 

@@ -12,6 +12,7 @@ from mesh.integrations.connections.extension import AdaptersExtension
 from mesh.integrations.registries.listing import Listing
 from mesh.integrations.registries.registry import Registry, RegistryEntry, ttl_of
 from mesh.integrations.registries.source import KIND, Source
+from mesh.transport.backoff import pause_after
 from mesh.transport.base import Hint, Timer
 from mesh.work.agents.extension import AgentsExtension
 
@@ -66,18 +67,19 @@ class Registration:
         self._task.cancel()
 
     async def _run(self) -> None:
-        pause_s = FIRST_PAUSE_S
+        rounds = 0
         while not self._is_stopping.is_set():
             try:
                 async with self._supervisor.use(ROUND_S) as registry:
                     await self._exchange(registry)
             except AdapterError:  # the supervisor has reported it, and pauses before the next attempt
-                pause_s = FIRST_PAUSE_S
+                rounds = 0
                 continue
+            rounds += 1
+            pause_s = pause_after(rounds, FIRST_PAUSE_S, self._ttl_s / 3, self._context.rng("backoff"))
             with suppress(TimeoutError):
                 async with asyncio.timeout(pause_s):
                     await self._is_stopping.wait()
-            pause_s = min(2 * pause_s, self._ttl_s / 3)
         with suppress(AdapterError):
             async with self._supervisor.use() as registry:
                 await registry.withdraw(self._entry())

@@ -36,6 +36,7 @@ from mesh.messaging.durable.message import (
 from mesh.messaging.routing.outgoing import Outgoing
 from mesh.protocol.reasons import DropReason
 from mesh.state.disk.journal import Journal, nothing
+from mesh.transport.backoff import FULL_JITTER, pause_after
 from mesh.transport.base import MILLISECOND, SECOND, Cut, Env, Storage, StorageFault, Timer
 from mesh.transport.identity import NodeId
 
@@ -287,9 +288,9 @@ class Outbox:
                 self.dead.bury([letter], receipt.words or receipt.error)
                 return
             self._journal.append([(OUTBOX, letter.key, letter.encode())], saved=nothing)
-        most = min(self._config.retry_max_s, self._config.retry_min_s * 2 ** min(box.refusals, 16))
         box.refusals += 1
-        box.not_before = self._env.mono() + int(self._rng.uniform(0, most) * SECOND)
+        pause_s = pause_after(box.refusals, self._config.retry_min_s, self._config.retry_max_s, self._rng, FULL_JITTER)
+        box.not_before = self._env.mono() + int(pause_s * SECOND)
         if box.timer is not None:
             box.timer.cancel()
         box.timer = self._env.call_at(box.not_before, partial(self._pump, peer))

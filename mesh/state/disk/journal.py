@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 from msgspec import Struct
 
 from mesh.base.state_config import StateConfig
+from mesh.transport.backoff import Backoff
 from mesh.transport.base import MILLISECOND, SECOND, Cut, Env, Put, Storage, StorageFault, Thread, Timer
 
 COMPANY_NS = 50 * MILLISECOND  # guess: at a hundred writes a second five share a commit
@@ -83,7 +84,7 @@ class Journal:
     """
 
     __slots__ = (  # and a dict, where injected faults take the place of methods
-        "__dict__", "_batch", "_calm_until", "_committed", "_company", "_config", "_env", "_has_haste", "_pause_ns",
+        "__dict__", "_backoff", "_batch", "_calm_until", "_committed", "_company", "_config", "_env", "_has_haste",
         "_queue", "_retry", "_run", "_storage", "_together", "_unasked", "_unasked_max", "backlog", "company_ns",
         "fault", "is_closed", "on_fault", "on_recovered", "on_room",
     )  # fmt: skip
@@ -94,7 +95,7 @@ class Journal:
         self._batch: list[Entry] = []
         self._run: Run | None = None
         self._retry: Timer | None = None
-        self._pause_ns = int(config.retry_min_s * SECOND)
+        self._backoff = Backoff(config.retry_min_s, config.retry_max_s, env.rng("backoff"))
         self._company: Timer | None = None  # when what can wait is written
         self._has_haste = False  # whether something in the queue cannot
         self.company_ns = COMPANY_NS
@@ -281,8 +282,7 @@ class Journal:
 
     def _schedule_retry(self) -> None:
         if not self.is_closed:
-            self._retry = self._env.call_at(self._env.mono() + self._pause_ns, self._try_again)
-            self._pause_ns = min(self._pause_ns * 2, int(self._config.retry_max_s * SECOND))
+            self._retry = self._env.call_at(self._env.mono() + int(self._backoff.next_s() * SECOND), self._try_again)
 
     def _try_again(self) -> None:
         stamp = self._env.now().to_bytes(16, "big", signed=True)
@@ -297,7 +297,7 @@ class Journal:
                 raise outcome
             return
         self.fault = None
-        self._pause_ns = int(self._config.retry_min_s * SECOND)
+        self._backoff.reset()
         if not self.is_closed:
             self.on_recovered()
             if self._queue and not self._batch:

@@ -12,24 +12,25 @@ from mesh.state.base.services import Services
 from mesh.state.members.quorum import Quorum, needed
 from mesh.state.members.reports import Reports
 from mesh.state.replica.log import Log
-from mesh.transport.base import MILLISECOND, SECOND, Timer
+from mesh.transport.backoff import pause_after
+from mesh.transport.base import SECOND, Timer
 from mesh.transport.identity import NodeId, Origin
 
 ASKS_MAX = 4096  # of all members together, waiting for a commit here; past it the oldest goes, and is asked again
-AGAIN_NS = 500 * MILLISECOND  # first new question to who has no link to us: a relay may drop it. Then twice as late …
-AGAIN_MAX_NS = 4 * SECOND  # … up to this
+AGAIN_S = 0.5  # a member without a link is asked again after this time, since a relay may drop the question
+AGAIN_MAX_S = 4.0
 
 
 class _Confirm:
     """One call of ``confirm`` that waits."""
 
-    __slots__ = ("again", "level", "pause_ns", "seq", "slot", "timer", "verdict")
+    __slots__ = ("again", "level", "rounds", "seq", "slot", "timer", "verdict")
 
     def __init__(self, slot: Slot, seq: int, level: str, verdict: asyncio.Future[bool]) -> None:
         self.slot, self.seq, self.level, self.verdict = slot, seq, level, verdict
         self.timer: Timer | None = None
         self.again: Timer | None = None
-        self.pause_ns = AGAIN_NS
+        self.rounds = 0
 
     def give_up(self) -> None:
         """The time is over, or the node ends."""
@@ -163,7 +164,9 @@ class Confirmations:
         self._arm(number, confirm)
 
     def _arm(self, number: int, confirm: _Confirm) -> None:
-        when = self._services.env.mono() + confirm.pause_ns
+        confirm.rounds += 1
+        pause_s = pause_after(confirm.rounds, AGAIN_S, AGAIN_MAX_S, self._services.env.rng("backoff"))
+        when = self._services.env.mono() + int(pause_s * SECOND)
         confirm.again = self._services.env.call_at(when, lambda: self._ask_again(number, confirm))
 
     def _ask_again(self, number: int, confirm: _Confirm) -> None:
@@ -173,7 +176,6 @@ class Confirmations:
             is_far = (is_limited or node not in self._links) and self._quorum.is_present(node)
             if is_far and not self._reports.has(node, confirm.slot, confirm.seq):
                 self._ask(node, number, confirm)
-        confirm.pause_ns = min(2 * confirm.pause_ns, AGAIN_MAX_NS)
         self._arm(number, confirm)
 
     def _having(self, confirm: _Confirm) -> list[NodeId]:

@@ -35,6 +35,7 @@ from mesh.storage.blobs.placement import Placement
 from mesh.storage.blobs.questions import QuestionBatcher
 from mesh.storage.blobs.record_store import RecordStore
 from mesh.storage.blobs.wire import COPIES, DONE, FULL, Answer, Extend, Header, Offer, Read, encode
+from mesh.transport.backoff import Backoff
 from mesh.transport.identity import NodeId
 
 OFFERED_AT_ONCE = 500  # versions in one offer: about 100 KiB
@@ -93,7 +94,7 @@ class Repair:
         self._store, self._keeper, self._questions, self._placement = store, keeper, questions, placement
         self._swept: set[tuple[NodeId, int]] = set()  # the members at the last sweep, with their incarnations
         self._due = self._paused_until = 0.0
-        self._pause_s = RETRY_S[0]
+        self._backoff = Backoff(*RETRY_S, context.rng("backoff"))
         self._progress = 0  # grows with each page that is known to have arrived
 
     # -- one record --------------------------------------------------------------------------------------------------
@@ -247,7 +248,8 @@ class Repair:
     async def sweep(self) -> None:
         """Bring every record here to the members that should have it."""
         if self._swept != self._members():
-            self._swept, self._pause_s = self._members(), RETRY_S[0]
+            self._swept = self._members()
+            self._backoff.reset()
         sweep, count, self._due = Sweep(), 0, math.inf
         try:
             async for walks in self._walks(_copies):
@@ -261,9 +263,10 @@ class Repair:
             now = self._context.clock()
             self._paused_until = now + PAUSE_PER_RECORD_S * count
             self._due = min(self._due, now + max(SWEEP_EVERY_S, SWEEP_SHARE * PAUSE_PER_RECORD_S * count))
-            if not sweep.is_settled:
-                self._due = min(self._due, now + self._pause_s)
-            self._pause_s = RETRY_S[0] if sweep.is_settled else min(2 * self._pause_s, RETRY_S[1])
+            if sweep.is_settled:
+                self._backoff.reset()
+            else:
+                self._due = min(self._due, now + self._backoff.next_s())
 
     async def _place_and_drop(self, walks: list[Walk], sweep: Sweep, may_drop: Callable[[Header], bool]) -> None:
         hand_overs = self._keeper.hand_overs  # a member that confirms its copy may stop later, and rely on this one

@@ -13,6 +13,7 @@ from mesh.storage.blobs.log import BLOB, FIRST, FOREVER_MS, is_complete, is_tomb
 from mesh.storage.blobs.lookup import Lookup
 from mesh.storage.blobs.shard import Shard
 from mesh.storage.blobs.wire import COPIES, DONE, Answer, Extend, Header, Line, Read
+from mesh.transport.backoff import Backoff
 
 SCRUB_AFTER_S = 60.0  # from the start
 SCRUB_EVERY_S = 6 * 3600.0  # from the end of the last one
@@ -66,14 +67,12 @@ class Scrubber:
 
     async def _restore_all(self) -> None:
         await self._shard.loaded.wait()
-        pause_s = RETRY_S[0]
+        backoff = Backoff(*RETRY_S, self._context.rng("backoff"))
         while True:
-            try:
-                async with asyncio.timeout(pause_s if self._store.damaged else None):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(backoff.next_s() if self._store.damaged else None):
                     await self._has_work.wait()
-                pause_s = RETRY_S[0]
-            except TimeoutError:
-                pause_s = min(2 * pause_s, RETRY_S[1])
+                backoff.reset()
             if self._store.damaged:
                 await self._context.wait_for_mesh()
                 await asyncio.sleep(SETTLED_S)

@@ -26,6 +26,7 @@ from mesh.base.values.plain import plain
 from mesh.core.extension import Context
 from mesh.messaging.content.part import is_parts
 from mesh.messaging.content.received import Encoded
+from mesh.transport.backoff import pause_after
 from mesh.transport.identity import NodeId, fingerprint
 from mesh.trust.policy import Need
 from mesh.work.agents.conversation import Conversation
@@ -121,18 +122,20 @@ class Caller:
         self, selector: Selector, arguments: Any, timeout: float | None, retries: int | None, key: str, returns: Any
     ) -> Any:
         deadline = None if timeout is None else self._clock() + timeout
-        tries, wait = _Attempts(), WAIT_S
+        tries = _Attempts()
+        failures = 0
         if self._is_new:
             await self._wait_for_directory(selector, timeout)
         while True:
             try:
                 offer = self._next(selector, tries)
             except MeshError:
+                failures += 1
+                wait = self.pause_after(failures)
                 is_late = deadline is not None and self._clock() + wait >= deadline
                 if is_late or not tries.repeated or not tries.full:
                     raise
                 await asyncio.sleep(wait)  # its first provider failed, and the others will have free slots again
-                wait = min(2 * wait, WAIT_MAX_S)
                 tries.asked -= tries.full
                 tries.full.clear()
                 continue
@@ -362,6 +365,10 @@ class Caller:
             _key(offer), now, took_ns=now - started_ns if has_run else None, succeeded=isinstance(outcome, Answer),
             running=running,
         )  # fmt: skip
+
+    def pause_after(self, failures: int) -> float:
+        """How long a call waits that has found all providers full that many times."""
+        return pause_after(failures, WAIT_S, WAIT_MAX_S, self._context.rng("backoff"))
 
     def _now(self) -> int:
         return int(self._clock() * SECOND)

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from mesh.base.errors import AnswerLost
-from mesh.work.agents.caller import WAIT_MAX_S, WAIT_S, Caller, Selector
+from mesh.work.agents.caller import Caller, Selector
 from mesh.work.agents.errors import ProvidersBusy
 
 AT_ONCE = 64  # calls in flight
@@ -65,7 +65,8 @@ class ParallelMap:
 
     async def _one(self, arguments: Any) -> Any:
         """One call, which waits while every provider is full, and is repeated when its answer was lost."""
-        wait, retries = WAIT_S, self._retries
+        failures = 0
+        retries = self._retries
         while True:
             while self._in_flight >= self._caller.capacity(self._selector):
                 self._ended.clear()
@@ -83,5 +84,5 @@ class ParallelMap:
             finally:
                 self._in_flight -= 1
                 self._ended.set()
-            await asyncio.sleep(wait)
-            wait = min(2 * wait, WAIT_MAX_S)
+            failures += 1
+            await asyncio.sleep(self._caller.pause_after(failures))

@@ -19,6 +19,7 @@ from mesh.core.extension import Context
 from mesh.core.function_threads import HERE
 from mesh.messaging.content.received import Declined, Encoded, Request
 from mesh.messaging.content.spans import ACTIVE
+from mesh.transport.backoff import Backoff
 from mesh.transport.identity import NodeId
 from mesh.work.agents.agent import Agent, Function, Loop, Work
 from mesh.work.agents.call import Answered, Call, NotRun, Observers
@@ -69,6 +70,7 @@ class Runner:
         self._started = asyncio.Event()  # the plain `on_start` functions and the first plain checks have run
         if all(map(threads.is_async, (*agent.starts, *agent.checks))):
             self._started.set()
+        self._rng = context.rng("backoff")
         self._hooks = Hooks(agent)
 
     def entry(self) -> Entry:
@@ -328,16 +330,18 @@ class Runner:
 
     async def _retry(self, work: Work) -> None:
         """Run ``work`` until it succeeds."""
-        wait = 1.0
-        while not await self._once(work):
-            await asyncio.sleep(wait)
-            wait = min(2 * wait, LOOP_WAIT_MAX_S)
+        backoff = Backoff(1.0, LOOP_WAIT_MAX_S, self._rng)
+        while not await self._once(work):  # noqa: ASYNC110 - it retries, and waits for no event
+            await asyncio.sleep(backoff.next_s())
 
     async def _repeat(self, loop: Loop) -> None:
-        wait = loop.every_s
+        backoff = Backoff(2 * max(loop.every_s, 0.1), LOOP_WAIT_MAX_S, self._rng)
         while True:
-            wait = loop.every_s if await self._once(loop.work) else min(2 * max(wait, 0.1), LOOP_WAIT_MAX_S)
-            await asyncio.sleep(max(wait, loop.every_s))
+            if await self._once(loop.work):
+                backoff.reset()
+                await asyncio.sleep(loop.every_s)
+            else:
+                await asyncio.sleep(max(backoff.next_s(), loop.every_s))
 
     async def _check(self) -> None:
         """Run the agent's readiness checks."""

@@ -25,6 +25,7 @@ from mesh.core.extension import Context
 from mesh.core.node import CoreNode
 from mesh.core.stale_handles import require_current
 from mesh.state.space import Space
+from mesh.transport.backoff import Backoff
 from mesh.transport.base import SECOND
 from mesh.transport.identity import NodeId
 from mesh.work.agents.errors import QuotaExceeded
@@ -159,7 +160,8 @@ class Quota:
             raise ValueError(f"wait is a number of seconds from 0 or a timedelta, not {wait!r:.80}")
         if not isinstance(units, int) or units < 0:
             raise ValueError(f"a quota counts whole units from 0, not {units!r}")
-        clock, pause = self._context.clock, AGAIN_S
+        backoff = Backoff(AGAIN_S, AGAIN_MAX_S, self._context.rng("backoff"))
+        clock = self._context.clock
         began = clock()
         deadline = began + seconds
         with self._waiters.waiting(units, began) if seconds else nullcontext():
@@ -172,10 +174,9 @@ class Quota:
                 except QuotaExceeded:
                     if clock() >= deadline:
                         raise
-                await without_slot(asyncio.sleep(min(pause, max(deadline - clock(), AGAIN_S))))
+                await without_slot(asyncio.sleep(min(backoff.next_s(), max(deadline - clock(), AGAIN_S))))
                 if self._quotas.is_closed:
                     raise Closed("the wait for a quota", "the node stopped")
-                pause = min(2 * pause, AGAIN_MAX_S)
 
     def _must_yield(self, units: int, since: float) -> bool:
         free, now = self.free, self._context.clock()

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
+from random import Random
 from typing import Any
 
 from mesh.base.loggers import escaping_logger
@@ -16,6 +17,7 @@ from mesh.core.node import CoreNode
 from mesh.integrations.gateway.backends.base import NoEndpoint
 from mesh.integrations.gateway.backends.tool_list import Tool, TooManyTools, fitting
 from mesh.integrations.gateway.base.external_functions import add_function, as_word, as_words
+from mesh.transport.backoff import Backoff
 from mesh.work.agents.agent import Agent, Function
 from mesh.work.agents.call import Call, NotRun
 from mesh.work.agents.extension import AgentsExtension
@@ -125,7 +127,8 @@ class Imported:
 
     async def stay_connected(self) -> None:
         """Connect, and reconnect after each failure, until the node stops."""
-        pause, clock = PAUSE_S, asyncio.get_running_loop().time
+        backoff = Backoff(PAUSE_S, PAUSE_MAX_S, Random())
+        clock = asyncio.get_running_loop().time
         self._connection, self._is_decided = None, asyncio.Event()  # the node may have started again
         while True:
             began = clock()
@@ -137,9 +140,8 @@ class Imported:
             else:
                 continue
             if clock() - began >= PAUSE_MAX_S:
-                pause = PAUSE_S
-            await asyncio.sleep(pause)
-            pause = min(2 * pause, PAUSE_MAX_S)
+                backoff.reset()
+            await asyncio.sleep(backoff.next_s())
 
     async def _follow(self, connection: Connection) -> None:
         """Check ``connection`` until it fails. Returns if the server only wants a new session."""

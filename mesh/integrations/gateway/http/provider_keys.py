@@ -6,6 +6,7 @@ import asyncio
 import json
 import math
 import time
+from random import Random
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -13,6 +14,7 @@ import aiohttp
 
 from mesh.base.loggers import escaping_logger
 from mesh.transport.address import is_loopback
+from mesh.transport.backoff import Backoff
 from mesh.transport.tasks import start_later
 
 REFRESH_S = 60.0  # older keys are fetched again, in the background
@@ -39,7 +41,7 @@ class ProviderKeys:
         self.issuer, self.problem = issuer, ""
         self._keys: list[Key] = []
         self._fetched_at = self._next_at = -math.inf
-        self._retry_s = RETRY_S
+        self._backoff = Backoff(RETRY_S, AGAIN_S, Random())
         self._fetching: asyncio.Task[None] | None = None
 
     @property
@@ -69,11 +71,13 @@ class ProviderKeys:
             problem = str(failed) or f"it did not answer in {ANSWER_S:g} s"
             if problem != self.problem:
                 log.warning("the keys of %s cannot be read: %r", self.issuer, problem)
-            self.problem, self._next_at = problem, time.monotonic() + self._retry_s
-            self._retry_s = min(2 * self._retry_s, AGAIN_S)
+            self.problem = problem
+            self._next_at = time.monotonic() + self._backoff.next_s()
         else:
             self._fetched_at = time.monotonic()
-            self.problem, self._next_at, self._retry_s = "", self._fetched_at + AGAIN_S, RETRY_S
+            self.problem = ""
+            self._next_at = self._fetched_at + AGAIN_S
+            self._backoff.reset()
 
     async def _fetch(self) -> list[Key]:
         async with aiohttp.ClientSession(raise_for_status=True) as http:
