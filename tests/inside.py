@@ -198,11 +198,6 @@ def call_transfers(node: Any) -> dict[int, Any]:
     return AgentsExtension.of(node).host.caller._transfers._open
 
 
-def extensions(cls: Any) -> tuple[type, ...]:
-    """The extensions that nodes of this class open at their start."""
-    return cls._EXTENSIONS
-
-
 def open_keys(node: Any) -> list[str]:
     """The keys of the open records of which ``node`` has a copy."""
     return [*RecordsExtension.of(node).records.keeper.store.open]

@@ -1,4 +1,4 @@
-"""The example extension of ``docs/contributing.md``, in the simulator and behind a command."""
+"""The example extension of ``docs/extensions.md``, in the simulator and behind the command of ``contributing.md``."""
 
 from __future__ import annotations
 
@@ -13,44 +13,52 @@ from types import ModuleType
 import pytest
 from click.testing import CliRunner
 
-from gossamer import Agent, Closed, Node
+from gossamer import Agent, Closed, Extension, Node
 from gossamer.sim import World
 from mesh.cli.commands import messages as message_commands
 from mesh.control.connection import Client
 from mesh.control.server import ControlServer
-from mesh.core.extension import Extension
 from sim.scenarios.split import everybody_sees_everybody
-from tests import inside
 
-PAGE = Path(__file__).resolve().parent.parent / "docs" / "contributing.md"
-BLOCKS = dict(re.findall(r"```python\n# (.*?)\n(.*?)```", PAGE.read_text(encoding="utf-8"), re.DOTALL))
+DOCS = Path(__file__).resolve().parent.parent / "docs"
+PAGES = "".join((DOCS / page).read_text(encoding="utf-8") for page in ("extensions.md", "contributing.md"))
+BLOCKS = dict(re.findall(r"```python\n# (.*?)\n(.*?)```", PAGES, re.DOTALL))
 
 
 @pytest.fixture
-def greeting_node(monkeypatch: pytest.MonkeyPatch) -> type[Node]:
-    for name in ("extension", "control"):
+def greetings(monkeypatch: pytest.MonkeyPatch) -> type[Extension]:
+    for name, block in (("extension", "greetings.py"), ("control", "mesh/greetings/control.py")):
         module = ModuleType(f"mesh.greetings.{name}")
         monkeypatch.setitem(sys.modules, module.__name__, module)
-        exec(compile(BLOCKS[f"mesh/greetings/{name}.py"], name, "exec", dont_inherit=True), vars(module))
-    members: dict[str, object] = {"_EXTENSIONS": inside.extensions(Node)}  # as in the body of the class
-    exec(BLOCKS["in Node"], {**vars(sys.modules["mesh.greetings.extension"])}, members)
-    return type("GreetingNode", (Node,), members)
+        exec(compile(BLOCKS[block], name, "exec", dont_inherit=True), vars(module))
+    module.Greetings.control = (module.__name__,)
+    return module.Greetings
 
 
-def test_it_serves_stores_and_reports_over_a_restart(greeting_node) -> None:
+def test_it_works_without_asyncio(greetings) -> None:
+    with Node("ann", listen="127.0.0.1:0", discovery=False, extensions=[greetings]) as node:
+        assert greetings.of(node).greet("hi") == {"ann": 1}
+
+
+def test_an_instance_is_refused_with_the_remedy(greetings) -> None:
+    with pytest.raises(TypeError, match="each node creates its own instance"):
+        Node(extensions=[greetings()])
+
+
+def test_it_serves_stores_and_reports_over_a_restart(greetings) -> None:
     with World(seed=1) as world:
-        one, other = world.spawn(2, program=lambda name, **options: greeting_node(name, secret="s", **options))
+        one, other = world.spawn(2, extensions=[greetings])
         world.run_until(everybody_sees_everybody)
-        assert world.run_in(one, one.node.greet("hi")) == {"n1": 1, "n2": 1}
+        assert world.run_in(one, greetings.of(one.node).greet("hi")) == {"n1": 1, "n2": 1}
         stopped = other.node
         other.stop()
-        with pytest.raises(Closed, match=r"node\.greet\(\)"):
-            world.run(stopped.greet("hi"))
+        with pytest.raises(Closed):
+            world.run(greetings.of(stopped).greet("hi"))
         other.restart()
         world.run_until(everybody_sees_everybody)
         events = []
         other.node.observe(events.append)
-        assert world.run_in(one, one.node.greet("again")) == {"n1": 2, "n2": 2}
+        assert world.run_in(one, greetings.of(one.node).greet("again")) == {"n1": 2, "n2": 2}
         assert "greeting.received text=again" in [each.line() for each in events]
 
 
@@ -85,7 +93,7 @@ def test_an_extension_that_fails_or_hangs_in_a_stop_holds_up_no_other(phase: str
         assert "Bad.close failed" in caplog.text
 
 
-async def test_its_command_reaches_it_and_its_metric_is_shown(greeting_node, tmp_path: Path) -> None:
+async def test_its_command_reaches_it_and_its_metric_is_shown(greetings, tmp_path: Path) -> None:
     cli = dict(vars(message_commands))
     exec(BLOCKS["mesh/cli/commands/messages.py"], cli)
 
@@ -93,7 +101,7 @@ async def test_its_command_reaches_it_and_its_metric_is_shown(greeting_node, tmp
         with Client(tmp_path) as client:
             return client.ask("status")
 
-    async with greeting_node("ann", listen="127.0.0.1:0", discovery=False, data=tmp_path) as node:
+    async with Node("ann", extensions=[greetings], listen="127.0.0.1:0", discovery=False, data=tmp_path) as node:
         server = ControlServer(node, tmp_path, leave=lambda: None, version="0")
         await server.start()
         try:
@@ -104,9 +112,9 @@ async def test_its_command_reaches_it_and_its_metric_is_shown(greeting_node, tmp
             await server.stop()
 
 
-def test_hooks_and_lists_show_only_what_the_program_does(greeting_node) -> None:
+def test_hooks_and_lists_show_only_what_the_program_does(greetings) -> None:
     with World(seed=1) as world:
-        nodes = world.spawn(3, program=lambda name, **options: greeting_node(name, secret="s", **options))
+        nodes = world.spawn(3, extensions=[greetings])
         world.run_until(everybody_sees_everybody)
         seen, agent, node = set(), Agent("worker"), nodes[0].node
 
@@ -124,7 +132,7 @@ def test_hooks_and_lists_show_only_what_the_program_does(greeting_node) -> None:
         async def use_everything() -> None:
             await (await node.submit("job"))
             await node.call("echo")
-            await node.greet("hi")
+            await greetings.of(node).greet("hi")
             await node.blobs.put(b"x" * 100_000)
             node.namespace().quota("api").grant(1)
             node.counter("visits").increment()

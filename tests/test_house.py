@@ -46,7 +46,7 @@ CORES = (
     *(f"mesh/work/tasks/journal/{each}.py" for each in ("entries", "status", "wire", "errors", "failures")),
     *(f"mesh/work/tasks/journal/{each}.py" for each in ("timeline", "child_records", "head")),
     "mesh/work/tasks/scheduling/decisions.py", "mesh/work/tasks/scheduling/queue.py",
-    "mesh/work/tasks/execution/replay.py", "mesh/work/tasks/execution/pace.py",
+    "mesh/work/tasks/execution/replay.py", "mesh/work/tasks/execution/pace.py", "mesh/work/tasks/importer/format_2.py",
     *(f"mesh/integrations/archive/{each}.py" for each in ("errors", "interface", "items", "columns", "sql")),
     "mesh/base/urls/errors.py", "mesh/base/archive_config.py", "mesh/base/audit_config.py",
     *(f"mesh/audit/{each}.py" for each in ("chain", "witness", "flood")),

@@ -15,8 +15,8 @@ from mesh.transport.identity import NodeId
 MODULES = (  # the only ones in which a name from a member is looked up
     "gossamer.root", "crdt.core.errors", "mesh.transport.base", "mesh.transport.errors", "mesh.base.errors",
     "mesh.core.control_request", "mesh.work.agents.errors", "mesh.storage.errors", "mesh.storage.records.errors",
-    "mesh.work.tasks.journal.errors", "mesh.consensus.base.errors", "mesh.base.urls.errors", "mesh.integrations.archive.errors",
-    "mesh.integrations.brokers.errors",
+    "mesh.work.tasks.journal.errors", "mesh.consensus.base.errors", "mesh.base.urls.errors",
+    "mesh.integrations.archive.errors", "mesh.integrations.brokers.errors",
 )  # fmt: skip
 BUILT_IN = (TimeoutError, OSError, ValueError, TypeError, LookupError)
 EXPECTED = (MeshError, *BUILT_IN)

@@ -1,6 +1,6 @@
 """The format number of a data directory.
 
-    1  release 0.1.0
+    1  release 0.1
     2  snapshots in pieces, marked frames after a change of the secret, records of tasks and blobs
     3  task records that name their keepers
 

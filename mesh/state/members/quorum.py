@@ -65,7 +65,7 @@ class Quorum:
         now = self._services.env.mono()
         for key, value in self._services.storage.scan(records.COUNTED, b""):
             node = NodeId(key)
-            self._kept[node] = bits, away_s = value[0], int.from_bytes(value[1:], "big")  # 92cbdc1 kept the bits alone
+            self._kept[node] = bits, away_s = value[0], int.from_bytes(value[1:], "big")  # 0.1 kept the bits alone
             self._members[node] = Standing(node, "down", bool(bits & DURABLE), now - away_s * SECOND, bool(bits & MET))
             self._unheard.add(node)
         self._look_later()

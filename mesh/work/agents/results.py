@@ -12,7 +12,7 @@ from mesh.work.agents.errors import UnexpectedResult
 
 
 class Marked(NamedTuple):
-    """Plain values, and whether they were a ``Part`` or a list of them. None: a node of 457a18f has sent them.
+    """Plain values, and whether they were a ``Part`` or a list of them. None: a node of 0.2 has sent them.
 
     A call with ``returns=Marked`` returns this.
     """

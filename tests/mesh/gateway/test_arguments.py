@@ -228,7 +228,7 @@ def test_large_numbers_are_exact_between_meshes_and_integers_are_texts_for_other
     part = to_a2a(Part(data={"where": where}))
     assert MessageToDict(part)["data"] == {"where": {"id": str(ID), "joules": 1e18}}
     assert is_same(called(purge, [part]), {"where": where})
-    part.data.struct_value["where"]["id"] = float(ID)  # as release 457a18f sends it
+    part.data.struct_value["where"]["id"] = float(ID)  # as release 0.2 sends it
     assert is_same(called(purge, [part]), {"where": where})
     part.data.struct_value["where"]["id"] = float(2 * ID)
     assert not caplog.text

@@ -162,8 +162,8 @@ async def test_a_task_exists_only_for_its_owner() -> None:
                 "another agent": await mesh.client(OWNER, binding, "/agents/legal"),
             }
             new = (await owner.send(skill="plan"))[0].id
-            as_457a18f = {"caller": "ada", "namespace": "default", "context": "c1"}
-            old = await mesh.node.submit("plan", {"text": "tea"}, about=as_457a18f)
+            as_of_0_2 = {"caller": "ada", "namespace": "default", "context": "c1"}
+            old = await mesh.node.submit("plan", {"text": "tea"}, about=as_of_0_2)
             members = await mesh.node.submit("plan", {"text": "tea"})
             await eventually(lambda: old.question and members.question)  # noqa: B023 - awaited here
 
@@ -242,8 +242,8 @@ async def test_without_tokens_clients_have_the_tasks_of_members_and_not_those_of
             assert id in await owner.listed() - await other.listed()
             assert await is_unknown(other.cancel((await owner.send(skill="spell"))[0].id))
             assert (await owner.send("a", skill="note", context_id="c"))[0].parts[0].text == "sales: a"
-        as_457a18f = {"caller": "anyone", "namespace": "default", "context": "c1"}
-        for about in (None, as_457a18f):
+        as_of_0_2 = {"caller": "anyone", "namespace": "default", "context": "c1"}
+        for about in (None, as_of_0_2):
             task = await mesh.node.submit("plan", {"text": "tea"}, about=about)
             await eventually(lambda: task.question)  # noqa: B023 - awaited here
             assert task.id in await anonymous.listed()

@@ -83,7 +83,7 @@ def test_new_neighbours_in_a_large_mesh_send_their_members_only_if_these_differ(
 
     assert members_sent(Records([], table.digest())) == 0
     assert members_sent(Records([], bytes(16))) == 36
-    assert members_sent(Records([each.record.raw for each in table])) == 36, "a node of 92cbdc1 sends no hash"
+    assert members_sent(Records([each.record.raw for each in table])) == 36, "a node of 0.1 sends no hash"
 
 
 def test_a_third_of_a_large_mesh_is_cut_off_and_returns() -> None:

@@ -90,7 +90,7 @@ def test_a_newcomer_learns_for_how_long_a_member_has_been_away() -> None:
     assert not counts(a)
 
 
-def test_what_92cbdc1_wrote_is_read() -> None:
+def test_what_release_0_1_wrote_is_read() -> None:
     disk = Disk()
     disk.commit([(records.COUNTED, bytes(GONE), b"\1"), (records.COUNTED, b"x" * 32, b"\0")])
     table = Table()

@@ -1,4 +1,4 @@
-"""Faults of the release 457a18f, put back into the engine of tasks. The property in ``promises`` finds each.
+"""Faults of the release 0.2, put back into the engine of tasks. The property in ``promises`` finds each.
 
 ``python -m tests.sim.mutants.tasks [NAME …]`` searches for seeds that catch them, as is needed after a change of the
 generator. Exit code 1: one lives.
