@@ -65,6 +65,7 @@ from mesh.storage.records.wire import (
     decode_questions,
 )
 from mesh.storage.records.writer import Writer
+from mesh.transport.backoff import Backoff
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import WRITE_RECORDS
 
@@ -103,6 +104,7 @@ class Records:
     def __init__(self, context: Context, has_old: Callable[[], bool]) -> None:
         self._context = context
         self._rng = context.rng("records")
+        self._backoff_rng = context.rng("backoff")
         self.namespace = context.namespace  # the private one whose records these are
         self.members = Members(context)
         self.batcher = Batcher(context, ASK, self._ask, decode_answers)
@@ -260,7 +262,7 @@ class Records:
         # A node that has just started would take itself for the only member, and keep the only copy.
         await self._context.wait_for_mesh()
         deadline = self._context.clock() + CREATE_S
-        pause = AGAIN_S
+        backoff = Backoff(AGAIN_S, AGAIN_MAX_S, self._backoff_rng)
         while True:
             chosen = place or self.place(id, keepers)
             try:
@@ -273,8 +275,7 @@ class Records:
                     raise
                 if self._context.clock() > deadline:
                     raise self.no_quorum(id, chosen.keepers, "a new task", may_take_effect=True) from None
-            await self.members.changed(pause)
-            pause = min(2 * pause, AGAIN_MAX_S)
+            await self.members.changed(backoff.next_s())
 
     def place(self, id: str, keepers: tuple[bytes, ...] = ()) -> Place:
         """Choose a key and keepers for a new record. Raises ``KeepersUnreachable``."""
@@ -355,7 +356,7 @@ class Records:
         """
         config = header.config
         deadline = self._context.clock() + CREATE_S
-        pause = AGAIN_S
+        backoff = Backoff(AGAIN_S, AGAIN_MAX_S, self._backoff_rng)
         may_have_stored: set[bytes] = set()
 
         def has_majority(answers: Answers) -> bool:
@@ -386,8 +387,7 @@ class Records:
             if self._context.clock() > deadline:
                 missing = [keeper for keeper in config.keepers if keeper not in stored]
                 raise self.no_quorum(header.id, missing, "a new task", may_take_effect=True)
-            await self.members.changed(pause)
-            pause = min(2 * pause, AGAIN_MAX_S)
+            await self.members.changed(backoff.next_s())
 
     async def copies_of(self, header: Header) -> int:
         """Return how many keepers have a record that another node has created, or 0 while it may still be withdrawn."""

@@ -22,6 +22,7 @@ from mesh.storage.records.index import END, FIRST, PAGE, Entry, key_of
 from mesh.storage.records.keeper import Keeper
 from mesh.storage.records.log import code_of, members_with
 from mesh.storage.records.wire import Code, Config, Lacks, Offer, Row, Stays
+from mesh.transport.backoff import Backoff
 
 CHECK_EVERY_S = 2.0
 OTHERS_BEGIN_S = 10.0  # keepers other than the coordinator begin to sweep this long after members changed
@@ -45,7 +46,7 @@ class SealedRecords:
         self._members_changed_at = context.clock()
         self._sweep_position = FIRST
         self._sweep_copied = 0  # in the current pass
-        self._sweep_pause_s = 0.0
+        self._sweep_backoff = Backoff(CHECK_EVERY_S, SWEEP_PAUSE_MAX_S, context.rng("backoff"))
         self._sweep_at = 0.0
 
         self._returned: set[bytes] = set()  # the members for the next refill
@@ -62,7 +63,7 @@ class SealedRecords:
         # They may have missed the ends of tasks, or come from a backup, which cannot be distinguished from a restart.
         self._returned |= returned - {self._members.me}
         self._members_changed_at = self._context.clock()
-        self._sweep_pause_s = 0.0
+        self._sweep_backoff.reset()
         self._sweep_at = 0.0
 
     async def run(self) -> None:
@@ -96,12 +97,12 @@ class SealedRecords:
             names = [name for name, entry in page.entries if entry.keepers in wanted]
             self._sweep_copied += await self._copy_all(names)
             if page.last == END:
+                self._sweep_at = self._context.clock()
                 if self._sweep_copied:
-                    self._sweep_pause_s = 0.0
+                    self._sweep_backoff.reset()
                 else:
                     # One record that cannot be copied would otherwise have the whole index read again and again.
-                    self._sweep_pause_s = min(2 * self._sweep_pause_s + CHECK_EVERY_S, SWEEP_PAUSE_MAX_S)
-                self._sweep_at = self._context.clock() + self._sweep_pause_s
+                    self._sweep_at += self._sweep_backoff.next_s()
                 break
             if self._context.clock() > deadline or self._is_stopping():
                 return
