@@ -178,7 +178,7 @@ def _write(doc: Document, kind: str, words: str) -> None:
     elif said["given"]:
         place.bounded_counter(key).transfer(int(said["given"]), to=said["to"])
     elif said["assign"]:
-        (place.multi if kind == "multi" else place.register)(key).set(said["value"])
+        (place.multi_value if kind == "multi" else place.register)(key).set(said["value"])
     elif said["turn"]:
         members = place.set(key, remove_wins=kind == "set-remove-wins")
         (members.add if said["turn"] == "add" else members.discard)(said["element"])

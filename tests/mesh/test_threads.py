@@ -7,6 +7,8 @@ import inspect
 from collections.abc import Callable
 from typing import Any
 
+import pytest
+
 from mesh import Agent, AnotherThread, Node, Space
 from mesh.messaging.topics.group import Group
 
@@ -50,6 +52,7 @@ async def refused(call: Callable[[], Any]) -> bool:
     return False
 
 
+@pytest.mark.filterwarnings("ignore:.* is now :DeprecationWarning")  # the earlier names are called too
 async def test_every_call_from_another_thread_is_refused() -> None:
     async with Node("n", listen="127.0.0.1:0", discovery=False) as node:
         for name in sorted(public(Node) - ANY_THREAD):

@@ -41,7 +41,7 @@ class PrivateContext(Context):
         self._prune_at = PRUNE_AT_MIN
 
     def close(self) -> None:
-        """End its extensions, handlers and background tasks. The node may go on."""
+        """End its extensions, handlers and background tasks. The node may continue."""
         for extension in reversed(self.extensions.values()):
             extension.close()
         for end in self._ends:

@@ -290,8 +290,8 @@ def test_what_lies_behind_a_record_that_rotted_is_kept_when_the_space_is_made_an
 ) -> None:
     """Law: whatever was durable here, and is not the record itself, is everybody's once a peer has brought that one;
     until then it is named. (Found by ``chaos``, seed 20098: acknowledged writes were gone until the next start.)"""
-    hole = data.draw(st.integers(1, shared), "hole")
-    cause = data.draw(st.sampled_from(["the disk refuses", "another's log forks"]), "cause")
+    hole = data.draw(st.integers(1, shared), label="hole")
+    cause = data.draw(st.sampled_from(["the disk refuses", "another's log forks"]), label="cause")
     table, a, b = pair()
     c = Peer(table, "c")
     table.link_all()

@@ -1,4 +1,4 @@
-"""Imports one task of format 2. ``importer`` says when.
+"""Imports one task of format 2. ``importer`` decides when.
 
 1. Ask all present members for their old copies, and then for the records of today under the same id.
 2. Create a record from the best old copy, unless one has got at least as far.
@@ -59,15 +59,15 @@ class Advance(NamedTuple):
     """How far a journal has got. It never falls while the journal grows."""
 
     is_completed: bool
-    is_called_off: bool
+    is_canceled: bool
     onces: int
     results: int
     commands: int
 
     @classmethod
     def of(cls, status: Status) -> Advance:
-        is_called_off = status.state in ("canceled", "rejected")
-        return cls(status.state == "completed", is_called_off, status.onces, status.results, len(status.accepted))
+        is_canceled = status.state in ("canceled", "rejected")
+        return cls(status.state == "completed", is_canceled, status.onces, status.results, len(status.accepted))
 
 
 class TaskImport:
@@ -116,7 +116,7 @@ class TaskImport:
         at_ms = self._identify(sources, copies, records)
         if at_ms is None:
             return False
-        # What an earlier task with the same key has left says nothing about this one.
+        # What an earlier task with the same key has left does not concern this one.
         relevant = [copy for copy in copies.values() if submitted_ms(copy) >= at_ms]
         sources = {member: copy for member, copy in sources.items() if copy in relevant or not copy.closed_ms}
         expires_ms = min(map(expiry_of, relevant), default=FOREVER_MS)
