@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from mesh.base.values.bodies import as_type, encode_typed
+from mesh.base.values.bodies import as_type, encode_stored
 from mesh.state.base import records
 from mesh.transport.base import FRAME_BYTES_MAX, Storage, StorageFault
 from mesh.transport.codec import encode_value
@@ -173,7 +173,7 @@ def encode_record(value: Any) -> bytes:
         return encode_value(value, UPDATE_BYTES_MAX)
     except ValueRefused:
         pass  # the next error, if any, is the one to show
-    return encode_typed(value, UPDATE_BYTES_MAX)
+    return encode_stored(value, UPDATE_BYTES_MAX)
 
 
 def _read(key: str, raw: bytes, returns: Any) -> Any:

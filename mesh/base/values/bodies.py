@@ -36,6 +36,19 @@ def encode_typed(value: Any, bytes_max: int = VALUE_BYTES_MAX) -> bytes:
     return raw
 
 
+def encode_stored(value: Any, bytes_max: int) -> bytes:
+    """As ``encode_typed``, for the only copy of a value: a model must not leave out a field."""
+    from mesh.base.values.conversion import Mismatch
+    from mesh.base.values.round_trip import check_models
+
+    raw = encode_typed(value, bytes_max)
+    try:
+        check_models(value)
+    except Mismatch as wrong:
+        raise ValueRefused(wrong.rule, wrong.path) from None
+    return raw
+
+
 def as_type(value: Any, wanted: Any) -> Any:
     """The plain ``value`` as the type ``wanted``. Raises ``ValueRefused``, whose ``rule`` names the field, and
     ``TypeError`` for a type that nothing can be checked against."""

@@ -109,7 +109,7 @@ def _locate(value: Any, error: Exception) -> Mismatch:
 
 def _failing_part(value: Any) -> tuple[str, Any, Exception] | None:
     with suppress(Exception):
-        for step, part in _parts(value):
+        for step, part in parts_of(value):
             try:
                 _encoded(part)
             except Exception as error:  # noqa: BLE001 - as in `pack`
@@ -117,7 +117,8 @@ def _failing_part(value: Any) -> tuple[str, Any, Exception] | None:
     return None
 
 
-def _parts(value: Any) -> Iterator[tuple[str, Any]]:
+def parts_of(value: Any) -> Iterator[tuple[str, Any]]:
+    """The keys, items or fields of ``value``, each with its step of a path."""
     if isinstance(value, dict):
         for key, each in value.items():
             yield "[key]", key

@@ -11,6 +11,7 @@ from typing import Any
 from uuid import UUID
 
 import numpy
+import pydantic
 import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
@@ -186,3 +187,19 @@ def test_each_reader_reports_a_value_of_another_type(world: World, caplog: pytes
 
     world.run(main())
     assert "are skipped, the first on 'bills'" in caplog.text
+
+
+class Account(pydantic.BaseModel):
+    password: str = pydantic.Field("", exclude=True)
+
+
+def test_a_private_record_refuses_to_lose_an_excluded_field() -> None:
+    async def write(store):
+        await store.put("all", {"ann": [Account()]})
+        with pytest.raises(ValueRefused, match=r"ann\[0\]\.password"):
+            await store.put("all", {"ann": [Account(password="x")]})
+        return await store.get("all", returns=dict[str, list[Account]])
+
+    with World(seed=1) as world:
+        (one,) = world.spawn(1)
+        assert world.run_in(one, write(one.node.store("accounts"))) == {"ann": [Account()]}
