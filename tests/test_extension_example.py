@@ -45,6 +45,37 @@ def test_an_instance_is_refused_with_the_remedy(greetings) -> None:
         Node(extensions=[greetings()])
 
 
+@pytest.mark.parametrize("phase", ["open", "start", "close"])
+def test_a_phase_that_would_never_be_awaited_is_refused(phase) -> None:
+    async def method(self): ...
+
+    with pytest.raises(TypeError, match=f"Write `def {phase}`"):
+        type("Mine", (Extension,), {phase: method})
+
+
+def test_the_phases_of_a_stop_may_be_plain_functions() -> None:
+    phases = []
+
+    class Plain(Extension):
+        def drain(self, grace_s):
+            phases.append("drain")
+
+        def hand_over(self, deadline):
+            phases.append("hand_over")
+
+    with World(seed=1) as world:
+        (one,) = world.spawn(1, extensions=[Plain])
+        one.stop()
+    assert phases == ["drain", "hand_over"]
+
+
+def test_a_subclass_stands_in_for_its_base(greetings) -> None:
+    class Polite(greetings): ...
+
+    node = Node(extensions=[Polite])
+    assert greetings.of(node) is Polite.of(node)
+
+
 def test_it_serves_stores_and_reports_over_a_restart(greetings) -> None:
     with World(seed=1) as world:
         one, other = world.spawn(2, extensions=[greetings])

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
@@ -93,6 +94,15 @@ class Extension:
 
     control: ClassVar[tuple[str, ...]] = ()  # the modules whose ``ControlRequest`` classes the node answers
     _context: Context | None = None
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        for name in ("open", "start", "close"):
+            if inspect.iscoroutinefunction(getattr(cls, name)):
+                raise TypeError(
+                    f"{cls.__name__}.{name} is async, but the node does not await it. Write `def {name}`, and await "
+                    "in a task from `context.spawn`, or in `drain`"
+                )
 
     @classmethod
     def of(cls, node: CoreNode) -> Self:

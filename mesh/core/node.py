@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import inspect
 import logging
 from collections.abc import Callable, Coroutine, Iterable
 from datetime import timedelta
@@ -335,7 +336,11 @@ class CoreNode(SharedState, Messenger, Membership):
 
     def _extension(self, kind: type[E]) -> E:
         """See ``Extension.of``."""
-        if (found := self._extensions.get(kind)) is None:
+        found = self._extensions.get(kind)
+        if found is None:
+            # A subclass stands in for its base, since a second instance would replace its handlers.
+            found = next((other for other in self._extensions.values() if isinstance(other, kind)), None)
+        if found is None:
             found = kind()
             if self._context is not None:
                 try:
@@ -505,7 +510,14 @@ async def _contained(
     extension: Extension, phase: Callable[[float], Coroutine[Any, Any, None]], argument: float, *, within_s: float
 ) -> None:
     """Run one phase of a stop. An extension that fails or hangs in it is logged, and does not hold up the others."""
-    name, task = f"{type(extension).__name__}.{phase.__name__}", asyncio.ensure_future(phase(argument))
+
+    async def run() -> None:
+        result = phase(argument)
+        if inspect.isawaitable(result):  # a phase with nothing to await may be a plain function
+            await result
+
+    name = f"{type(extension).__name__}.{phase.__name__}"
+    task = asyncio.ensure_future(run())
     try:
         await asyncio.wait([task], timeout=within_s)
     finally:
