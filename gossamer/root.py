@@ -25,17 +25,16 @@ def _blank(cls: type[MeshError]) -> MeshError:
 
 
 class TryAgain(MeshError):
-    """The cause is temporary: members are out of reach or busy, or a queue is full. Repeat the call after a pause.
-
-    ``may_take_effect``: a write may have reached a member before contact was lost. Then repeat the call only if that is
-    harmless, as it is for a read, or with a ``key``.
-    """
-
-    may_take_effect: bool = False
+    """Nothing has happened, and the cause is temporary, such as a busy member. Repeat the call after a pause."""
 
 
 class MayHaveHappened(MeshError):
-    """The outcome is unknown. Check the effect before you repeat the call, unless it is idempotent."""
+    """The outcome may be unknown. Check the effect before you repeat the call, unless it is idempotent.
+
+    ``may_take_effect`` is false if this call is known to have changed nothing.
+    """
+
+    may_take_effect: bool = True
 
 
 class NotPermitted(MeshError):

@@ -7,6 +7,7 @@ test reads the page as a user's editor would: the types of all that is to be com
 from __future__ import annotations
 
 import asyncio
+import inspect
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Iterator
@@ -16,6 +17,7 @@ from typing import Any, assert_type
 
 import pytest
 
+import gossamer
 import mesh
 from crdt import Change, CrdtError, Document, Event, HistoryCut, List, Map, Set, Text, VectorClock
 from mesh import (
@@ -363,3 +365,12 @@ def test_what_was_not_handled_is_a_dead_letter_and_can_be_sent_again() -> None:
         world.run(a.redeliver(a.dead_letters()[0].id))
         world.run_until(lambda: heard == ["hello"])
         assert a.dead_letters() == [] and sum(a.dropped.values()) == 1
+
+
+def test_no_error_that_may_follow_a_write_invites_a_blind_repeat() -> None:
+    public = [getattr(gossamer, name) for name in gossamer.__all__]
+    repeatable = [kind for kind in public if isinstance(kind, type) and issubclass(kind, gossamer.TryAgain)]
+    assert gossamer.Busy in repeatable
+    for kind in repeatable:
+        assert not issubclass(kind, gossamer.MayHaveHappened)
+        assert "may_take_effect" not in inspect.getsource(kind)

@@ -70,7 +70,8 @@ class TransactionSpansAwait(UsageError):
 
     def __init__(self, space: str) -> None:
         super().__init__(
-            f"a transaction of space {space!r} contains an await, so its writes were undone. "
+            f"a transaction of space {space!r} contains an await, so its writes were undone; "
+            "those of other tasks stay, also of tasks that it started. "
             "Await first, then write inside `with space.transaction():`"
         )
         self.space = space

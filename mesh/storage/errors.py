@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from gossamer.root import TryAgain
+from gossamer.root import MayHaveHappened
 from mesh.base.errors import MeshError, names_of
 from mesh.transport.identity import NodeId
 
@@ -27,10 +27,8 @@ class UnknownRecord(MeshError):
         self.record = record
 
 
-class KeepersUnreachable(TryAgain):
+class KeepersUnreachable(MayHaveHappened):
     """No keeper of ``record`` answers; ``nodes`` may have it. It may or may not have been written."""
-
-    may_take_effect = True
 
     def __init__(self, record: str, nodes: Sequence[NodeId], why: str = "") -> None:
         super().__init__(

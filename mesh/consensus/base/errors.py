@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
-from gossamer.root import MayHaveHappened, NotPermitted, TryAgain
+from gossamer.root import NotPermitted, TryAgain
 from mesh.base.errors import MeshError
 from mesh.storage.records.errors import NoQuorum
 from mesh.transport.identity import NodeId
@@ -35,7 +35,7 @@ __all__ = [
 ]
 
 
-class OutcomeUnknown(NoQuorum, MayHaveHappened):
+class OutcomeUnknown(NoQuorum):
     """A write was sent, and no majority has confirmed it in time. It may have taken effect, or may do so later.
 
     Read the key to find out, or repeat the write with ``if_version``.

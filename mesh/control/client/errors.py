@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from gossamer.root import TryAgain
+from gossamer.root import MayHaveHappened
 
 __all__ = ["MeshUnreachable"]
 
 
-class MeshUnreachable(TryAgain, ConnectionError):
+class MeshUnreachable(MayHaveHappened, ConnectionError):
     """A client found no member that admits it. The text names each address that it tried, and what came of that.
 
     ``may_take_effect``: a member had received the request before its connection ended.
