@@ -1,8 +1,17 @@
 """The entries in the journal of a task: everything that must survive the node that runs it.
 
 An entry is an array that begins with its tag. Readers skip tags and trailing fields that they do not know, so a new
-field goes at the end. ``stored`` is one encoded value (``values``), or a reference to a large one.
-``is_parts``: whether that value was a ``Part`` or a list of them; None if 0.2 wrote the entry.
+field goes at the end and has a default. Tags and the order of fields are stored, and must never change.
+
+These fields mean the same in every entry:
+
+- ``stored`` is one encoded value (see ``values``), or a reference to a large one.
+- ``is_parts`` is whether that value was a ``Part`` or a list of them. It is None if 0.2 wrote the entry.
+- ``at_ms``, ``until_ms``, ``start_ms`` and ``next_ms`` are milliseconds since 1970. An ``at_ms`` of 0 is unknown.
+- The ``id`` of a command lets its writer find out whether the command had an effect.
+
+An *attempt* is one run of the task's function, and a *try* is one run of a step's function. A *retry* is the command
+that reopens a failed task.
 """
 
 from __future__ import annotations
@@ -17,44 +26,58 @@ from mesh.work.tasks.journal.failures import Failure
 
 PRIORITIES: dict[str, int] = {"high": 0, "normal": 1, "low": 2}
 Priority: TypeAlias = Literal["high", "normal", "low"]
-# How a result gets its type. "strict": it did fit, so code that it no longer fits has changed. "loose": it did not fit,
-# and the annotation is a hint. "plain": the annotation is ignored. "unchecked": strict if it fits, and else loose.
+# How a recorded result is converted to its annotated type:
+# - "strict": it fitted the type when it was recorded. If it no longer fits, the code has changed.
+# - "loose": it did not fit, so the annotation is only a hint.
+# - "plain": the annotation is ignored.
+# - "unchecked": it is read as "strict" if it fits, and otherwise as "loose".
 Reading: TypeAlias = Literal["strict", "loose", "plain", "unchecked"]
 
 INLINE_BYTES_MAX = 96 << 10  # a larger value is stored apart from its entry, and read only when it is needed
-EMPTY_NAME = '""'  # of a step that the function has named "", since that stands for none
-NOTHING = Raw(b"\xc0")
-TIMER, NAMED = "\0", "name/"  # prefixes: of a wait among the operations, and of a timer that the function has named
-CANCEL = f"{TIMER}cancel/"  # and of a cancel among the calls
+EMPTY_NAME = '""'  # is recorded for a step that is named "", since "" stands for the task's own function
+NOTHING = Raw(b"\xc0")  # None in MessagePack
+
+# No step or question may have a name that begins with TIMER, so names with these prefixes cannot collide with theirs.
+TIMER = "\0"  # begins the operation of a sleep, or of a wait for a child
+NAMED = "name/"  # follows TIMER if the function has named the sleep
+CANCEL = f"{TIMER}cancel/"  # begins a cancel in the order of calls
+
+_REFERENCE_TYPE = 1  # the code of the MessagePack extension that holds a ``Large``
+_EXTENSION_MARKERS = frozenset(b"\xc7\xc8\xc9\xd4\xd5\xd6\xd7\xd8")  # the first bytes of "ext" and "fixext"
 
 
 class Large(msgspec.Struct, frozen=True, array_like=True):
-    """Where a large value is: in ``count`` lines of the record from ``first`` on, or in a blob, as 0.2 did."""
+    """The location of a large value: in lines of the record, or in a blob if 0.2 stored it."""
 
-    size: int
-    first: int = 0
-    count: int = 0
-    term: tuple[int, int, int] = (0, 0, 0)
-    blob: str = ""
+    size: int  # in bytes
+    first: int = 0  # the number of its first line
+    count: int = 0  # the number of its lines
+    term: tuple[int, int, int] = (0, 0, 0)  # the ``Term`` in which those lines were written
+    blob: str = ""  # the id of the blob, or ""
 
 
 def reference(large: Large) -> Raw:
-    """What stands for a large value in its entry: a MessagePack extension, which no value can contain."""
-    return Raw(encode(msgspec.msgpack.Ext(1, encode(large))))
+    """Return what an entry stores in place of a large value."""
+    # No value can contain a MessagePack extension, so none is mistaken for a reference.
+    extension = msgspec.msgpack.Ext(_REFERENCE_TYPE, encode(large))
+    return Raw(encode(extension))
 
 
 def large_of(stored: Raw) -> Large | None:
-    """Where the value is, unless ``stored`` is the value itself."""
-    first = memoryview(stored)[0]
-    if 0xC7 <= first <= 0xC9 or 0xD4 <= first <= 0xD8:
-        return msgspec.msgpack.decode(msgspec.msgpack.decode(stored).data, type=Large)
-    return None
+    """Return the location that ``stored`` refers to, or None if it is the value itself."""
+    marker = memoryview(stored)[0]
+    if marker not in _EXTENSION_MARKERS:
+        return None
+    extension = msgspec.msgpack.decode(stored)
+    return msgspec.msgpack.decode(extension.data, type=Large)
 
 
 def shown(stored: Raw) -> Any:
-    """The value as plain values; for a large one that is not loaded, its size."""
+    """Decode ``stored`` into plain values. A large value that is not loaded is shown by its size or its blob."""
     large = large_of(stored)
-    return msgspec.msgpack.decode(stored) if large is None else {"$large": large.size or large.blob}
+    if large is not None:
+        return {"$large": large.size or large.blob}
+    return msgspec.msgpack.decode(stored)
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True):
@@ -62,27 +85,24 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Submitted(Entry, frozen=True, tag="submitted"):
-    """The first entry. ``stored``: the arguments. ``version``: None for the highest that a node has, "" for the
-    function without one. ``until_ms``: it expires unless it has started by then, ``ttl_ms`` after it could.
-    ``fingerprint``: of arguments with a key. ``start_ms``: it does not start earlier. ``agent``: the name of those that
-    may run it. ``parent``: an id. ``trace``: the span in which it was submitted."""
+    """The task was submitted. This is the first entry of every journal."""
 
     name: str
     namespace: str
-    stored: Raw
+    stored: Raw  # the arguments
     at_ms: int
     by: str
-    priority: int = 1
-    version: str | None = None
-    until_ms: int | None = None
+    priority: int = 1  # see ``PRIORITIES``
+    version: str | None = None  # None selects the highest that a node has, and "" the function without a version
+    until_ms: int | None = None  # the task expires unless it has started by then
     stored_about: Raw = NOTHING
-    ttl_ms: int = 0
-    fingerprint: bytes = b""
-    start_ms: int | None = None
-    agent: str | None = None
-    parent: str | None = None
-    trace: str = ""
-    caller: Principal | None = None  # in a mesh by invitation
+    ttl_ms: int = 0  # the time from its earliest start to ``until_ms``
+    fingerprint: bytes = b""  # a digest of the arguments, if the task has a key
+    start_ms: int | None = None  # the task does not start earlier
+    agent: str | None = None  # only agents of this name may run it
+    parent: str | None = None  # the id of the task that submitted it
+    trace: str = ""  # the span in which it was submitted
+    caller: Principal | None = None  # who submitted it, in a mesh by invitation
 
     @property
     def arguments(self) -> Any:
@@ -94,49 +114,48 @@ class Submitted(Entry, frozen=True, tag="submitted"):
 
 
 class Started(Entry, frozen=True, tag="began"):
-    """``node`` owns the task from now on, and runs the function from its first line. ``cause``: what became of the
-    former owner; "" for the first one. ``version`` and ``keep_ms`` are those of the function."""
+    """``node`` owns the task from now on, and runs the function from its first line."""
 
     at_ms: int
-    cause: str = ""
-    version: str | None = None
-    epoch: int = 0
+    cause: str = ""  # what became of the former owner (see ``timeline.CAUSES``), or "" if there was none
+    version: str | None = None  # the version of the function on this node
+    epoch: int = 0  # increases with each owner
     node: str = ""
-    keep_ms: int = 0
+    keep_ms: int = 0  # the ``keep`` option of that function
 
 
 class StepCompleted(Entry, frozen=True, tag="step"):
-    """A step or a ``once`` has returned. ``inner``: the operations that it called, whose names stay in use.
-    Here and below, ``at_ms`` is for the timeline, and 0 if unknown. For a step it is when its last try began."""
+    """A step or a ``once`` has returned."""
 
     name: str
-    stored: Raw
-    inner: tuple[str, ...] = ()
-    at_ms: int = 0
+    stored: Raw  # the result
+    inner: tuple[str, ...] = ()  # the operations that it called; their names stay in use when a replay skips it
+    at_ms: int = 0  # when its last try began
     duration_ms: int = 0
     reading: Reading = "strict"
 
 
 class Filled(Entry, frozen=True, tag="filled"):
-    """A value from outside with the defaults that its type has made, such as an id or a time, so that they stay the
-    same. ``name``: of the question or the step; "" for the arguments; the id of a child and the type of its result."""
+    """A value from outside the task was completed with the defaults of its type.
 
-    name: str
+    A default such as a new id or the current time would differ on replay, so the completed value is recorded.
+    """
+
+    name: str  # the question or the step; "" for the arguments; for a child, its id and the type of its result
     stored: Raw
 
 
 class StepFailed(Entry, frozen=True, tag="failed"):
-    """A step has raised at its last try, or a ``once`` has raised or is uncertain. ``causes``: the operations inside
-    it whose errors led to this one. ``returns``: the JSON schema of the result of a ``once``, to resolve it."""
+    """A step has raised at its last try, or a ``once`` has raised or is uncertain."""
 
     name: str
     failure: Failure
-    causes: tuple[str, ...] = ()
-    inner: tuple[str, ...] = ()
+    causes: tuple[str, ...] = ()  # the operations inside it whose errors led to this one
+    inner: tuple[str, ...] = ()  # as in ``StepCompleted``
     at_ms: int = 0
     duration_ms: int = 0
     traceback: str = ""
-    returns: Any = None
+    returns: Any = None  # for a ``once``, the JSON schema of a result with which it can be resolved
 
 
 class TryFailed(Entry, frozen=True, tag="try"):
@@ -151,22 +170,24 @@ class TryFailed(Entry, frozen=True, tag="try"):
 
 
 class OnceStarted(Entry, frozen=True, tag="once"):
-    """A step that must not be repeated is about to run."""
+    """A step that must not be repeated is about to run.
+
+    A later owner that finds this entry without an outcome cannot know whether the step had its effect.
+    """
 
     name: str
     at_ms: int = 0
 
 
 class Asked(Entry, frozen=True, tag="asked"):
-    """The task waits for an answer. ``stored``: the question's data. ``returns``: the JSON schema of an answer.
-    ``text``: the question, if it has another name."""
+    """The task waits for an answer."""
 
     name: str
-    stored: Raw = NOTHING
-    returns: Any = None
-    until_ms: int | None = None
+    stored: Raw = NOTHING  # the data of the question
+    returns: Any = None  # the JSON schema of an answer
+    until_ms: int | None = None  # the deadline for an answer
     timeout_ms: int = 0
-    text: str = ""
+    text: str = ""  # the question, if it differs from ``name``
     at_ms: int = 0
     is_parts: bool | None = None
 
@@ -176,7 +197,7 @@ class Asked(Entry, frozen=True, tag="asked"):
 
 
 class Answered(Entry, frozen=True, tag="answered"):
-    """An answer; only the first outcome of a question counts. ``id`` lets its writer see whether it is this one."""
+    """A question was answered. This counts only if it is the first outcome of that question."""
 
     name: str
     stored: Raw
@@ -186,7 +207,7 @@ class Answered(Entry, frozen=True, tag="answered"):
 
 
 class AnswerSeen(Entry, frozen=True, tag="seen"):
-    """When the owner received the answer to a question."""
+    """The owner has received an answer. The timeline needs this entry, since ``Answered`` has no time."""
 
     name: str
     at_ms: int
@@ -200,12 +221,12 @@ class TimedOut(Entry, frozen=True, tag="timeout"):
 
 
 class TimerStarted(Entry, frozen=True, tag="sleep"):
-    """The task sleeps for ``duration_ms``, until ``until_ms``. ``place``: where in the code, if it has no name."""
+    """The task sleeps for ``duration_ms``, until ``until_ms``."""
 
-    name: str
+    name: str  # the operation, without the prefix TIMER
     until_ms: int
     duration_ms: int = 0
-    place: str = ""
+    place: str = ""  # where the code calls an unnamed sleep; a replay finds it by this if its duration has jitter
 
 
 class TimerFired(Entry, frozen=True, tag="woke"):
@@ -216,17 +237,19 @@ class TimerFired(Entry, frozen=True, tag="woke"):
 
 
 class ChildStarted(Entry, frozen=True, tag="child"):
-    """The child ``name`` has this ``id``, and is about to be created on ``keepers``, unless it exists. ``task``: the
-    name of its function. ``retries``: how often the parent had been sent again by then. The rest is as submitted."""
+    """A child is about to be created on ``keepers``, unless it exists.
 
-    name: str
+    Its id is recorded before the child exists, so that a replay finds the same child and creates no second one.
+    """
+
+    name: str  # the name of the child in its parent
     id: str
-    task: str
+    task: str  # the name of its function
     is_detached: bool
     at_ms: int
     keepers: tuple[bytes, ...]
-    retries: int
-    namespace: str = "default"
+    retries: int  # how often the parent had been retried by then
+    namespace: str = "default"  # this field and the next two are as in ``Submitted``
     version: str | None = None
     agent: str | None = None
 
@@ -238,13 +261,13 @@ class ChildCreated(Entry, frozen=True, tag="created"):
 
 
 class ChildEnded(Entry, frozen=True, tag="child ended"):
-    """A copy of the end of a child. ``state``: "unknown" if it was removed before its parent saw that."""
+    """A child has ended. The parent copies the end, since a replay may need it after the child was removed."""
 
     name: str
     id: str
-    state: str
+    state: str  # "unknown" if the child was removed before its parent saw the end
     at_ms: int
-    stored: Raw = NOTHING
+    stored: Raw = NOTHING  # the result
     error: str = ""
 
 
@@ -261,51 +284,60 @@ class Awaited(Entry, frozen=True, tag="awaited"):
 
 
 class Joined(Entry, frozen=True, tag="joined"):
-    """The outcome of that wait: the function gets the end of ``child``."""
+    """A wait for a child is over, and the function receives the end of ``child``."""
 
     operation: str
     child: str
 
 
 class Cancelled(Entry, frozen=True, tag="cancelled"):
-    """The function itself cancelled an operation, as ``asyncio.wait_for`` does. It did not see another outcome of
-    it, so this one overrides that. The other fields are as in ``Called``; ``after`` is None if no other call was
-    open."""
+    """The function itself has cancelled an operation, as ``asyncio.wait_for`` does.
+
+    This overrides any outcome of the operation, since the function did not see that. The fields are as in ``Called``.
+    """
 
     operation: str
     age_ms: int
     at_ms: int = 0
     after_ms: int = 0
-    after: str | None = None
+    after: str | None = None  # None if no other call was open
     step: str = ""
 
 
 class Called(Entry, frozen=True, tag="called"):
-    """The function called ``operation`` beside another one, ``after_ms`` after it saw the outcome of ``after`` ("":
-    after its start), and ``age_ms`` after its start. ``step``: if it is that step's function. See ``call_order``."""
+    """The function has called ``operation`` while another one was open.
+
+    On replay all outcomes are there at once, so each must wait for the calls that came before it. See ``call_order``.
+    """
 
     operation: str
-    after: str
-    after_ms: int
-    age_ms: int = 0
-    step: str = ""
+    after: str  # the operation whose outcome the function had seen last, or "" for its start
+    after_ms: int  # the time since then
+    age_ms: int = 0  # the time since the start of the function
+    step: str = ""  # the step whose function made the call, or "" for the task's own function
 
 
 class Paced(Entry, frozen=True, tag="pace"):
-    """When the function of ``step`` ("": the task's own) made calls and saw their outcomes, and when its timers led to
-    calls or cancels. The times are in milliseconds from its start; None: after the last of those timers.
-    ``is_first``: it replaces those of earlier runs."""
+    """The timing of one run of a function, which lets timers of asyncio fire in the same order on replay.
 
-    step: str
+    All times are milliseconds since the start of that run. See ``pace``.
+    """
+
+    step: str  # as in ``Called``
+    # For each operation, when it was called and when its outcome was seen. None means after the last of ``timers``.
     calls: dict[str, tuple[int, int | None]]
-    timers: list[int]
-    is_first: bool
+    timers: list[int]  # when a timer led to a call or a cancel
+    is_first: bool  # it is the first entry of its run, and replaces those of earlier runs
 
 
 class Cleared(Entry, frozen=True, tag="cleared"):
-    """Undoes something: the ``start`` of a ``once`` that did not run after all, a ``cancel`` that the function does not
-    repeat, an ``answer`` or a resolved result that does not fit its type, or the order of the ``calls`` in a step
-    ("": outside of steps)."""
+    """An earlier entry no longer counts. ``what`` is one of these:
+
+    - "start": the start of a ``once`` that did not run after all.
+    - "cancel": a cancel that the function does not repeat.
+    - "answer": an answer, or a resolved result, that does not fit its type.
+    - "calls": the order of the calls in the step ``operation``, or outside of steps if that is "".
+    """
 
     operation: str
     what: Literal["start", "cancel", "answer", "calls"]
@@ -313,22 +345,24 @@ class Cleared(Entry, frozen=True, tag="cleared"):
 
 
 class Checkpoint(Entry, frozen=True, tag="checkpoint"):
-    """Where a long loop continues. ``digests``: of the arguments of the operations before it; see ``name_reuse``."""
+    """The function has saved the value from which a long loop continues on replay."""
 
     stored: Raw
-    digests: dict[str, int] = {}
+    digests: dict[str, int] = {}  # of the arguments of the operations before it; see ``name_reuse``
 
 
 class StateChanged(Entry, frozen=True, tag="state"):
-    """The task is paused, or continues: with its next attempt, or with what it waited for. "recovering": its owner
-    has restarted, and no node can continue it now."""
+    """The task has paused, has resumed, or begins its next attempt.
+
+    The coordinator writes "recovering" if the owner has restarted and no node can continue the task now.
+    """
 
     state: Literal["paused", "processing", "checkpointing", "scheduled", "waiting_input", "recovering"]
     by: str = ""
 
 
 class Overdue(Entry, frozen=True, tag="overdue"):
-    """The last attempt took too long, in ``step``. Any later owner only cleans up, and ends it with ``error``."""
+    """The last attempt took too long, in ``step``. A later owner only cleans up, and fails with ``error``."""
 
     error: str
     step: str
@@ -353,7 +387,7 @@ class Queued(Entry, frozen=True, tag="queued"):
 
 
 class Progress(Entry, frozen=True, tag="news"):
-    """Progress, or a part of the result, for watchers."""
+    """The function reports progress, or emits a value. None leaves ``progress`` or ``text`` as it was."""
 
     progress: float | None = None
     text: str | None = None
@@ -362,64 +396,61 @@ class Progress(Entry, frozen=True, tag="news"):
 
 
 class AttemptFailed(Entry, frozen=True, tag="attempt"):
-    """The next attempt begins at ``next_ms``. ``clears``: operations that ended this one, and that run again.
-    ``step``: the step, question or child whose error led to this one."""
+    """An attempt has failed, and the next one begins at ``next_ms``."""
 
     error: str
     at_ms: int
     next_ms: int
-    clears: tuple[str, ...] = ()
-    step: str = ""
+    clears: tuple[str, ...] = ()  # the operations that ended this attempt, and that run again in the next
+    step: str = ""  # the step, question or child whose error led to this one
     traceback: str = ""
 
 
 class Released(Entry, frozen=True, tag="left"):
-    """The owner gives the task up in order. Another node continues, after ``delay_ms`` (until ``next_ms``) if given."""
+    """The owner gives the task up, so that another node can continue it."""
 
     reason: str
-    next_ms: int | None = None
-    delay_ms: int = 0
+    next_ms: int | None = None  # if it is set, the task does not continue earlier
+    delay_ms: int = 0  # the length of that delay
     at_ms: int = 0
 
 
 class Ended(Entry, frozen=True, tag="ended"):
-    """The task has ended. ``stored``: its result. ``requests``: the number of the last one that it had seen.
-    ``clears``: operations whose failure ended it, and that run again after a retry. A second one of these after a
-    failure says that the time for a retry is over."""
+    """The task has ended. After a failure, a second such entry means that the task can no longer be retried."""
 
     state: Literal["completed", "failed", "canceled", "rejected"]
     at_ms: int
-    stored: Raw = NOTHING
+    stored: Raw = NOTHING  # the result
     error: str = ""
-    requests: int = 0
-    clears: tuple[str, ...] = ()
-    keep_ms: int = 0  # in place of that of its start
+    requests: int = 0  # in a journal of 0.2, the number of the last request that the task had seen
+    clears: tuple[str, ...] = ()  # the operations whose failure ended the task, and that run again after a retry
+    keep_ms: int = 0  # overrides ``Started.keep_ms``, unless it is 0
     step: str = ""  # as in ``AttemptFailed``
     traceback: str = ""
     is_parts: bool | None = None
 
 
 class Requested(Entry, frozen=True, tag="requested"):
-    """A request to the owner. ``number``: its place among those of an imported task."""
+    """A caller asks to pause, resume, cancel or retry the task."""
 
     do: Literal["pause", "resume", "cancel", "retry"]
     by: str = ""
     id: str = ""
-    number: int = 0
+    number: int = 0  # its position among the requests to an imported task
 
 
 class Resolved(Entry, frozen=True, tag="resolved"):
-    """A ``once`` of a failed task was settled. The task continues with this result, or runs the step again."""
+    """A person has decided about an uncertain ``once`` of a failed task. This also retries the task."""
 
     name: str
-    stored: Raw
+    stored: Raw  # the result of the step, unless it runs again
     run_again: bool
     by: str = ""
     id: str = ""
 
 
 class Migrated(Entry, frozen=True, tag="migrated"):
-    """0.3 has imported the entries before this one. Its members recognize duplicates by that."""
+    """0.3 has imported the entries before this one. Members that run 0.3 recognize a duplicate import by it."""
 
 
 Command: TypeAlias = Answered | Requested | Resolved
@@ -467,15 +498,16 @@ _decode = msgspec.msgpack.Decoder(AnyEntry).decode
 
 
 def encode(value: Any) -> bytes:
-    """The bytes of an entry, or of a part of one."""
+    """Encode an entry, a part of one, or a head."""
     if type(value) is StepCompleted and value.reading == "strict":
         # The default is left out, so the usual step has the bytes that 0.3 writes.
-        return _encode((value.__struct_config__.tag, *msgspec.structs.astuple(value)[:-1]))
+        fields_before_reading = msgspec.structs.astuple(value)[:-1]
+        return _encode((value.__struct_config__.tag, *fields_before_reading))
     return _encode(value)
 
 
 def decode(body: bytes) -> AnyEntry | None:
-    """The entry; None if it is of a later version."""
+    """Decode an entry. Return None for one that this release does not know, so that readers can skip it."""
     try:
         entry: AnyEntry = _decode(body)
     except msgspec.ValidationError:
@@ -484,15 +516,18 @@ def decode(body: bytes) -> AnyEntry | None:
 
 
 def stored_of(entry: AnyEntry) -> Raw:
-    """The value of an entry of any kind."""
+    """Return the value of an entry, or ``NOTHING`` if its kind has none."""
     return getattr(entry, "stored", NOTHING)
 
 
 def with_stored(entry: AnyEntry, stored: Raw) -> AnyEntry:
-    """The entry with another value."""
+    """Return a copy of the entry with another value."""
     return msgspec.structs.replace(entry, stored=stored)
 
 
 def is_unnamed(operation: str) -> bool:
-    """Whether it is a wait that is counted from the last checkpoint, so that its name is used again."""
-    return operation[:1] == TIMER and not operation.startswith(NAMED, 1)
+    """Return whether ``operation`` is a sleep without a name, or a wait for a child.
+
+    These are numbered from the last checkpoint, so their names are used again after the next one.
+    """
+    return operation.startswith(TIMER) and not operation.startswith(NAMED, len(TIMER))

@@ -62,10 +62,11 @@ from mesh.work.tasks.journal.errors import AlreadyAnswered, NotAsked, NotUncerta
 from mesh.work.tasks.journal.head import WAITING, Head, State
 from mesh.work.tasks.journal.timeline import CAUSES, ENTRIES_MAX, TIMED, TimelineEntry, command_text, timeline
 
-KEEP_MS = FAILED_KEEP_MS = 7 * 86_400_000  # how long a task stays after its end, unless it has ``keep=``
+KEEP_MS = 7 * 86_400_000  # how long a task stays after its end, unless it has ``keep=``
+FAILED_KEEP_MS = KEEP_MS  # a failed task can be retried while it stays
 HEAD_CHARS_MAX = 1000  # of a progress text or a question in lists
 
-UNKNOWN = Submitted("", "", NOTHING, 0, "")
+UNKNOWN = Submitted(name="", namespace="", stored=NOTHING, at_ms=0, by="")  # until the first entry is read
 NO_REQUEST = Requested("resume")
 
 
@@ -95,7 +96,7 @@ class TaskEvent:
 
 @dataclass(frozen=True, slots=True)
 class Attempt:
-    """An attempt that failed. ``step``: the step, question or child whose error led to that, or ""."""
+    """An attempt that failed. ``step`` is the step, question or child whose error caused that, or ""."""
 
     error: str
     at_ms: int
@@ -103,20 +104,28 @@ class Attempt:
     traceback: str = ""
 
 
-Settling: TypeAlias = StepCompleted | StepFailed | Answered | TimedOut | TimerFired | ChildCreated | Joined
-Valued: TypeAlias = Progress | Asked | Answered | Ended  # entries whose event has their value
+OutcomeEntry: TypeAlias = StepCompleted | StepFailed | Answered | TimedOut | TimerFired | ChildCreated | Joined
+EntryWithValue: TypeAlias = Progress | Asked | Answered | Ended  # the event of such an entry carries its value
 
 
 class Outcome(NamedTuple):
-    """How an operation ended. ``position``: of its entry in the journal."""
+    """How an operation ended."""
 
-    position: int
-    entry: Settling
+    position: int  # of the entry in the journal, from 1; the function receives outcomes in this order
+    entry: OutcomeEntry
+
+
+class FailedTries(NamedTuple):
+    """How often an open step has failed, and its last failure."""
+
+    total: int
+    last: TryFailed
 
 
 def was_computing(task: Head | Status) -> bool:
-    """Whether the task may have caused the end of its owner. One that only waits has not."""
-    return task.is_busy or not (task.state in WAITING or task.is_joining or task.is_backing_off)
+    """Return whether the task may have caused the death of its owner. A task that only waits cannot."""
+    is_waiting = task.state in WAITING or task.is_joining or task.is_backing_off
+    return task.is_busy or not is_waiting
 
 
 @dataclass(slots=True)
@@ -135,10 +144,10 @@ class Status:
 
     id: str
     """The id of the task."""
-    events: list[TaskEvent] | None = None  # if it is a list, events are added to it, with their values still stored
+    events: list[TaskEvent] | None = None  # if it is a list, events are appended, with their values still encoded
     seq: int = 0
     """The number of events so far."""
-    count: int = 0  # entries so far
+    count: int = 0  # the number of entries so far
     task: Submitted = UNKNOWN
     epoch: tuple[int, str] = (0, "")
     """A number that increases with each new owner, and the id of the owner's node."""
@@ -148,44 +157,43 @@ class Status:
     """The progress that the task last reported, from 0 to 1."""
     text: str = ""
     """The text that the task last reported with its progress."""
-    outcomes: dict[str, Outcome] = field(default_factory=dict)
+    outcomes: dict[str, Outcome] = field(default_factory=dict)  # by operation
     filled: dict[str, Raw] = field(default_factory=dict)  # see ``Filled``
-    cancelled: dict[str, Cancelled] = field(default_factory=dict)
-    calls: dict[str, dict[str, Called]] = field(
-        default_factory=dict
-    )  # by step and operation, since the last checkpoint
-    paces: dict[str, Paced] = field(default_factory=dict)  # by step: all its entries as one
-    frontier: str = ""  # the operation of the last entry since then
+    cancelled: dict[str, Cancelled] = field(default_factory=dict)  # by operation; a cancel overrides an outcome
+    calls: dict[str, dict[str, Called]] = field(default_factory=dict)  # by step and operation, since the checkpoint
+    paces: dict[str, Paced] = field(default_factory=dict)  # by step, with all its entries merged into one
+    frontier: str = ""  # the last operation recorded since the checkpoint; a replay has caught up when it calls this
     begun: set[str] = field(default_factory=set)  # each ``once`` that may have run
-    resolved: set[str] = field(default_factory=set)  # those whose result a person has given
-    questions: dict[str, Asked] = field(default_factory=dict)  # all that were asked
-    timers: dict[str, TimerStarted] = field(default_factory=dict)
-    waits: dict[str, None] = field(default_factory=dict)  # what the current attempt waits for
-    unnamed: dict[str, None] = field(default_factory=dict)  # timers and waits for children without a name of their own
-    failed_tries: dict[str, tuple[int, TryFailed]] = field(default_factory=dict)  # of open steps: how many, the last
+    resolved: set[str] = field(default_factory=set)  # each ``once`` whose result a person has given
+    questions: dict[str, Asked] = field(default_factory=dict)  # answered ones included
+    timers: dict[str, TimerStarted] = field(default_factory=dict)  # by operation, fired ones included
+    waits: dict[str, None] = field(default_factory=dict)  # an ordered set of what the current attempt waits for
+    unnamed: dict[str, None] = field(default_factory=dict)  # an ordered set of the waits that ``is_unnamed`` accepts
+    failed_tries: dict[str, FailedTries] = field(default_factory=dict)  # by the name of an open step
     child_records: ChildRecords = field(default_factory=ChildRecords)
-    onces: int = 0  # starts of a ``once``. Unlike ``begun`` and ``outcomes``, these two counts never fall
+    # The importer compares journals by the next two counts. Unlike ``begun`` and ``outcomes``, they never decrease.
+    onces: int = 0  # starts of a ``once``
     results: int = 0  # finished steps, answers and checkpoints
-    retries: int = 0  # how often it was sent again
+    retries: int = 0  # how often the task was retried after it had failed
     timed: list[AnyEntry] = field(default_factory=list)  # the last entries, for the timeline
-    omitted: int = 0  # such entries before these
-    omitted_owner: str = ""
+    omitted: int = 0  # how many older entries were dropped from ``timed``
+    omitted_owner: str = ""  # the owner after the last dropped entry
     checkpoint: Raw | None = None
     digests: dict[str, int] = field(default_factory=dict)  # see ``Checkpoint``
     attempts: list[Attempt] = field(default_factory=list)
     """The failed attempts, each with its ``error``, ``step``, ``traceback`` and wall-clock time ``at_ms``."""
     tries: int = 0
     """The number of failed attempts since the task was submitted, or since the last ``retry``."""
-    deaths: int = 0  # owners whose process ended while they ran it, since its last progress
-    silent: tuple[str, ...] = ()  # and those that fell silent
-    releases: int = 0  # since its last progress
+    deaths: int = 0  # owners whose process ended while the task computed, since the last outcome or checkpoint
+    silent: tuple[str, ...] = ()  # the owners that stopped answering while it computed, in the same period
+    releases: int = 0  # how often an owner released it, in the same period
     starts: int = 0
     """How often the task was started on a node."""
     began_ms: int | None = None
     """When the task first started, in milliseconds since 1970, or None."""
-    keep_ms: int = 0
-    request: Requested = NO_REQUEST  # the last one; a cancel stays
-    held_from: int = 0  # its position, or that of the pause before it if no resume came in between
+    keep_ms: int = 0  # how long the task stays after its end; 0 for the default
+    request: Requested = NO_REQUEST  # the last request that had an effect
+    held_from: int = 0  # the position from which a pause or a cancel withholds outcomes from the function
     accepted: set[str] = field(default_factory=set)  # ids of the commands that had an effect
     is_busy: bool = False
     is_backing_off: bool = False
@@ -193,32 +201,38 @@ class Status:
     is_paused: bool = False
     is_orphaned: bool = False  # its owner no longer runs it
     is_migrated: bool = False  # see ``Migrated``
-    is_retried: bool = False  # it was sent again, and has not started since
-    retry_text: str = ""  # of the event of the next start, while ``is_retried``
+    is_retried: bool = False  # it was retried, and has not started since
+    retry_text: str = ""  # the text for the event of the next start, while ``is_retried``
     was_resolved: bool = False  # the last retry came with a ``Resolved``
-    backoff: AttemptFailed | None = None
+    backoff: AttemptFailed | None = None  # set during the pause before the next attempt
     overdue: Overdue | None = None
-    released: Released | None = None
+    released: Released | None = None  # set until the next owner starts
     end: Ended | None = None
     is_final: bool = False
     """Whether the task has ended and can no longer be retried."""
     is_provisional: bool = False
     """Whether only a minority of the keepers has recorded the end, so that it may still be replaced."""
 
-    # -- what it says ------------------------------------------------------------------------------------------------
+    # -- queries -----------------------------------------------------------------------------------------------------
 
     @property
     def state(self) -> State:
         """The state of the task, such as "pending", "processing", "waiting_input" or "completed"."""
         if self.end is not None:
             return self.end.state
-        if not self.starts or self.released is not None or self.is_retried:
-            return "unknown" if self.task is UNKNOWN else "paused" if self.request.do == "pause" else "pending"
+        needs_owner = not self.starts or self.released is not None or self.is_retried
+        if needs_owner:
+            if self.task is UNKNOWN:
+                return "unknown"
+            # No owner can confirm a pause with ``StateChanged``, so the request alone counts.
+            return "paused" if self.request.do == "pause" else "pending"
         if self.is_orphaned:
             return "recovering"
         if self.is_paused:
             return "paused"
-        return "retrying" if self.backoff is not None else self.waiting_state
+        if self.backoff is not None:
+            return "retrying"
+        return self.waiting_state
 
     @property
     def waiting_state(self) -> Literal["waiting_input", "scheduled", "processing"]:
@@ -232,7 +246,10 @@ class Status:
     @property
     def is_joining(self) -> bool:
         """Whether the function waits for a child."""
-        return bool(self.child_records) and any(each[:1] == TIMER and each not in self.timers for each in self.waits)
+        if not self.child_records:
+            return False
+        # Sleeps and waits for children share the prefix, but only sleeps are in ``timers``.
+        return any(operation.startswith(TIMER) and operation not in self.timers for operation in self.waits)
 
     @property
     def parent(self) -> str | None:
@@ -246,12 +263,13 @@ class Status:
 
     @property
     def attached(self) -> dict[str, Child]:
-        """The children that must be canceled at its end."""
+        """The children that must be canceled when this task ends."""
         return self.child_records.attached
 
     def is_stale(self, child: Child) -> bool:
-        """Whether the task was sent again since it started ``child``, which has no end that counts."""
-        return child.end is None and not child.is_given_up and child.started.retries < self.retries
+        """Return whether the last retry of this task has yet to be passed on to ``child``."""
+        is_needed = child.end is None and not child.is_given_up
+        return is_needed and child.started.retries < self.retries
 
     @property
     def timeline(self) -> list[TimelineEntry]:
@@ -259,7 +277,9 @@ class Status:
 
         A step appears when it has ended. Of a long task only the last 1,000 to 2,000 entries of its journal are used.
         """
-        return [] if self.task is UNKNOWN else timeline(self.task, self.timed, self.omitted, self.omitted_owner)
+        if self.task is UNKNOWN:
+            return []
+        return timeline(self.task, self.timed, self.omitted, self.omitted_owner)
 
     @property
     def is_over(self) -> bool:
@@ -269,18 +289,21 @@ class Status:
     @property
     def question(self) -> Asked | None:
         """The first unanswered question, with its ``name`` and ``data``, or None."""
-        return next((self.questions[each] for each in self.waits if each[:1] != TIMER), None)
+        for operation in self.waits:
+            if not operation.startswith(TIMER):
+                return self.questions[operation]
+        return None
 
     @property
     def open_questions(self) -> list[Asked]:
         """All unanswered questions, in the order in which they were asked."""
-        return [self.questions[each] for each in self.waits if each[:1] != TIMER]
+        return [self.questions[operation] for operation in self.waits if not operation.startswith(TIMER)]
 
     @property
     def steps(self) -> dict[str, Any]:
         """The results of finished steps and the answers to questions, by name."""
-        entries = (each.entry for each in self.outcomes.values())
-        return {each.name: shown(each.stored) for each in entries if isinstance(each, StepCompleted | Answered)}
+        entries = (outcome.entry for outcome in self.outcomes.values())
+        return {entry.name: shown(entry.stored) for entry in entries if isinstance(entry, StepCompleted | Answered)}
 
     @property
     def saved(self) -> list[Any]:
@@ -290,16 +313,18 @@ class Status:
     @property
     def sleeps(self) -> dict[str, int]:
         """When each timer ends, by name, in milliseconds since 1970."""
-        return {each.name: each.until_ms for each in self.timers.values()}
+        return {timer.name: timer.until_ms for timer in self.timers.values()}
 
     @property
     def next_ms(self) -> int | None:
         """When the task continues by itself, in milliseconds since 1970, or None."""
-        if (delayed := self.released or self.backoff) is not None:
+        delayed = self.released or self.backoff
+        if delayed is not None:
             return delayed.next_ms
         if not self.starts and self.end is None:
             return self.task.start_ms
-        return min((self.timers[each].until_ms for each in self.waits if each in self.timers), default=None)
+        wake_times = (self.timers[operation].until_ms for operation in self.waits if operation in self.timers)
+        return min(wake_times, default=None)
 
     @property
     def result(self) -> Any:
@@ -318,7 +343,7 @@ class Status:
 
     @property
     def left(self) -> str:
-        """Why its last owner gave it up in order."""
+        """The reason for which the last owner released the task, or ""."""
         return "" if self.released is None else self.released.reason
 
     @property
@@ -328,14 +353,23 @@ class Status:
 
     @property
     def sealed_keep_ms(self) -> int:
-        """How long its record stays once no entry can follow; 0 until then."""
+        """How long the record stays after it is sealed, or 0 while entries can still follow."""
         if not self.is_final:
             return 0
         return self.keep_ms or KEEP_MS
 
     def head(self) -> Head:
-        """The summary."""
-        task, question, end = self.task, self.question, self.end
+        """Return the summary that the keepers store beside the journal."""
+        task = self.task
+        question = self.question
+        epoch, owner = self.epoch
+        # The start time and the expiry apply only once. Otherwise a task that has expired would expire again as soon
+        # as it is retried.
+        is_new = not self.starts and not self.attempts
+        left = self.left[:HEAD_CHARS_MAX]
+        if self.is_retried and not left:
+            # The last owner may be alive. Without this the coordinator would assume that it still runs the task.
+            left = CAUSES["retry"]
         return Head(
             name=task.name,
             namespace=task.namespace,
@@ -344,13 +378,13 @@ class Status:
             version=self.version,
             at_ms=task.at_ms,
             by=task.by,
-            until_ms=None if self.starts or self.attempts else task.until_ms,
+            until_ms=task.until_ms if is_new else None,
             ttl_ms=0 if self.starts else task.ttl_ms,
             progress=self.progress,
             text=self.text[:HEAD_CHARS_MAX],
             question=None if question is None else question.name[:HEAD_CHARS_MAX],
-            owner=self.epoch[1],
-            epoch=self.epoch[0],
+            owner=owner,
+            epoch=epoch,
             deaths=self.deaths,
             silent=self.silent,
             is_busy=self.is_busy,
@@ -361,13 +395,13 @@ class Status:
             ended_ms=self.ended_ms,
             keep_ms=self.keep_ms,
             error=self.error,
-            requests=0 if end is None else end.requests,
+            requests=0 if self.end is None else self.end.requests,
             request=self.request.do,
             request_by=self.request.by[:HEAD_CHARS_MAX],
-            left=self.left[:HEAD_CHARS_MAX] or (CAUSES["retry"] if self.is_retried else ""),
+            left=left,
             count=self.count,
             is_migrated=self.is_migrated,
-            start_ms=None if self.starts or self.attempts else task.start_ms,
+            start_ms=task.start_ms if is_new else None,
             agent=task.agent,
             parent=task.parent,
             is_joining=self.is_joining,
@@ -376,7 +410,10 @@ class Status:
         )
 
     def show(self, entry: AnyEntry, loaded: AnyEntry) -> None:
-        """Replace the first entry, the end or a question by the same with its large value loaded."""
+        """Replace the first entry, the end or a question by a copy that has its large value loaded.
+
+        Nothing changes if the status has replaced ``entry`` while the value was loading.
+        """
         if entry is self.task and isinstance(loaded, Submitted):
             self.task = loaded
         elif entry is self.end and isinstance(loaded, Ended):
@@ -385,37 +422,59 @@ class Status:
             self.questions[loaded.name] = loaded
 
     def refusal(self, command: Command) -> MeshError | None:
-        """Why ``command`` has no effect on the task as it is now."""
+        """Return the error that explains why ``command`` would have no effect now, or None if it would have one."""
         match command:
             case Answered(name=name):
-                outcome = self.outcomes.get(name)
-                if outcome is not None and isinstance(outcome.entry, Answered):
-                    return AlreadyAnswered(self.id, name, outcome.entry.by)
-                if name not in self.questions:
-                    return NotAsked(self.id, f"it has not asked {name!r:.200}")
-                if outcome is not None or name in self.cancelled:
-                    return NotAsked(self.id, f"the time for {name!r:.200} is over")
-                return NotAsked(self.id, f"it is {self.state}") if self.is_over else None
-            case Requested(do="retry") | Resolved() if self.state != "failed" or self.is_final:
-                return TaskOver(self.id, self.state, "resolve" if isinstance(command, Resolved) else "retry")
+                return self._answer_refusal(name)
             case Resolved(name=name):
-                unsure = sorted(each for each in self.begun if not self._has_result(each))
-                return None if name in unsure else NotUncertain(self.id, name, unsure)
+                return self._resolve_refusal(name)
             case Requested(do=do):
-                return TaskOver(self.id, self.state, do) if self.is_over and do != "retry" else None
+                is_allowed = self._can_retry() if do == "retry" else not self.is_over
+                return None if is_allowed else TaskOver(self.id, self.state, do)
+
+    def _answer_refusal(self, name: str) -> MeshError | None:
+        outcome = self.outcomes.get(name)
+        if outcome is not None and isinstance(outcome.entry, Answered):
+            return AlreadyAnswered(self.id, name, outcome.entry.by)
+        if name not in self.questions:
+            return NotAsked(self.id, f"it has not asked {name!r:.200}")
+        if outcome is not None or name in self.cancelled:
+            # The function may have acted on the timeout or the cancel, so it would never receive this answer.
+            return NotAsked(self.id, f"the time for {name!r:.200} is over")
+        if self.is_over:
+            return NotAsked(self.id, f"it is {self.state}")
+        return None
+
+    def _resolve_refusal(self, name: str) -> MeshError | None:
+        if not self._can_retry():
+            return TaskOver(self.id, self.state, "resolve")
+        # A ``once`` that has raised is uncertain too, since it may have had its effect first.
+        uncertain = sorted(once for once in self.begun if not self._has_result(once))
+        if name not in uncertain:
+            return NotUncertain(self.id, name, uncertain)
+        return None
+
+    def _can_retry(self) -> bool:
+        return self.state == "failed" and not self.is_final
 
     def has_failed(self, operation: str) -> bool:
-        """Whether it has ended without a value, or not at all."""
+        """Return whether ``operation`` has failed, timed out or was cancelled, or has no outcome at all."""
         outcome = self.outcomes.get(operation)
         return outcome is None or operation in self.cancelled or isinstance(outcome.entry, StepFailed | TimedOut)
 
     def is_withheld(self, operation: str) -> bool:
-        """Whether the task is canceled, and the function never saw this outcome: a pause or the cancel came first.
-        The end of a short sleep has no time if the function went on without waiting for the journal."""
+        """Return whether the task is canceled, and a pause or the cancel came before the outcome of ``operation``.
+
+        The function must not receive such an outcome, even on replay. It could leave its ``try`` block, and the cancel
+        would then interrupt the clean-up in ``finally``.
+        """
         outcome = self.outcomes.get(operation)
         if self.request.do != "cancel" or outcome is None or outcome.position < self.held_from:
             return False
-        return not isinstance(outcome.entry, TimerFired) or bool(outcome.entry.at_ms)
+        # After a short sleep the function may continue without waiting for the journal, and the entry then has no time.
+        # The function has seen that outcome, even if a request was written first.
+        was_seen = isinstance(outcome.entry, TimerFired) and not outcome.entry.at_ms
+        return not was_seen
 
     def _has_result(self, name: str) -> bool:
         return name in self.outcomes and isinstance(self.outcomes[name].entry, StepCompleted)
@@ -423,109 +482,102 @@ class Status:
     # -- entries -----------------------------------------------------------------------------------------------------
 
     def apply(self, entry: AnyEntry | None) -> None:
-        """Take in the next entry; None is one of a later version."""
+        """Apply the next entry. None stands for an entry of a later release, which only takes up a position."""
         self.count += 1
         if isinstance(entry, Answered | Requested | Resolved):
+            # The writer has checked its command, but another entry may have been written first. Checking it again at
+            # its position gives every reader the same verdict, and the writer finds that in ``accepted``.
             if self.refusal(entry) is None:
                 self.accepted.add(entry.id)
                 self._apply_command(entry)
-                self._note_time(entry)
+                self._add_to_timeline(entry)
         elif isinstance(entry, Migrated):
             self.is_migrated = True
         elif self.end is None:
             self._apply(entry)
-        elif not self.is_final and isinstance(entry, Ended):
-            self.is_final = True  # a failed task has had a part of its time, or all
-            self.keep_ms = max(1, (self.ended_ms or 0) + (self.keep_ms or KEEP_MS) - entry.at_ms)
-        elif not self.is_final and isinstance(entry, Started):  # 0.2 wrote no entry for the retry
+        elif not self.is_final:
+            self._apply_after_failure(entry, self.end)
+
+    def _apply_after_failure(self, entry: AnyEntry | None, failure: Ended) -> None:
+        if isinstance(entry, Ended):
+            self.is_final = True
+            # The record is sealed only now, so it stays for what is left of its time. That is at least 1 ms, since 0
+            # would mean the default.
+            removal_ms = failure.at_ms + (self.keep_ms or KEEP_MS)
+            self.keep_ms = max(1, removal_ms - entry.at_ms)
+        elif isinstance(entry, Started):
+            # 0.2 wrote no entry for a retry, so in an imported journal the next start implies it.
             self._retry(CAUSES["retry"])
             self._apply(entry)
 
-    def _note_time(self, entry: Any) -> None:
-        if type(entry) in TIMED:
-            if len(self.timed) == ENTRIES_MAX:
-                older, self.timed = self.timed[: ENTRIES_MAX // 2], self.timed[ENTRIES_MAX // 2 :]
-                self.omitted += len(older)
-                owners = (each.node for each in reversed(older) if isinstance(each, Started))
-                self.omitted_owner = next(owners, self.omitted_owner)
-            self.timed.append(entry)
+    def _add_to_timeline(self, entry: AnyEntry | None) -> None:
+        if entry is None or type(entry) not in TIMED:
+            return
+        if len(self.timed) == ENTRIES_MAX:
+            half = ENTRIES_MAX // 2
+            # Only ``Started`` names a node, and the entries that remain still need their owner.
+            for dropped in self.timed[:half]:
+                if isinstance(dropped, Started):
+                    self.omitted_owner = dropped.node
+            self.timed = self.timed[half:]
+            self.omitted += half
+        self.timed.append(entry)
 
     def _apply(self, entry: AnyEntry | None) -> None:
-        self._note_time(entry)
+        """Apply an entry other than a command to a task that has not ended."""
+        self._add_to_timeline(entry)
         match entry:
             case Submitted():
-                self.task, self.version = entry, entry.version
+                self.task = entry
+                self.version = entry.version
                 self._event()
             case Started():
-                self._start(entry)
+                self._on_started(entry)
             case Ended():
-                self._end(entry)
+                self._on_ended(entry)
             case StepCompleted(name=name):
                 self.results += 1
-                self._settle(name, entry, name)
+                if self._settle(name, entry):
+                    self._operation_event(name)
+                # A completed step never runs again, so no replay needs the order of its calls. Under "" are the calls
+                # of the task's own function, which must stay.
                 if name:
-                    self.calls.pop(name, None)
-                    self.paces.pop(name, None)
+                    self._forget_call_order(name)
             case StepFailed(name=name):
-                self._settle(name, entry, f"{name}: {entry.failure.text}")
+                if self._settle(name, entry):
+                    self._operation_event(f"{name}: {entry.failure.text}")
             case TimedOut(name=name):
-                self._settle(name, entry, f"no answer in time: {name}")
-            case TimerFired(name=name):
-                self._note_timer(TIMER + name)
-                self._settle(TIMER + name, entry, "" if TIMER + name in self.waits else None)
-                if self.waits.pop(TIMER + name, False) is None:  # another try of its step has repeated it
-                    self._work_event("")
+                if self._settle(name, entry):
+                    self._operation_event(f"no answer in time: {name}")
+            case TimerFired():
+                self._on_timer_fired(entry)
             case OnceStarted(name=name):
                 self.begun.add(name)
                 self.onces += 1
                 self.frontier = name
-                self._work_event(name)
-            case Asked(name=name):
-                if name not in self.outcomes:
-                    self.waits[name], self.frontier = None, name
-                    self._question_event(self.questions.setdefault(name, entry))
+                self._operation_event(name)
+            case Asked():
+                self._on_asked(entry)
             case TimerStarted(name=name):
-                self._note_timer(TIMER + name)
-                self.timers[TIMER + name], self.waits[TIMER + name] = entry, None
-                self.frontier = TIMER + name
-                self._work_event("")
-            case Cancelled(operation=operation):
-                self._note_timer(operation)
-                self.cancelled[operation], self.frontier = entry, operation
-                if entry.after is not None:
-                    call = Called(CANCEL + operation, entry.after, entry.after_ms, entry.age_ms, entry.step)
-                    self.calls.setdefault(entry.step, {})[call.operation] = call
-                if self.waits.pop(operation, False) is None:
-                    self._work_event("")
+                self.timers[TIMER + name] = entry
+                self._begin_wait(TIMER + name)
+                self._operation_event()
+            case Cancelled():
+                self._on_cancelled(entry)
             case Called():
-                self.calls.setdefault(entry.step, {})[entry.operation] = entry
-            case Paced(step=step):
-                if entry.is_first or step not in self.paces:
-                    self.paces[step] = Paced(step, {}, [], True)
-                self.paces[step].calls.update(entry.calls)
-                self.paces[step].timers.extend(entry.timers)
+                self._add_call(entry)
+            case Paced():
+                self._on_paced(entry)
             case Cleared():
-                self._clear(entry)
+                self._on_cleared(entry)
             case Checkpoint():
-                self.results += 1
-                self._checkpoint(entry)
+                self._on_checkpoint(entry)
             case Progress():
-                self.progress = self.progress if entry.progress is None else entry.progress
-                self.text = self.text if entry.text is None else entry.text
-                self._event(self.text, entry)
+                self._on_progress(entry)
             case Filled():
                 self.filled[entry.name] = entry.stored
-            case StateChanged(state="recovering"):
-                self.is_orphaned = True
-                self._event(CAUSES["lost"])
-            case StateChanged(state=state, by=by):
-                self.is_paused, self.backoff = state == "paused", None
-                if state == "processing":
-                    self.waits.clear()
-                if self.is_paused or self.question is None:
-                    self._event(f"by {by}" if by else "")
-                else:
-                    self._question_event(self.question)
+            case StateChanged():
+                self._on_state_changed(entry)
             case Overdue():
                 self.overdue = entry
             case Busy():
@@ -535,23 +587,19 @@ class Status:
             case Queued():
                 self.is_queued = entry.is_queued
             case AttemptFailed():
-                self._leave_attempt()
-                self.attempts.append(Attempt(entry.error, entry.at_ms, entry.step, entry.traceback))
-                self.backoff, self.tries, self.overdue = entry, self.tries + 1, None
-                self._forget(entry.clears)
-                self._event(entry.error)
+                self._on_attempt_failed(entry)
             case Released():
-                self.released, self.releases = entry, self.releases + 1
+                self.released = entry
+                self.releases += 1
                 self._event(entry.reason)
-            case TryFailed(name=name):
-                self.failed_tries[name] = self.failed_tries.get(name, (0,))[0] + 1, entry
-                self.frontier = name
-            case ChildGivenUp(name=name) if name in self.child_records:
-                self.child_records[name].is_given_up = True
-            case ChildStarted() | ChildCreated() | ChildEnded() | Awaited() | Joined():
+            case TryFailed():
+                self._on_try_failed(entry)
+            case ChildStarted() | ChildCreated() | ChildEnded() | ChildGivenUp() | Awaited() | Joined():
                 self._apply_to_child(entry)
 
-    def _apply_to_child(self, entry: ChildStarted | ChildCreated | ChildEnded | Awaited | Joined) -> None:
+    def _apply_to_child(
+        self, entry: ChildStarted | ChildCreated | ChildEnded | ChildGivenUp | Awaited | Joined
+    ) -> None:
         children = self.child_records
         match entry:
             case ChildStarted(name=name):
@@ -559,163 +607,340 @@ class Status:
                 self.frontier = name
             case ChildCreated(name=name) if name in children:
                 children[name].is_created = True
-                self._settle(name, entry, name)
+                if self._settle(name, entry):
+                    self._operation_event(name)
             case ChildEnded(name=name):
                 if children.end(entry):
-                    self._work_event(f"{name}: {entry.state}")
+                    self._operation_event(f"{name}: {entry.state}")
+            case ChildGivenUp(name=name) if name in children:
+                children[name].is_given_up = True
             case Awaited(operation=operation) if operation not in self.outcomes:
-                self._note_timer(operation)
-                self.waits[operation], self.frontier = None, operation
+                self._begin_wait(operation)
             case Joined(operation=operation) if entry.child in children:
-                self._note_timer(operation)
+                self._track_if_unnamed(operation)
                 children[entry.child].joins.add(operation)
-                self._settle(operation, entry, None)
+                self._settle(operation, entry)
+
+    # -- commands ------------------------------------------------------------------------------------------------------
 
     def _apply_command(self, command: Command) -> None:
         match command:
             case Answered(name=name, by=by):
                 self.results += 1
-                self._settle(name, command, f"answered by {by}" if by else "", command)
-            case Resolved(name=name):
-                self.outcomes.pop(name, None)
-                self._forget_cancel(name)
-                self.filled.pop(name, None)
-                self.resolved.discard(name)
-                if command.run_again:
-                    self.begun.discard(name)
-                else:
-                    self.outcomes[name] = Outcome(self.count, StepCompleted(name, command.stored))
-                    self.resolved.add(name)
-                self._retry(command_text(command))
-                self.was_resolved = True
+                if self._settle(name, command):
+                    self._operation_event(f"answered by {by}" if by else "", command)
+            case Resolved():
+                self._on_resolved(command)
             case Requested(do="retry"):
                 self._retry(command_text(command))
                 self.request = command
+            # No later request replaces a cancel, since the function may have begun to clean up.
             case Requested() if self.request.do != "cancel":
-                self.held_from = self.held_from if self.request.do == "pause" else self.count
+                # A cancel during a pause keeps the position of the pause: the function has seen no outcome since.
+                if self.request.do != "pause":
+                    self.held_from = self.count
                 self.request = command
 
-    def _start(self, entry: Started) -> None:
+    def _on_resolved(self, command: Resolved) -> None:
+        name = command.name
+        self.outcomes.pop(name, None)
+        # A recorded cancel, or the filled copy of an earlier result, would override the new outcome.
+        self._forget_cancel(name)
+        self.filled.pop(name, None)
+        if command.run_again:
+            self.begun.discard(name)
+            self.resolved.discard(name)
+        else:
+            self.outcomes[name] = Outcome(self.count, StepCompleted(name, command.stored))
+            self.resolved.add(name)
+        self._retry(command_text(command))
+        self.was_resolved = True
+
+    def _retry(self, text: str) -> None:
+        """Reopen a failed task. ``text`` is for the event of its next start."""
+        assert self.end is not None
+        # The failed waits are forgotten first, since a child keeps its end while a wait refers to it.
+        self._forget_failures(self.end.clears, with_children=True)
+        self.child_records.reopen()
+        self.end = None
+        self.retries += 1
+        self.is_retried = True
+        self.retry_text = text
+        self.request = NO_REQUEST
+        # The limits start anew. Otherwise the one that has ended the task would still be used up.
+        self.failed_tries.clear()
+        self.tries = 0
+        self.deaths = 0
+        self.silent = ()
+        self.overdue = None
+
+    # -- owners and attempts -------------------------------------------------------------------------------------------
+
+    def _on_started(self, entry: Started) -> None:
+        # A task that kills or blocks its node would do so to one node after the other, so the coordinator limits these
+        # counts. They are taken before ``_leave_attempt`` erases what the task was doing.
         if was_computing(self):
+            _, former_owner = self.epoch
             if entry.cause in ("closed", "lost"):
                 self.deaths += 1
-            elif entry.cause == "timeout" and self.epoch[1]:
-                self.silent = (*self.silent, self.epoch[1])
+            elif entry.cause == "timeout" and former_owner:
+                # A silent node may only be cut off. Its id lets the coordinator check whether it has returned.
+                self.silent = (*self.silent, former_owner)
         self._leave_attempt()
-        self.epoch, self.starts = (entry.epoch, entry.node), self.starts + 1
-        self.began_ms, self.version = self.began_ms or entry.at_ms, entry.version or self.version or None
         text = self.retry_text if self.is_retried else CAUSES.get(entry.cause, entry.cause)
-        self.released, self.is_retried, self.keep_ms = None, False, entry.keep_ms
+        self.epoch = (entry.epoch, entry.node)
+        self.starts += 1
+        self.began_ms = self.began_ms or entry.at_ms
+        self.version = entry.version or self.version or None
+        self.keep_ms = entry.keep_ms
+        self.released = None
+        self.is_retried = False
         self._event(text)
 
-    def _leave_attempt(self) -> None:
-        """Open operations stay in the journal, and are waited for again when the function reaches them."""
-        self.waits.clear()
-        self.is_busy = self.is_backing_off = self.is_queued = self.is_paused = self.is_orphaned = False
+    def _on_state_changed(self, entry: StateChanged) -> None:
+        if entry.state == "recovering":
+            self.is_orphaned = True
+            self._event(CAUSES["lost"])
+            return
+        self.is_paused = entry.state == "paused"
         self.backoff = None
+        if entry.state == "processing":
+            self.waits.clear()
+        question = self.question
+        if self.is_paused or question is None:
+            self._event(f"by {entry.by}" if entry.by else "")
+        else:
+            self._question_event(question)
 
-    def _end(self, entry: Ended) -> None:
+    def _on_progress(self, entry: Progress) -> None:
+        if entry.progress is not None:
+            self.progress = entry.progress
+        if entry.text is not None:
+            self.text = entry.text
+        self._event(self.text, entry)
+
+    def _on_attempt_failed(self, entry: AttemptFailed) -> None:
         self._leave_attempt()
-        self.end, self.is_final, self.released, self.is_retried = entry, entry.state != "failed", None, False
-        self.was_resolved, self.keep_ms = False, entry.keep_ms or self.keep_ms
+        self.attempts.append(Attempt(entry.error, entry.at_ms, entry.step, entry.traceback))
+        self.tries += 1
+        self.backoff = entry
+        self.overdue = None
+        self._forget_failures(entry.clears)
+        self._event(entry.error)
+
+    def _on_ended(self, entry: Ended) -> None:
+        self._leave_attempt()
+        self.end = entry
+        # A sealed record takes no entries, so that of a failed task stays open for a retry.
+        self.is_final = entry.state != "failed"
+        self.keep_ms = entry.keep_ms or self.keep_ms
+        self.released = None
+        self.is_retried = False
+        self.was_resolved = False
         if entry.state == "completed":
             self.progress = 1.0
         elif entry.state == "failed":
             self.attempts.append(Attempt(entry.error, entry.at_ms, entry.step, entry.traceback))
         self._event(entry.error, entry)
 
-    def _retry(self, text: str) -> None:
-        assert self.end is not None
-        self._forget(self.end.clears, with_children=True)
-        self.child_records.reopen()
-        self.failed_tries.clear()
-        self.retries += 1
-        self.end, self.is_retried, self.retry_text, self.request = None, True, text, NO_REQUEST
-        self.tries, self.deaths, self.silent, self.overdue = 0, 0, (), None
+    def _leave_attempt(self) -> None:
+        """Reset what describes the current attempt.
 
-    def _forget(self, operations: tuple[str, ...], *, with_children: bool = False) -> None:
-        """Let operations run again that failed or were cancelled. A ``once`` that has begun never does."""
-        for each in operations:
-            self._forget_cancel(each)
-            if each in self.begun or each not in self.outcomes:
-                continue
-            if isinstance(entry := self.outcomes[each].entry, StepFailed | TimedOut):
-                del self.outcomes[each]
-                self.questions.pop(each, None)
-                self._forget(entry.causes if isinstance(entry, StepFailed) else (), with_children=with_children)
-            elif with_children and isinstance(entry, Joined):
-                del self.outcomes[each]
-                self.child_records[entry.child].joins.discard(each)
+        Open questions and timers stay recorded. The next attempt waits for them again when the function reaches them.
+        """
+        self.waits.clear()
+        self.is_busy = False
+        self.is_backing_off = False
+        self.is_queued = False
+        self.is_paused = False
+        self.is_orphaned = False
+        self.backoff = None
 
-    def _forget_cancel(self, operation: str) -> None:
-        if (entry := self.cancelled.pop(operation, None)) is not None:
-            self.calls.get(entry.step, {}).pop(CANCEL + operation, None)
+    def _reset_lost_owners(self) -> None:
+        """Call this when the task advances. Otherwise a long task would fail after a few unrelated crashes."""
+        self.deaths = 0
+        self.silent = ()
+        self.releases = 0
 
-    def _settle(
-        self,
-        operation: str,
-        entry: Settling,
-        text: str | None,
-        answer: Answered | None = None,
-    ) -> None:
-        """The first outcome counts. ``text``: of its event; None: it has none."""
+    # -- operations ----------------------------------------------------------------------------------------------------
+
+    def _settle(self, operation: str, entry: OutcomeEntry) -> bool:
+        """Make ``entry`` the outcome of ``operation``. Return False if it already has one."""
+        # An answer and a timeout can both be written. The function may have acted on the first, and a replay must
+        # take the same branch.
         if operation in self.outcomes:
-            return
-        self.outcomes[operation], self.frontier = Outcome(self.count, entry), operation
+            return False
+        self.outcomes[operation] = Outcome(self.count, entry)
+        self.frontier = operation
         self.waits.pop(operation, None)
         self.failed_tries.pop(operation, None)
-        self.deaths, self.silent, self.releases = 0, (), 0
-        if text is not None:
-            self._work_event(text, answer)
+        self._reset_lost_owners()
+        return True
 
-    def _clear(self, entry: Cleared) -> None:
-        operation = entry.operation
-        if entry.what == "cancel":
-            self._forget_cancel(operation)
-        elif entry.what == "calls":
-            self.calls.pop(operation, None)
-            self.paces.pop(operation, None)
-        elif entry.what == "start":
-            self.begun.discard(operation)
-        elif self.outcomes.pop(operation, None) is not None:
-            self.filled.pop(operation, None)
-            self._work_event(entry.reason)
+    def _begin_wait(self, operation: str) -> None:
+        self._track_if_unnamed(operation)
+        self.waits[operation] = None
+        self.frontier = operation
 
-    def _note_timer(self, operation: str) -> None:
+    def _track_if_unnamed(self, operation: str) -> None:
         if is_unnamed(operation):
             self.unnamed[operation] = None
 
-    def _checkpoint(self, entry: Checkpoint) -> None:
-        """Sleeps without a name are counted from here, so those that the function is not in are forgotten."""
-        self.checkpoint, self.calls, self.frontier = entry.stored, {}, ""
-        self.digests.update(entry.digests)
-        self.deaths, self.silent, self.releases = 0, (), 0
-        for each in [*self.unnamed]:
-            if each not in self.waits or each[1:].isdecimal():  # 0.2 numbered them
-                for known in (self.outcomes, self.cancelled, self.timers, self.waits, self.unnamed):
-                    known.pop(each, None)
-                for pace in self.paces.values():
-                    pace.calls.pop(each, None)
-        self._work_event("")
+    def _on_asked(self, entry: Asked) -> None:
+        # Each attempt asks again, and an answer may be written just before that. Nothing would end such a wait.
+        if entry.name in self.outcomes:
+            return
+        self.waits[entry.name] = None
+        self.frontier = entry.name
+        # The first entry counts, so that asking again does not move the deadline.
+        question = self.questions.setdefault(entry.name, entry)
+        self._question_event(question)
 
-    # -- events ------------------------------------------------------------------------------------------------------
+    def _on_timer_fired(self, entry: TimerFired) -> None:
+        operation = TIMER + entry.name
+        self._track_if_unnamed(operation)
+        was_waiting = operation in self.waits
+        # The next try of a step repeats its sleeps. They have an outcome already, but the wait must end all the same.
+        self.waits.pop(operation, None)
+        self._settle(operation, entry)
+        if was_waiting:
+            self._operation_event()
+
+    def _on_try_failed(self, entry: TryFailed) -> None:
+        earlier = self.failed_tries.get(entry.name)
+        total = 1 if earlier is None else earlier.total + 1
+        self.failed_tries[entry.name] = FailedTries(total, entry)
+        self.frontier = entry.name
+
+    def _on_cancelled(self, entry: Cancelled) -> None:
+        operation = entry.operation
+        self._track_if_unnamed(operation)
+        self.cancelled[operation] = entry
+        self.frontier = operation
+        if entry.after is not None:
+            # Other calls were open. A replay must hold their later outcomes until the function has cancelled again.
+            self._add_call(Called(CANCEL + operation, entry.after, entry.after_ms, entry.age_ms, entry.step))
+        if operation in self.waits:
+            del self.waits[operation]
+            self._operation_event()
+
+    def _add_call(self, call: Called) -> None:
+        calls_of_step = self.calls.setdefault(call.step, {})
+        calls_of_step[call.operation] = call
+
+    def _on_paced(self, entry: Paced) -> None:
+        # Times count from the start of one run of the function, so those of two runs must not be mixed.
+        if entry.is_first or entry.step not in self.paces:
+            self.paces[entry.step] = Paced(entry.step, calls={}, timers=[], is_first=True)
+        merged = self.paces[entry.step]
+        merged.calls.update(entry.calls)
+        merged.timers.extend(entry.timers)
+
+    def _on_cleared(self, entry: Cleared) -> None:
+        operation = entry.operation
+        match entry.what:
+            case "cancel":
+                self._forget_cancel(operation)
+            case "calls":
+                self._forget_call_order(operation)
+            case "start":
+                self.begun.discard(operation)
+            case "answer" if operation in self.outcomes:
+                del self.outcomes[operation]
+                self.filled.pop(operation, None)
+                self._operation_event(entry.reason)
+
+    def _on_checkpoint(self, entry: Checkpoint) -> None:
+        self.results += 1
+        self.checkpoint = entry.stored
+        self.digests.update(entry.digests)
+        self._reset_lost_owners()
+        # A replay continues from the checkpoint, so it would wait in vain for the calls before it.
+        self.calls = {}
+        self.frontier = ""
+        # Unnamed waits are counted anew from here. A later sleep would find the outcome of an earlier one under its
+        # name, and end at once. A wait that is still open keeps its name, unless that is a mere position, as in 0.2.
+        for operation in list(self.unnamed):
+            is_position = operation.removeprefix(TIMER).isdecimal()
+            if operation not in self.waits or is_position:
+                self._forget_wait(operation)
+        self._operation_event()
+
+    def _forget_failures(self, operations: tuple[str, ...], *, with_children: bool = False) -> None:
+        """Let those of ``operations`` run again that failed, timed out or were cancelled.
+
+        With ``with_children``, the waits for children among them are repeated too.
+        """
+        for operation in operations:
+            self._forget_cancel(operation)
+            # A ``once`` that has begun may have had its effect, so its failure stays until a person resolves it.
+            if operation in self.begun or operation not in self.outcomes:
+                continue
+            entry = self.outcomes[operation].entry
+            if isinstance(entry, StepFailed | TimedOut):
+                del self.outcomes[operation]
+                # A question that is asked again needs a new deadline.
+                self.questions.pop(operation, None)
+                if isinstance(entry, StepFailed):
+                    # Otherwise the step would replay the failures inside it, and fail in the same way.
+                    self._forget_failures(entry.causes, with_children=with_children)
+            elif with_children and isinstance(entry, Joined):
+                del self.outcomes[operation]
+                self.child_records[entry.child].joins.discard(operation)
+
+    def _forget_cancel(self, operation: str) -> None:
+        cancel = self.cancelled.pop(operation, None)
+        if cancel is not None and cancel.step in self.calls:
+            # Otherwise a replay would still wait for the function to repeat the cancel.
+            self.calls[cancel.step].pop(CANCEL + operation, None)
+
+    def _forget_call_order(self, step: str) -> None:
+        self.calls.pop(step, None)
+        self.paces.pop(step, None)
+
+    def _forget_wait(self, operation: str) -> None:
+        for table in (self.outcomes, self.cancelled, self.timers, self.waits, self.unnamed):
+            table.pop(operation, None)
+        for pace in self.paces.values():
+            pace.calls.pop(operation, None)
+
+    # -- events --------------------------------------------------------------------------------------------------------
 
     def _event(
-        self, text: str = "", entry: Valued | None = None, state: State | None = None, question: str | None = None
+        self,
+        text: str = "",
+        entry: EntryWithValue | None = None,
+        *,
+        state: State | None = None,
+        question: str | None = None,
     ) -> None:
+        # Events are counted even if they are not collected, so that ``seq`` means the same to every reader.
         self.seq += 1
-        if self.events is not None:
-            state = state or self.state
-            stored, is_parts = (NOTHING, None) if entry is None else (entry.stored, entry.is_parts)
-            self.events.append(TaskEvent(self.seq, state, self.progress, *self.epoch, text, stored, question, is_parts))
+        if self.events is None:
+            return
+        epoch, owner = self.epoch
+        event = TaskEvent(
+            seq=self.seq,
+            state=state or self.state,
+            progress=self.progress,
+            epoch=epoch,
+            node=owner,
+            text=text,
+            value=NOTHING if entry is None else entry.stored,
+            question=question,
+            is_parts=None if entry is None else entry.is_parts,
+        )
+        self.events.append(event)
 
     def _question_event(self, asked: Asked) -> None:
         self._event(asked.name, asked, question=asked.text or asked.name)
 
-    def _work_event(self, text: str, answer: Answered | None = None) -> None:
-        """The event of one operation. A question that is still open follows it, so that "waiting_input" comes with the
-        question."""
-        question = self.question if self.waits and self.state == "waiting_input" else None
-        self._event(text, answer, None if question is None else "processing")
-        if question is not None:
+    def _operation_event(self, text: str = "", answer: Answered | None = None) -> None:
+        question = self.question if self.waits else None
+        if question is not None and self.state == "waiting_input":
+            # A watcher would take an event in the state "waiting_input" for a question. So the operation is reported
+            # as "processing", and the open question is repeated after it.
+            self._event(text, answer, state="processing")
             self._question_event(question)
+        else:
+            self._event(text, answer)
