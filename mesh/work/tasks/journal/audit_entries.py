@@ -8,18 +8,24 @@ from mesh.work.tasks.journal.status import Status
 
 
 def caller_fields(audit: AuditExtension) -> dict[str, str]:
-    """The name that was authenticated. ``by`` is any text of the caller."""
-    caller = audit.log and audit.context.guard and audit.context.guard.caller
+    """Return the authenticated name of the caller, if it has one. ``by`` proves nothing: the caller chooses it."""
+    if not audit.log or not audit.context.guard:
+        return {}
+    caller = audit.context.guard.caller
     return {"caller": caller.name} if caller else {}
 
 
 def audit_command(audit: AuditExtension, status: Status, command: Command) -> None:
+    fields: dict[str, str] = {}
     if isinstance(command, Requested):
-        event, fields = "task.requested", {"request": str(command.do)}
+        event = "task.requested"
+        fields["request"] = command.do
     elif isinstance(command, Answered):
-        event, fields = "task.answered", {}  # the name of a question is its text by default, which may quote data
+        # The name of the question is left out. By default it is the question's text, which may quote data.
+        event = "task.answered"
     else:
-        event, fields = "task.resolved", {"step": command.name}
+        event = "task.resolved"
+        fields["step"] = command.name
     audit.record(event, task=status.id, name=status.task.name, **fields, by=command.by, **caller_fields(audit))
 
 

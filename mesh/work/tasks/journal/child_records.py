@@ -1,4 +1,4 @@
-"""What the journal of a task says about its children."""
+"""What the journal of a task records about its children."""
 
 from __future__ import annotations
 
@@ -23,19 +23,18 @@ class ChildTask:
 
 @dataclass(slots=True)
 class Child:
-    """What a journal has of a child. ``joins``: the waits in which the function has seen its end.
-    ``former_end``: the last known one that a retry of the parent has set aside."""
+    """The state of one child, as its parent has recorded it."""
 
     started: ChildStarted
     is_created: bool = False
     is_given_up: bool = False
     end: ChildEnded | None = None
-    former_end: ChildEnded | None = None
-    joins: set[str] = field(default_factory=set)
+    former_end: ChildEnded | None = None  # the last known end before a retry, to report if the child was removed
+    joins: set[str] = field(default_factory=set)  # the waits in which the function has seen the end
 
 
 class ChildRecords(dict[str, Child]):
-    """The children of one task, by name. ``attached``: those that are open, and not detached."""
+    """The children of one task, by name. ``attached`` has those that have not ended and are not detached."""
 
     __slots__ = ("attached",)
 
@@ -43,35 +42,50 @@ class ChildRecords(dict[str, Child]):
         self.attached: dict[str, Child] = {}
 
     def created(self) -> list[ChildTask]:
-        """Those that are known to exist, in the order of their submission."""
-        found = ((each.started, each.end) for each in self.values() if each.is_created)
-        return [
-            ChildTask(it.name, it.id, it.task, it.is_detached, None if end is None else end.state) for it, end in found
-        ]
+        """Return the children that are known to exist, in the order of their submission."""
+        tasks = []
+        for child in self.values():
+            if child.is_created:
+                started = child.started
+                state = None if child.end is None else child.end.state
+                tasks.append(ChildTask(started.name, started.id, started.task, started.is_detached, state))
+        return tasks
 
     def start(self, entry: ChildStarted) -> None:
-        """A child with another id replaces the one of that name."""
+        """Add or update a child. One with another id replaces the child of that name."""
         child = self.get(entry.name)
         if child is None or child.started.id != entry.id:
-            child = self[entry.name] = Child(entry)
+            child = Child(entry)
+            self[entry.name] = child
         child.started = entry
         if not entry.is_detached and child.end is None:
             self.attached[entry.name] = child
 
     def end(self, entry: ChildEnded) -> bool:
-        """Returns whether it counts: only the first end of the current child of that name does."""
+        """Record the end of a child, and return whether it counts."""
         child = self.get(entry.name)
-        if child is None or child.started.id != entry.id or child.end is not None:
+        if child is None or child.started.id != entry.id:
+            return False
+        if child.end is not None:
+            # The function may have seen the first end, and a replay must see the same one.
             return False
         child.end = entry
         self.attached.pop(entry.name, None)
         return True
 
     def reopen(self) -> None:
-        """The parent is retried: forget each end without a result from which nothing that stays has followed."""
+        """Forget the ends of the children that may run again, now that the parent is retried."""
         for name, child in self.items():
-            if child.end is not None and child.end.state != "completed" and not (child.joins or child.is_given_up):
-                child.former_end = child.former_end if child.end.state == "unknown" else child.end
-                child.end = None
-                if not child.started.is_detached:
-                    self.attached[name] = child
+            if child.end is None or child.end.state == "completed":
+                continue
+            # The function has handled this failure, or has cancelled the child itself. With another end, a replay
+            # could take another branch than the recorded one.
+            if child.joins or child.is_given_up:
+                continue
+            # "unknown" only means that the child was removed, and must not replace its real error.
+            if child.end.state != "unknown":
+                child.former_end = child.end
+            child.end = None
+            # Otherwise a child that runs again would outlive its parent.
+            if not child.started.is_detached:
+                self.attached[name] = child

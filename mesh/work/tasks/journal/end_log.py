@@ -10,10 +10,10 @@ log = escaping_logger("gossamer.tasks")
 
 
 def log_end(status: Status, end: Ended) -> None:
-    """A failure or a rejection is a warning. A cancel was requested, so it has the level info."""
-    id, name = status.id, status.task.name
+    """Log a failure or a rejection as a warning. A cancel was requested, so it has the level info."""
+    name = status.task.name
     if end.state == "canceled":
-        log.info("the task %s (%.200r) was canceled: %.300r", id, name, end.error)
+        log.info("the task %s (%.200r) was canceled: %.300r", status.id, name, end.error)
     elif end.state != "completed":
         verb = "failed" if end.state == "failed" else "was rejected"
-        log.warning("the task %s (%.200r) %s: %.300r", id, name, verb, end.error)
+        log.warning("the task %s (%.200r) %s: %.300r", status.id, name, verb, end.error)

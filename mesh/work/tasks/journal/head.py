@@ -7,53 +7,70 @@ from typing import Literal, TypeAlias
 import msgspec
 
 State: TypeAlias = Literal[
-    "created", "pending", "scheduled", "initializing", "processing", "checkpointing", "paused", "waiting_input",
-    "waiting_auth", "retrying", "recovering", "completed", "failed", "canceled", "rejected", "unknown",
-]  # fmt: skip
+    "created",
+    "pending",
+    "scheduled",
+    "initializing",
+    "processing",
+    "checkpointing",
+    "paused",
+    "waiting_input",
+    "waiting_auth",
+    "retrying",
+    "recovering",
+    "completed",
+    "failed",
+    "canceled",
+    "rejected",
+    "unknown",
+]
 
 ENDED: frozenset[State] = frozenset({"completed", "failed", "canceled", "rejected"})
 WAITING: frozenset[State] = frozenset({"scheduled", "paused", "waiting_input", "waiting_auth", "retrying"})
 
 
 class Head(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
-    """The summary of a task that is stored beside its journal, for lists and for assigning it. ``count``: entries.
-    ``is_joining``: it waits for a child. ``has_attached``: it has children that must be canceled at its end."""
+    """The summary of a task, with which it can be listed and assigned without reading its journal.
+
+    ``Status.head`` computes it, and most fields are as in ``Status`` or ``Submitted``. It is stored as a map, so the
+    encoded names of its fields must never change.
+    """
 
     name: str
     namespace: str
     priority: int
     state: State
     version: str | None = None
-    at_ms: int = 0
+    at_ms: int = 0  # when the task was submitted
     by: str = ""
     until_ms: int | None = None
     ttl_ms: int = 0
     progress: float = 0.0
     text: str = ""
-    question: str | None = None
+    question: str | None = None  # the name of the first open question
     owner: str = ""
     epoch: int = 0
     deaths: int = 0
     silent: tuple[str, ...] = ()
     is_busy: bool = False
     starts: int = 0
-    attempts: int = 0
+    attempts: int = 0  # the number of failed attempts
     next_ms: int | None = None
-    delay_ms: int = 0
+    delay_ms: int = 0  # see ``Released``
     ended_ms: int | None = None
     keep_ms: int = 0
     error: str = ""
-    requests: int = msgspec.field(default=0, name="wishes")
-    request: str = "resume"
+    requests: int = msgspec.field(default=0, name="wishes")  # see ``Ended``
+    request: str = "resume"  # the last request; "resume" if there was none
     request_by: str = ""
-    left: str = ""
-    count: int = 0
+    left: str = ""  # why ``owner`` no longer has the task, after a release or a retry
+    count: int = 0  # the number of entries that this head summarizes
     is_migrated: bool = False
     start_ms: int | None = None
     agent: str | None = None
     parent: str | None = None
-    is_joining: bool = False
-    has_attached: bool = False
+    is_joining: bool = False  # the task waits for a child
+    has_attached: bool = False  # it has children that must be canceled when it ends
     is_backing_off: bool = False
 
 

@@ -5,30 +5,33 @@ from __future__ import annotations
 import asyncio
 from typing import Protocol
 
-from mesh.work.tasks.journal.entries import Command, Ended
+from mesh.work.tasks.journal.entries import AnyEntry, Command, Ended
 from mesh.work.tasks.journal.interface import Source
 from mesh.work.tasks.journal.status import Status, TaskEvent
 
 
 class Journals(Protocol):
-    """See ``TaskStore``."""
+    """The part of ``TaskStore`` that is needed to read journals and to write commands."""
 
     async def find(self, id: str) -> Source: ...
     async def command(self, source: Source, status: Status, command: Command, what: str) -> None: ...
 
 
 class History:
-    """An end is shown only when a majority holds it, or when a minority has stopped waiting for the others. With
-    ``is_firm``, only in the first case.
+    """Reads the journal of one task into ``status``.
 
-    ``events``: a list that gets the events; they start again from 1 if entries were replaced. Methods raise
-    ``UnknownRecord``, ``KeepersUnreachable`` and ``Closed``, and may run at the same time.
+    An end is shown only when a majority holds it, or when a minority has stopped waiting for the others. With
+    ``is_firm``, it is shown only in the first case.
+
+    If ``events`` is given, the events are appended to it. Their numbers start again from 1 if entries were replaced.
+    The methods may run concurrently, and raise ``UnknownRecord``, ``KeepersUnreachable`` and ``Closed``.
     """
 
     def __init__(
         self, store: Journals, id: str, source: Source | None = None, events: list[TaskEvent] | None = None
     ) -> None:
-        self._store, self.source = store, source
+        self._store = store
+        self.source = source
         self.status = Status(id, events)
         self.is_firm = False
         self._end: Ended | None = None  # the last entry, while it is held back
@@ -53,34 +56,50 @@ class History:
             pass
 
     async def advance(self) -> bool:
-        """Read one page of what is known to be there; whether more follows."""
-        if (loop := asyncio.get_running_loop()) is not self._loop:
-            if self._loop is not None:
-                self._reading = asyncio.Lock()  # after a fork, a reader that no longer runs may hold it
-            self._loop = loop
-        async with self._reading:
+        """Read one page of the entries that are known to exist. Return whether more follow."""
+        async with self._reading_lock():
             if self.source is None:
                 self.source = await self._store.find(self.status.id)
             source = self.source
             if source.is_behind:
                 entries = await source.page()
                 if entries is None:
-                    self.status, self._end = Status(self.status.id, self.status.events), None
+                    # Entries were replaced. A status cannot undo them, so it is computed again from the beginning.
+                    self.status = Status(self.status.id, self.status.events)
+                    self._end = None
                     return True
-                for entry in entries:
-                    self._show_end()
-                    if isinstance(entry, Ended):
-                        self._end = entry
-                    else:
-                        self.status.apply(entry)
+                self._apply(entries)
             if source.is_behind:
                 return True
             if self._end is not None or self.status.is_provisional:
-                is_shown, is_provisional = source.holds_end()
-                if is_shown and not (is_provisional and self.is_firm):
-                    self._show_end()
-                self.status.is_provisional = is_provisional and self.status.is_over
+                self._check_end(source)
             return False
+
+    def _reading_lock(self) -> asyncio.Lock:
+        """Return the lock that makes concurrent callers apply each page once, and in order."""
+        loop = asyncio.get_running_loop()
+        if self._loop is not None and self._loop is not loop:
+            # After a fork, the old lock may be held by a reader that no longer runs.
+            self._reading = asyncio.Lock()
+        self._loop = loop
+        return self._reading
+
+    def _apply(self, entries: list[AnyEntry | None]) -> None:
+        for entry in entries:
+            # Only the last entry can be held back, since a retry has no effect before the end that it follows.
+            self._show_end()
+            if isinstance(entry, Ended):
+                # Callers act on a result, and an end that no majority holds may still be replaced.
+                self._end = entry
+            else:
+                self.status.apply(entry)
+
+    def _check_end(self, source: Source) -> None:
+        may_show, is_provisional = source.holds_end()
+        awaits_majority = is_provisional and self.is_firm
+        if may_show and not awaits_majority:
+            self._show_end()
+        self.status.is_provisional = is_provisional and self.status.is_over
 
     def _show_end(self) -> None:
         if self._end is not None:

@@ -10,13 +10,15 @@ import re
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from hashlib import blake2b
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from mesh.messaging.content.spans import ACTIVE, Parent, Span, Spans, between_in, error_text
 from mesh.work.tasks.journal.status import Status
 
 STATE = "gossamer.task.state"  # the attribute of a task's span that is set when the task has ended
 _TASK_ID = re.compile("[0-9a-f]{20}")
+_TIME_DIGITS = 12  # the hex digits of a trace id that hold the time; the other 20 hold the id of the task
+_SPAN_DIGITS = 16
 
 
 class HasStatus(Protocol):
@@ -24,58 +26,89 @@ class HasStatus(Protocol):
     def status(self) -> Status: ...
 
 
-def place_of(status: Status) -> tuple[Parent, str]:
-    """The span of a task, and the id of the span in which it was submitted, or "".
+class SpanPlace(NamedTuple):
+    """Where the span of a task is in its trace."""
 
-    A task without one begins a trace. Its id is the time of submission and the task's id, so it leads to the task.
-    """
+    span: Parent
+    parent_id: str  # the span in which the task was submitted, or ""
+
+
+class TraceOrigin(NamedTuple):
+    """The task that began a trace."""
+
+    submitted_ms: int
+    task_id: str
+
+
+def place_of(status: Status) -> SpanPlace:
+    """Return the ids of a task's span. A task that was submitted outside of any span begins a trace."""
     task = status.task
-    digest = blake2b(f"{status.id} {task.at_ms}".encode(errors="replace"), digest_size=18).hexdigest()
-    if task.trace and (parent := Parent.parse(task.trace)) is not None:
-        return parent._replace(span_id=digest[:16], task=status.id), parent.span_id
-    id = status.id if _TASK_ID.fullmatch(status.id) else digest[16:]
-    return Parent(f"{task.at_ms % (1 << 48):012x}{id}", digest[:16], task=status.id), ""
+    # A task with a key has the same id each time that it is submitted. The time keeps their spans apart.
+    identity = f"{status.id} {task.at_ms}".encode(errors="replace")
+    digest = blake2b(identity, digest_size=18).hexdigest()
+    span_id = digest[:_SPAN_DIGITS]
+    parent = Parent.parse(task.trace) if task.trace else None
+    if parent is not None:
+        return SpanPlace(parent._replace(span_id=span_id, task=status.id), parent.span_id)
+    # The id of the trace contains that of the task, so that ``origin_of`` finds the task without an index.
+    time_part = task.at_ms % 16**_TIME_DIGITS
+    task_part = status.id if _TASK_ID.fullmatch(status.id) else digest[_SPAN_DIGITS:]
+    trace_id = f"{time_part:0{_TIME_DIGITS}x}{task_part}"
+    return SpanPlace(Parent(trace_id, span_id, task=status.id), parent_id="")
 
 
-def origin_of(trace_id: str) -> tuple[int, str]:
-    """The time of submission and the id of the task that began this trace, if a task did."""
-    return int(trace_id[:12], 16), trace_id[12:]
+def origin_of(trace_id: str) -> TraceOrigin:
+    """Return the task that began this trace. The result has no meaning if no task began it."""
+    return TraceOrigin(int(trace_id[:_TIME_DIGITS], 16), trace_id[_TIME_DIGITS:])
 
 
 def attributes_of(status: Status) -> dict[str, str | int | bool]:
-    """What a task's span shows besides its name and error."""
-    kind = status.error.partition(":")[0]  # the class of an exception, or a word such as "expired"
-    return {
-        **({"error.type": kind if kind.isidentifier() else status.state} if error_of(status) else {}),
-        STATE: status.state,
-        "gossamer.namespace": status.task.namespace,
-        "gossamer.task.starts": status.starts,
-        "gossamer.task.failed_attempts": len(status.attempts),
-    }
+    """Return what a task's span shows besides its name and error."""
+    attributes: dict[str, str | int | bool] = {}
+    if error_of(status):
+        kind, _, _ = status.error.partition(":")  # the class of an exception, or a word such as "expired"
+        attributes["error.type"] = kind if kind.isidentifier() else status.state
+    attributes[STATE] = status.state
+    attributes["gossamer.namespace"] = status.task.namespace
+    attributes["gossamer.task.starts"] = status.starts
+    attributes["gossamer.task.failed_attempts"] = len(status.attempts)
+    return attributes
 
 
 def error_of(status: Status) -> str:
-    return error_text(status.error) or status.state if status.state in ("failed", "rejected") else ""
+    """Return the error of a task's span, or "". A cancel is not an error."""
+    if status.state not in ("failed", "rejected"):
+        return ""
+    return error_text(status.error) or status.state
 
 
 @contextmanager
 def task_span(spans: Spans, journal: HasStatus) -> Iterator[None]:
-    """Around the work of one node on a task. After ``retry``, the task's span is over, and the work gets its own."""
-    status, name = journal.status, journal.status.task.name
+    """Open the span for the work of one node on a task."""
+    status = journal.status
+    name = status.task.name
     own, parent_id = place_of(status)
     if status.retries:
+        # The task's own span ended when the task failed, so a retry gets a new one below it.
         span = spans.span("retry", name, own)
     else:
         span = Span(spans, "task", name, own.trace_id, own.span_id, parent_id, own.task, None, own.flags, own.state)
         span.between_id = between_in(status.task.trace) if parent_id else ""
-        span.start_ns = min(spans.mono(), status.task.at_ms * 1_000_000 - spans.wall_offset_ns())
+        submitted_ns = status.task.at_ms * 1_000_000 - spans.wall_offset_ns()
+        # The clock of the submitter may be ahead, and a span must not start in the future.
+        span.start_ns = min(spans.mono(), submitted_ns)
     with span:
         yield
-        if (status := journal.status).is_over:
-            span.attributes, span.error = attributes_of(status), error_of(status)
+        # The journal replaces its status when it reads the record again.
+        status = journal.status
+        if status.is_over:
+            span.attributes = attributes_of(status)
+            span.error = error_of(status)
 
 
 def step_span(name: str, *, is_once: bool) -> AbstractContextManager[Span | None]:
-    """Around one try of a step."""
+    """Return the span for one try of a step, or an empty context if no span is active."""
     active = ACTIVE.get()
-    return nullcontext() if active is None else active.spans.span("once" if is_once else "step", name, active)
+    if active is None:
+        return nullcontext()
+    return active.spans.span("once" if is_once else "step", name, active)

@@ -33,13 +33,35 @@ from mesh.work.tasks.journal.entries import (
     TryFailed,
 )
 
-ENTRIES_MAX = 2000  # that a status holds for its timeline; beyond it the older half is dropped
+ENTRIES_MAX = 2000  # a status holds at most this many entries for its timeline, and then drops the older half
 
-TIMED = frozenset({
-    Answered, AnswerSeen, Asked, AttemptFailed, Cancelled, ChildEnded, ChildStarted, Cleared, Ended, OnceStarted,
-    Released, Requested, Resolved, Started, StepCompleted, StepFailed, TimedOut, TimerFired, TimerStarted, TryFailed,
-})  # fmt: skip
+# The kinds of entries from which a timeline is computed.
+TIMED = frozenset(
+    {
+        Answered,
+        AnswerSeen,
+        Asked,
+        AttemptFailed,
+        Cancelled,
+        ChildEnded,
+        ChildStarted,
+        Cleared,
+        Ended,
+        OnceStarted,
+        Released,
+        Requested,
+        Resolved,
+        Started,
+        StepCompleted,
+        StepFailed,
+        TimedOut,
+        TimerFired,
+        TimerStarted,
+        TryFailed,
+    }
+)
 
+# The text for each ``Started.cause``.
 CAUSES = {
     "closed": "its node ended",
     "timeout": "its node did not answer",
@@ -49,9 +71,20 @@ CAUSES = {
 }
 
 Kind: TypeAlias = Literal[
-    "submitted", "omitted", "started", "released", "step", "once", "try", "question", "sleep", "child", "attempt",
-    "command", "ended",
-]  # fmt: skip
+    "submitted",
+    "omitted",
+    "started",
+    "released",
+    "step",
+    "once",
+    "try",
+    "question",
+    "sleep",
+    "child",
+    "attempt",
+    "command",
+    "ended",
+]
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,75 +121,63 @@ class TimelineEntry:
 
 
 def command_text(command: Requested | Resolved) -> str:
-    """What a command did, and who gave it."""
+    """Describe what a command did, and who gave it."""
     by = f" by {command.by}" if command.by else ""
     if isinstance(command, Resolved):
-        return f"{command.name!r} was resolved{by}: {'it runs again' if command.run_again else 'it had its effect'}"
-    return (CAUSES["retry"] if command.do == "retry" else "requested") + by
+        verdict = "it runs again" if command.run_again else "it had its effect"
+        return f"{command.name!r} was resolved{by}: {verdict}"
+    if command.do == "retry":
+        return CAUSES["retry"] + by
+    return "requested" + by
 
 
 def timeline(task: Submitted, entries: Iterable[AnyEntry], omitted: int, node: str) -> list[TimelineEntry]:
-    """``omitted`` entries came before ``entries``, and ``node`` owned the task after them."""
-    lines = _Lines(node)
-    lines.add("submitted", task.name, task.at_ms, text=task.by, node="")
+    """Compute a timeline. ``omitted`` entries came before ``entries``, and ``node`` owned the task after them."""
+    builder = _Builder(node)
+    builder.add("submitted", task.name, task.at_ms, text=task.by, node="")
     if omitted:
-        lines.add("omitted", text=f"{omitted} earlier entries of the journal", node="")
-    for each in entries:
-        lines.apply(each)
-    return lines.found
+        builder.add("omitted", text=f"{omitted} earlier entries of the journal", node="")
+    for entry in entries:
+        builder.apply(entry)
+    return builder.lines
 
 
-class _Lines:
-    """A step is added when it ends. All else is added when it begins, and is completed in its place."""
+class _Builder:
+    """Turns entries into the lines of a timeline. A time of 0 is unknown.
+
+    A step is added when it ends, since its start has no entry. Other operations are added when they begin, and their
+    line is updated when they end.
+    """
 
     def __init__(self, node: str) -> None:
-        self.found: list[TimelineEntry] = []
-        self._node, self._attempt_ms = node, 0
-        self._open: dict[str, int] = {}  # by operation
-        self._answered: dict[str, int] = {}
-        self._commands: set[str] = set()  # their ids, since one may be written twice
-        self._has_ended = False  # then only a retry starts it, whatever became of its owner
+        self.lines: list[TimelineEntry] = []
+        self._node = node
+        self._attempt_began_ms = 0
+        self._open: dict[str, int] = {}  # the index of the line of each open operation
+        self._answered: dict[str, int] = {}  # the same for answered questions, until ``AnswerSeen`` gives the time
+        self._command_ids: set[str] = set()
+        self._has_ended = False
 
     def add(self, kind: Kind, name: str = "", at_ms: int = 0, duration_ms: int | None = None, **fields: Any) -> None:
         fields.setdefault("node", self._node)
-        self.found.append(TimelineEntry(kind, name, at_ms or None, duration_ms if at_ms else None, **fields))
-
-    def _begin(self, operation: str, kind: Kind, name: str, at_ms: int, **fields: Any) -> None:
-        if operation not in self._open:  # each owner writes what it waits for again
-            self._open[operation] = len(self.found)
-            self.add(kind, name, at_ms, outcome="open", **fields)
-
-    def _end(self, operation: str, outcome: str, at_ms: int, **fields: Any) -> bool:
-        if (at := self._open.pop(operation, None)) is not None:
-            self._set(at, at_ms, outcome=outcome, **fields)
-        return at is not None
-
-    def _set(self, at: int, ended_ms: int, **fields: Any) -> None:
-        line = self.found[at]
-        if ended_ms and line.at_ms:
-            fields["duration_ms"] = max(0, ended_ms - line.at_ms)
-        self.found[at] = replace(line, **fields)
+        self.lines.append(TimelineEntry(kind, name, at_ms or None, duration_ms if at_ms else None, **fields))
 
     def apply(self, entry: AnyEntry) -> None:
         match entry:
             case Started():
-                self._node, self._attempt_ms = entry.node, entry.at_ms
-                cause, self._has_ended = "retry" if self._has_ended else entry.cause, False
-                self.add("started", "", entry.at_ms, text=CAUSES.get(cause, cause))
-            case Requested() | Resolved() if not entry.id or entry.id not in self._commands:
-                self._commands.add(entry.id)
-                command = entry.do if isinstance(entry, Requested) else "resolve"
-                self.add("command", command, text=command_text(entry), node="")
+                self._on_started(entry)
+            case Requested() | Resolved():
+                self._on_command(entry)
             case Released():
-                self.add("released", "", entry.at_ms, text=entry.reason)
+                self.add("released", at_ms=entry.at_ms, text=entry.reason)
             case OnceStarted():
                 self._begin(entry.name, "once", entry.name, entry.at_ms)
             case Cleared(what="start"):
-                self._end(entry.operation, "canceled", 0, text="it did not run")
+                self._end(entry.operation, "canceled", text="it did not run")
             case StepCompleted():
-                self._step(entry, "completed")
+                self._on_step(entry, "completed")
             case StepFailed():
-                self._step(entry, "failed", text=entry.failure.text, traceback=entry.traceback)
+                self._on_step(entry, "failed", text=entry.failure.text, traceback=entry.traceback)
             case TryFailed():
                 failure = {"outcome": "failed", "text": entry.error, "traceback": entry.traceback}
                 self.add("try", entry.name, entry.at_ms, entry.duration_ms, **failure)
@@ -164,35 +185,81 @@ class _Lines:
                 self._begin(entry.name, "question", entry.name, entry.at_ms)
             case Answered() if entry.name in self._open:
                 self._answered[entry.name] = self._open[entry.name]
-                self._end(entry.name, "completed", 0, text=entry.by)
+                self._end(entry.name, "completed", text=entry.by)
             case AnswerSeen() if entry.name in self._answered:
-                self._set(self._answered.pop(entry.name), entry.at_ms)
+                self._update(self._answered.pop(entry.name), entry.at_ms)
             case TimedOut():
                 self._end(entry.name, "timeout", entry.at_ms)
             case TimerStarted():
                 name = entry.name.removeprefix(NAMED) if entry.name.startswith(NAMED) else ""
-                self._begin(TIMER + entry.name, "sleep", name, entry.duration_ms and entry.until_ms - entry.duration_ms)
+                began_ms = entry.until_ms - entry.duration_ms if entry.duration_ms else 0
+                self._begin(TIMER + entry.name, "sleep", name, began_ms)
             case TimerFired():
                 self._end(TIMER + entry.name, "completed", entry.at_ms)
-            case Cancelled(operation=name):
-                if not self._end(name, "canceled", entry.at_ms) and name[:1] != TIMER:
-                    self.add("step", name, entry.at_ms, outcome="canceled")
+            case Cancelled(operation=operation) if operation in self._open:
+                self._end(operation, "canceled", entry.at_ms)
+            case Cancelled(operation=operation) if not operation.startswith(TIMER):
+                self.add("step", operation, entry.at_ms, outcome="canceled")
             case ChildStarted():
+                # The prefix keeps the id of a child apart from the names of steps and questions.
                 self._begin(TIMER + entry.id, "child", entry.name, entry.at_ms, task=entry.id)
             case ChildEnded():
                 outcome = "failed" if entry.state == "unknown" else entry.state
                 self._end(TIMER + entry.id, outcome, entry.at_ms, text=entry.error)
             case AttemptFailed():
-                failure = {"outcome": "failed", "text": entry.error, "traceback": entry.traceback}
-                self.add("attempt", entry.step, self._attempt_ms, max(0, entry.at_ms - self._attempt_ms), **failure)
-                self._attempt_ms = entry.next_ms
+                self._on_attempt_failed(entry)
             case Ended():
-                self._has_ended = True
-                for operation in [*self._open]:
-                    self._end(operation, "", 0, text="it was open when the task ended")
-                end = {"outcome": entry.state, "text": entry.error, "traceback": entry.traceback}
-                self.add("ended", entry.step, entry.at_ms, None, **end)
+                self._on_ended(entry)
 
-    def _step(self, entry: StepCompleted | StepFailed, outcome: str, **fields: Any) -> None:
-        if not self._end(entry.name, outcome, entry.at_ms and entry.at_ms + entry.duration_ms, **fields):
+    def _on_started(self, entry: Started) -> None:
+        # Only a retry starts a task after its end, whatever became of the last owner.
+        cause = "retry" if self._has_ended else entry.cause
+        self._has_ended = False
+        self._node = entry.node
+        self._attempt_began_ms = entry.at_ms
+        self.add("started", at_ms=entry.at_ms, text=CAUSES.get(cause, cause))
+
+    def _on_command(self, command: Requested | Resolved) -> None:
+        # A command may be written twice, but it was given only once.
+        if command.id and command.id in self._command_ids:
+            return
+        self._command_ids.add(command.id)
+        name = command.do if isinstance(command, Requested) else "resolve"
+        self.add("command", name, text=command_text(command), node="")
+
+    def _on_step(self, entry: StepCompleted | StepFailed, outcome: str, **fields: Any) -> None:
+        if entry.name in self._open:
+            ended_ms = entry.at_ms + entry.duration_ms if entry.at_ms else 0
+            self._end(entry.name, outcome, ended_ms, **fields)
+        else:
             self.add("step", entry.name, entry.at_ms, entry.duration_ms, outcome=outcome, **fields)
+
+    def _on_attempt_failed(self, entry: AttemptFailed) -> None:
+        duration_ms = max(0, entry.at_ms - self._attempt_began_ms)
+        failure = {"outcome": "failed", "text": entry.error, "traceback": entry.traceback}
+        self.add("attempt", entry.step, self._attempt_began_ms, duration_ms, **failure)
+        self._attempt_began_ms = entry.next_ms
+
+    def _on_ended(self, entry: Ended) -> None:
+        self._has_ended = True
+        for operation in list(self._open):
+            self._end(operation, outcome="", text="it was open when the task ended")
+        self.add("ended", entry.step, entry.at_ms, outcome=entry.state, text=entry.error, traceback=entry.traceback)
+
+    def _begin(self, operation: str, kind: Kind, name: str, at_ms: int, **fields: Any) -> None:
+        # Each owner records again what it waits for, but it is still the same wait.
+        if operation not in self._open:
+            self._open[operation] = len(self.lines)
+            self.add(kind, name, at_ms, outcome="open", **fields)
+
+    def _end(self, operation: str, outcome: str, ended_ms: int = 0, **fields: Any) -> None:
+        index = self._open.pop(operation, None)
+        if index is not None:
+            self._update(index, ended_ms, outcome=outcome, **fields)
+
+    def _update(self, index: int, ended_ms: int, **fields: Any) -> None:
+        line = self.lines[index]
+        if ended_ms and line.at_ms:
+            # The two times may come from the clocks of different nodes.
+            fields["duration_ms"] = max(0, ended_ms - line.at_ms)
+        self.lines[index] = replace(line, **fields)

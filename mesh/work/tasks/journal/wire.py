@@ -12,7 +12,9 @@ from typing import Annotated, TypeAlias
 import msgspec
 from msgspec import Meta
 
-OFFER, FREE, HELD = "mesh/tasks/offer", "mesh/tasks/free", "mesh/tasks/held"
+OFFER = "mesh/tasks/offer"
+FREE = "mesh/tasks/free"
+HELD = "mesh/tasks/held"
 FORWARD = "mesh/tasks/forward"  # see ``forwarding``
 OFFERS_MAX = 96  # in one message: with the small records that go with them they have less than 256 KiB
 HELD_MAX = 4000  # ids in one message
@@ -25,36 +27,34 @@ Waiting: TypeAlias = tuple[str, str, Order]  # namespace and name of a task; "AG
 
 
 class Offer(msgspec.Struct, array_like=True, frozen=True):
-    """A task, for the agent ``agent``. ``id``: the key of its record. ``epoch``: the number of its next owner.
-    ``cause``: what became of the last one, "" if there was none. ``line`` is unused. ``row``: the encoded header of the
-    record; with its lines it grants the first ballot.
-    """
+    """A task that its coordinator offers to the agent ``agent``."""
 
-    id: Id
+    id: Id  # the key of the task's record
     namespace: str
     agent: str
     name: str
     version: str | None
-    epoch: int
-    cause: str = ""
-    line: bytes = b""
-    row: bytes = b""
+    epoch: int  # the epoch of the next owner
+    cause: str = ""  # what became of the last owner, or "" if there was none
+    line: bytes = b""  # unused; it keeps ``row`` at the position where 0.3 expects it
+    row: bytes = b""  # the encoded header of the record; if the lines come with it, it grants the first ballot
 
 
 class Offers(msgspec.Struct, array_like=True, frozen=True):
-    """``waiting``: of those that found no slot, the first in line of each kind."""
+    """The body of an ``OFFER`` request."""
 
     offers: Annotated[list[Offer], Meta(max_length=128)]
-    waiting: list[Waiting] = []
+    waiting: list[Waiting] = []  # of the tasks that found no slot, the first in line of each kind
 
 
 class Taken(msgspec.Struct, array_like=True, frozen=True):
-    """Which of them it runs now, and how many more it can begin."""
+    """The reply to an ``OFFER`` request."""
 
-    ids: list[Id]
-    free: list[Free]
+    ids: list[Id]  # the offered tasks that the node runs now
+    free: list[Free]  # how many more it can begin
 
 
 def id_of(namespace: str, name: str, key: str) -> str:
-    """The id of a task with a key: all who submit it mean the same one."""
-    return blake2b("\0".join((namespace, name, key)).encode(errors="surrogatepass"), digest_size=10).hexdigest()
+    """Return the id of a task with a key. Every node computes the same id, so a repeated submission finds the task."""
+    identity = "\0".join((namespace, name, key)).encode(errors="surrogatepass")
+    return blake2b(identity, digest_size=10).hexdigest()
