@@ -168,7 +168,7 @@ class Context:
     ``may_write``, ``member``, ``mesh``, ``namespace``, ``on_rights``, ``principal``, ``private``, ``query``,
     ``require``, ``require_clearance``, ``require_open``, ``require_still_inside``, ``rights_changed``, ``root``,
     ``search``, ``sees_less_than_caller``, ``send``, ``spans``, ``table``, ``title``, ``trust``, ``unheard``,
-    ``voters``, ``wait_for_mesh``, ``within``.
+    ``voters``, ``wait_for_mesh``, ``within``, ``is_partial``.
     """
 
     namespace: str | None = None  # the private one that it serves: see ``mesh/work/private/context.py``
@@ -266,6 +266,10 @@ class Context:
     def has_space(self, name: str) -> bool:
         """Whether this node has that space. ``space`` would create it."""
         return self.title(name) in self._runtime.spaces.names
+
+    def is_partial(self, name: str) -> bool:
+        """Whether that space is on some members only. Any other node has to open it to get it."""
+        return self._runtime.spaces.is_partial(self.title(name))
 
     def title(self, name: str) -> str:
         """The whole name of a ``space`` or a ``store``."""

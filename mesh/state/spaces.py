@@ -230,6 +230,10 @@ class Spaces:
         """The spaces this node holds, in the order in which it came to hold them; asking opens none."""
         return [replica.title for stream, replica in self._replicas.items() if stream not in INTERNAL]
 
+    def is_partial(self, name: str) -> bool:
+        """Whether the space is on some members only, of which this node need not be one."""
+        return self._decisions.generations.stream_of(name) in self._audience.partial
+
     def _claim(self, stream: str) -> Replica | None:
         """The replica for what a peer has sent. That makes no node a holder of a partial space."""
         return self._replicas.get(stream) if self._audience.is_limited(stream) else self._replica(stream)

@@ -46,7 +46,7 @@ class Archiver:
         self.database: Database | None = None
         self.forwarder: Forwarder | None = None
         self._mirrors: list[Mirror] = []
-        if target is not None or (mirrors and path is not None):
+        if target is not None or mirrors:
             self._connect(target, path, mirrors)
         jobs = [self.collector.run, self.collector.keep_sweeping, self.collector.keep_pruning]
         jobs += [each.run for each in self._mirrors]
@@ -54,14 +54,19 @@ class Archiver:
         self._tasks = [context.spawn(each(), "archive") for each in jobs]
 
     def _connect(self, target: Target | None, path: Path | None, mirrors: tuple[str, ...]) -> None:
-        """Without a target, mirrors are tables in the node's own file."""
+        """Without a target, mirrors are tables in the node's own file. A simulated node has them in memory."""
         from mesh.base.urls.url import Url
         from mesh.integrations.archive.database import Database
         from mesh.integrations.archive.drivers import Target
         from mesh.integrations.archive.forwarder import Forwarder
+        from mesh.integrations.archive.memory import MemoryArchive
         from mesh.integrations.archive.mirror import Mirror
 
-        self.database = database = Database(self._context, target or Target(Url("sqlite", path=str(path))), self.losses)
+        own = Target(Url("sqlite", path=str(path)))
+        if path is None:
+            memory = MemoryArchive()
+            own = Target(Url("sqlite", path=":memory:"), lambda _: memory)
+        self.database = database = Database(self._context, target or own, self.losses)
         self._mirrors = [Mirror(self._context, database, each) for each in mirrors]
         if target is not None:
             self.forwarder = Forwarder(self._context, self.local, database, self.losses)

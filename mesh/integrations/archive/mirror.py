@@ -15,7 +15,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
-from mesh.base.errors import MeshError
+from mesh.base.errors import AccessDenied, Closed, MeshError, SpaceDropped, SpaceNotReady
 from mesh.core.extension import Context
 from mesh.integrations.archive.database import PUT_ROWS, Database
 from mesh.integrations.archive.errors import RowRefused
@@ -58,7 +58,9 @@ class Mirror:
         self._members = frozenset[tuple[NodeId, int]]()
         self._compare_at = 0.0
         self._version, self._turn = 0, asyncio.Lock()
-        self._follow_space()
+        self._is_paused = False
+        with suppress(AccessDenied):  # the first flush reports it
+            self._follow_space()
 
     async def run(self) -> None:
         """Continue for as long as the node runs."""
@@ -68,22 +70,38 @@ class Mirror:
             await asyncio.sleep(WRITE_EVERY_S)
 
     async def flush(self) -> None:
-        """Return when the database has all changes so far, however long that takes."""
+        """Return when the database has all changes so far, however long that takes, or the space cannot be read."""
         async with self._turn:
-            context = self._context
-            members = frozenset((each.id, each.incarnation) for each in context.peers.values() if each.is_present)
-            is_due = context.clock() >= self._compare_at or (self._has_left_rows and not self._may_be_behind())
-            if self._follow_space() or members != self._members or is_due:
-                await self._catch_up()
-                self._follow_space()
-                await self._compare()
-                self._members, self._compare_at = members, context.clock() + COMPARE_EVERY_S
-            elif self._space is not None:
-                await self._write({each.key: None for each in self._changes.take_all()})
+            try:
+                await self._update()
+            except (AccessDenied, Closed, SpaceDropped, SpaceNotReady) as cause:
+                if not self._is_paused:
+                    log.warning("the mirror of %r keeps its rows until it can read the space: %s", self._name, cause)
+                self._is_paused = True
+                self._space = None  # its watch may have ended
+                self._compare_at = 0.0
+            else:
+                self._is_paused = False
+
+    async def _update(self) -> None:
+        context = self._context
+        members = frozenset((peer.id, peer.incarnation) for peer in context.peers.values() if peer.is_present)
+        is_due = context.clock() >= self._compare_at or (self._has_left_rows and not self._may_be_behind())
+        if self._follow_space() or members != self._members or is_due:
+            await self._catch_up()
+            self._follow_space()
+            if self._space is not None and context.is_partial(self._name):
+                await self._space.ready()  # a copy that is still empty would mark all rows as deleted
+            await self._compare()
+            self._members = members
+            self._compare_at = context.clock() + COMPARE_EVERY_S
+        elif self._space is not None:
+            await self._write({change.key: None for change in self._changes.take_all()})
 
     def _follow_space(self) -> bool:
-        """Whether the space has been created or dropped."""
-        space = self._context.node.space(self._name) if self._context.has_space(self._name) else None
+        """Whether the space has been created or dropped. A partial one is opened, also after the program closed it."""
+        exists = self._context.has_space(self._name) or self._context.is_partial(self._name)
+        space = self._context.node.space(self._name) if exists else None
         if space is self._space:
             return False
         self._was_dropped |= self._space is not None

@@ -475,3 +475,21 @@ def test_a_wrong_command_names_its_remedy(words: list[str], text: str) -> None:
 def test_what_would_be_archived_nowhere_is_refused(options: dict[str, Any]) -> None:
     with pytest.raises(ValueError, match="archive"):
         Node(**options)
+
+
+@pytest.mark.parametrize("seed", range(2))
+def test_a_mirror_follows_partial_spaces_that_its_node_does_not_keep(seed) -> None:
+    names = [*"abcd"]
+    with World(seed=seed) as world:
+        writer, *_ = world.spawn(3)
+        (mirror,) = world.spawn(1, archive=True, mirror=names)
+        world.run_for(5.0)
+        for count in (1, 2):
+            for name in names:
+                writer.node.space(name, replicas=1).counter("n").increment()
+            world.run_for(20.0)
+            rows = world.run(mirror.node.history(kind="key"))
+            assert {row.name: row.value for row in rows} == dict.fromkeys(names, count)
+            for name in names:
+                world.run(mirror.node.space(name).close())
+            world.run_for(20.0)

@@ -7,7 +7,7 @@ from mesh.integrations.archive.extension import ArchiveExtension
 from mesh.trust.statements import Privacy
 from sim import World
 from sim.checkers.wiretap import mark
-from sim.scenarios.private import grant
+from sim.scenarios.private import grant, withdraw
 from tests.mesh.trust.test_private import HR, Team
 
 SPACE = f"{HR}/{mark('space')}"
@@ -55,3 +55,16 @@ def test_hidden_rows_do_not_end_a_list_early():
         found = team.on(team.out, lambda it: it.history(kind="key", limit=1))
         assert [row.id for row in found] == ["public"]
         assert not found.has_more
+
+
+def test_a_mirror_continues_when_its_node_is_inside_again():
+    with World(seed=1, invited=True) as world:
+        team = Team(world)
+        team.sign(grant("mirror"))
+        (mirror,) = world.spawn(names=["mirror"], archive=MemoryArchive(), mirror=SPACE)
+        team.on(team.ann, lambda it: it.space(SPACE).register("key").set(1), then_s=5.0)
+        withdraw(world, team.ann, "mirror")
+        world.run_for(10.0)
+        team.sign(grant("mirror", at_ms=1))
+        team.on(team.ann, lambda it: it.space(SPACE).register("key").set(2), then_s=15.0)
+        assert [row.value for row in team.on(mirror, lambda it: it.history(kind="key"))] == [2]
