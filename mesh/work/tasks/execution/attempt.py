@@ -1,4 +1,17 @@
-"""One call of a task's function, as a scope: its operations begin in it, and end with it."""
+"""An attempt: one call of a task's function. Its operations begin in it, and end with it.
+
+An *operation* is one call of the context, such as a step or a sleep. A *branch* is an asyncio task that makes such a
+call. An operation with a name passes through these methods of ``Attempt``:
+
+1. ``admit`` and ``check`` refuse it if the attempt is ending, and ``operation`` opens it.
+2. ``outcome`` finds its outcome in the journal, or waits for a ``safe_point`` and performs it.
+3. ``deliver`` waits until the function may see that outcome, which must be in the same order in every run.
+4. ``recorded`` encloses the last two, and records the cancel if the function cancels the call.
+
+The engine ends an attempt early with ``interrupt``. After a cancel of the task, or the timeout of its last attempt, the
+function may still run steps in its ``finally`` and ``except`` blocks: the *clean-up*. A new owner of such a task first
+replays the function up to where it stood, so that it is inside the same ``try`` blocks, and interrupts it there.
+"""
 
 from __future__ import annotations
 
@@ -29,13 +42,14 @@ from mesh.work.tasks.journal.status import Outcome, Status
 
 CLEANUP_S = 10.0  # for ``finally`` blocks after a cancel or a timeout, and for a ``once`` that outlives its attempt
 UNWIND_S = 1.0  # for a function that may run no further step
-ONCE_S = 3600.0  # a replay waits this long for a running ``once``, which may need a branch that stands still; a guess
+ONCE_S = 3600.0  # a replay waits this long for a running ``once``, which may need a branch that is blocked; a guess
 SUSPEND_S = 0.002  # a slot is given back when nothing has computed for this long
 SLOW_WRITE_S = 1.0  # a write that takes longer counts as a wait
 CATCH_UP_S = 60.0  # a canceled task is replayed up to its last recorded operation, for at most this long,
 REPLAY_S = 1.0  # and from there until it has called nothing for this long,
 STANDING_S = 0.1  # or for this long once a branch has come to new work
 CANCEL_TURNS = 64  # of the loop, for a cancel to reach a branch: each ``TaskGroup`` or ``wait_for`` around it takes one
+WITH_CLEANUP = ("canceled", "timeout")  # the interruptions after which the function gets ``CLEANUP_S``
 
 T = TypeVar("T")
 
@@ -48,7 +62,10 @@ BEGAN_AFTER: ContextVar[Attempt | None] = ContextVar("gossamer.cleanup", default
 
 @dataclass(frozen=True, slots=True)
 class Finally(Generic[T]):
-    """A block that calls ``end``. ``contextmanager`` assigns to an error that passes, which fails if that is frozen."""
+    """A context manager that returns ``value``, and calls ``end`` on exit.
+
+    ``contextmanager`` cannot be used: it assigns to an error that passes through, which fails if that error is frozen.
+    """
 
     value: T
     end: Callable[[], None]
@@ -61,48 +78,74 @@ class Finally(Generic[T]):
 
 
 class Attempt:
-    """``why`` is set when the engine has interrupted it; what the function returns after that is no result.
-    ``retries``: those of the task, and by default of its steps."""
+    """Runs a task's function once. ``retries`` are those of the task, and the default for its steps."""
 
     def __init__(self, own: Ownership, timeout: float | None, stalled: float | None, *, retries: int) -> None:
-        self.own, self.journal, self.add, self.retries = own, own.journal, own.add, retries
-        self.names, self.errors, self.activity = Names(), Errors(), Activity()
-        self.reuse, self.forgotten = NameReuse(self.names), ForgottenCalls()
-        self.is_replaying = bool(self.status.outcomes) or self.status.checkpoint is not None  # until new work begins
+        status = own.journal.status
+        self.own = own
+        self.journal = own.journal
+        self.add = own.add
+        self.retries = retries
+        self._loop = asyncio.get_running_loop()
+        began = self._loop.time()
+
+        # The function.
+        self.is_plain = False  # it runs in a thread
+        self.is_closed = False  # it has ended, or its time after an interruption is over
         self.limits = TimeLimits(timeout, stalled, self._on_timeout if timeout or stalled else None)
-        self.why: Interruption | None = None
-        overdue = self.status.overdue
-        self.too_long = None if overdue is None else TookTooLong(overdue.error)
-        self.running_step = "" if overdue is None else overdue.step  # when it took too long
+        self._is_last = status.tries >= retries  # no attempt follows if this one takes too long
+        self._context = copy_context()
+        self._main: asyncio.Task[Any] | None = None
+        self._over: asyncio.Future[None] = self._loop.create_future()
+        self._end_timer: asyncio.TimerHandle | None = None  # limits a clean-up, a replay, or the wait for a ``once``
+
+        # Its operations.
+        self.names = Names()
+        self.errors = Errors()
+        self.activity = Activity()
+        self.reuse = NameReuse(self.names)
+        self.forgotten = ForgottenCalls()
+        self.backoffs = 0  # steps that pause before their next try, or as a ``once`` until there is a majority
+        self._branches: dict[Operation, asyncio.Task[Any]] = {}  # the open operations, each with its caller
+        self._cancel_write: asyncio.Future[int] | None = None  # the write of the last ``Cancelled``
+
+        # The order of their outcomes.
+        self._turnstile = self._new_turnstile()
+        self._inner_turnstile: Turnstile | None = None  # for operations inside steps
+        self._tickets: dict[Operation, Ticket] = {}
+        self._order = CallOrder(self.journal, self.add, object(), began)
+
+        # The state of the task, as this attempt last wrote it.
+        self._is_busy = False
+        self._is_backing_off = False
+        self._is_paused = False
+        self._update_timer: asyncio.TimerHandle | None = None
+
+        # How it has ended, for ``Run`` to judge.
+        self.why: Interruption | None = None  # once it is interrupted, what the function returns is no result
         self.error: Exception | None = None  # what the function raised
+        self.too_long: TookTooLong | None = None
+        self.running_step = ""  # the step that ran when it took too long
         self.unfit = ""  # why the code here cannot continue the task
         self.left_out: list[str] = []  # steps that were refused after a cancel
         self.cut_short = ""  # the last call of the clean-up that the function has cancelled
-        self.unsure = {*self.status.begun} - self.status.outcomes.keys()  # each ``once`` without an outcome
-        self.backoffs = 0  # steps that pause before their next try, or as a ``once`` until there is a majority
-        self.is_closed = False
-        self._loop = asyncio.get_running_loop()
-        self._began = self._loop.time()
-        self._is_last = self.status.tries >= retries  # no attempt follows if this one takes too long
-        self._turnstile = Turnstile(each.position for each in self.status.outcomes.values())
-        self._inner: Turnstile | None = None  # for operations inside steps
-        self._tickets: dict[Operation, Ticket] = {}
-        self._order = CallOrder(self.journal, self.add, object(), self._began)
-        self.unreached = self.status.frontier  # "" once the function has called it again
-        self.is_out_of_time = False  # its clean-up was cut short
+        self.is_out_of_time = False  # the function did not end in its time after an interruption
+        self.unsure = status.begun - status.outcomes.keys()  # each ``once`` that has begun and has no outcome
+
+        # Replay.
+        self.is_replaying = bool(status.outcomes) or status.checkpoint is not None  # until new work begins
+        self.unreached = status.frontier  # the last recorded operation; "" once the function has called it again
         self.is_standing = False  # a branch of a replay for the clean-up has come to new work
         self._must_replay = False  # see ``_replay_soon``
-        self._context = copy_context()
-        self._main: asyncio.Task[Any] | None = None
-        self.is_plain = False  # its function runs in a thread
-        self._branches: dict[Operation, asyncio.Task[Any]] = {}  # of the open operations
-        self._over: asyncio.Future[None] = self._loop.create_future()
-        self._timer: asyncio.TimerHandle | None = None  # ends the time after an interruption, or a replay
-        self._updating: asyncio.TimerHandle | None = None
-        self._is_busy = self._is_backing_off = self._is_paused = False  # as last written
-        self._cancelled: asyncio.Future[int] | None = None  # the write of the last ``Cancelled``
-        self._ending: Interruption = "canceled" if overdue is None else "timeout"
-        self._canceled_at = self._began if overdue or self.status.request.do == "cancel" else None  # it only replays
+        self._canceled_at: float | None = None  # from this loop time on, it only replays and cleans up
+        self._after_replay: Interruption = "canceled"
+        if status.overdue is not None:
+            self.too_long = TookTooLong(status.overdue.error)
+            self.running_step = status.overdue.step
+            self._after_replay = "timeout"
+            self._canceled_at = began
+        elif status.request.do == "cancel":
+            self._canceled_at = began
 
     @property
     def status(self) -> Status:
@@ -111,34 +154,41 @@ class Attempt:
     # -- the function ------------------------------------------------------------------------------------------------
 
     async def run(self, function: Callable[..., Any], named: Mapping[str, Any]) -> asyncio.Task[Any]:
-        """Call the function, and return when it and its operations have ended, or their time is over. The task that is
-        returned has its outcome, unless ``why`` or ``error`` is set."""
+        """Call the function, and return when it and its operations have ended, or their time is over.
+
+        The asyncio task that is returned has the function's result, unless ``why`` or ``error`` is set.
+        """
         self.is_plain = not threads.is_async(function)
-        main = self._main = start_later(self._call(function, named), "attempt of a task", context=self._context)
+        main = start_later(self._call(function, named), "attempt of a task", context=self._context)
+        self._main = main
         main.add_done_callback(self._end)
         self.limits.resume()
-        self._replay_on()
+        self._extend_replay()
         try:
             await self._over
+            # A result must not count if the function may have reached it only because a pause used up its timeout.
             if self._was_held_up(None):
                 self._replay_soon()
             if self._must_replay:
                 await self.own.wait(lambda: self.why is not None)
-            while self._is_cleaning():  # in other branches, as under ``gather``
+            # ``gather`` raises as soon as one branch does, so the function can end while others still clean up.
+            while self._is_cleaning():
                 await self.own.wait(lambda: not self._is_cleaning())
             self._close()
             if self._branches:
                 await self._end_branches()
         finally:
             self._close()
-            for each in (main, *self._branches.values()):
-                each.cancel()
+            for task in (main, *self._branches.values()):
+                task.cancel()
             if not main.done():
+                # A function that ignores its cancel still computes, so it counts towards ``max_concurrency``.
                 self.own.hold_slot("", main)
         return main
 
     async def _call(self, function: Callable[..., Any], named: Mapping[str, Any]) -> Any:
         STEP.set(None)
+        # Asyncio tasks that the function starts inherit this variable. They must not keep the attempt in memory.
         HOLDER.set(weakref.ref(self))
         if self._is_held(None):
             with self.operation("", is_cleanup=False) as operation:
@@ -152,35 +202,42 @@ class Attempt:
     async def call(
         self, name: str, function: Callable[..., Any], arguments: Sequence[Any], named: Mapping[str, Any]
     ) -> Any:
-        """Call a function of the user. If it runs in a thread that outlives this call, that keeps a slot."""
-        started: list[asyncio.Future[None]] = []
+        """Call the function of the step ``name``, or that of the task if ``name`` is empty."""
+        thread_ends: list[asyncio.Future[None]] = []
+        on_awaitable = None if name else self._on_awaitable
         try:
-            return await threads.call(function, arguments, named, started.append, None if name else self._on_awaitable)
+            return await threads.call(function, arguments, named, thread_ends.append, on_awaitable)
         finally:
-            if started and not started[0].done():
-                self.own.hold_slot(name, started[0])
+            if thread_ends and not thread_ends[0].done():
+                # A cancel does not stop a thread, so it counts towards ``max_concurrency`` until it returns.
+                self.own.hold_slot(name, thread_ends[0])
 
     def _on_awaitable(self) -> None:
+        """Note that the function is async after all, as under a plain decorator."""
         self.is_plain = False
 
     def _end(self, main: asyncio.Task[Any] | None = None) -> None:
         if main is not None and not main.cancelled():
-            main.exception()  # it may come too late to be looked at
+            # If the attempt is over already, nothing else retrieves the exception, and asyncio would log that.
+            main.exception()
         if not self._over.done():
             self._over.set_result(None)
 
     def _is_cleaning(self) -> bool:
-        has_time = self.why in ("canceled", "timeout") and not self.is_out_of_time
-        return has_time and any(each.is_cleanup and each.name for each in self._branches)
+        has_time = self.why in WITH_CLEANUP and not self.is_out_of_time
+        return has_time and any(operation.is_cleanup and operation.name for operation in self._branches)
 
     def _lacks_majority_to_clean_up(self) -> bool:
-        return any(each.is_cleanup and each.waits for each in self._branches) and self.journal.lacks_majority()
+        is_waiting = any(operation.is_cleanup and operation.waits for operation in self._branches)
+        return is_waiting and self.journal.lacks_majority()
 
     def _on_time_over(self, was_cut_off: bool = False) -> None:
-        """A clean-up that waits for a majority gets its time again afterwards: without one the task cannot end."""
-        is_cut_off = self.why in ("canceled", "timeout") and self._lacks_majority_to_clean_up()
+        """Stop waiting for an interrupted function, unless its clean-up was waiting for a majority."""
+        is_cut_off = self.why in WITH_CLEANUP and self._lacks_majority_to_clean_up()
         if is_cut_off or was_cut_off:
-            self._timer = self._loop.call_later(CLEANUP_S, self._on_time_over, is_cut_off)
+            # Without a majority the task cannot end, so giving up would only lose the clean-up. It gets one whole
+            # period after the majority has returned.
+            self._end_timer = self._loop.call_later(CLEANUP_S, self._on_time_over, is_cut_off)
         else:
             self.is_out_of_time = True
             self.own.notify()
@@ -189,170 +246,251 @@ class Attempt:
     def _close(self) -> None:
         self.is_closed = True
         self.limits.pause()
-        for timer in (self._timer, self._updating):
+        for timer in (self._end_timer, self._update_timer):
             if timer is not None:
                 timer.cancel()
 
     async def _end_branches(self) -> None:
-        """Cancel the operations that are still open. A ``once`` may finish first: cut short, it would be uncertain."""
-        onces = {task for operation, task in self._branches.items() if operation.is_in_once and self.why is None}
+        """Cancel the operations that are still open after the function has ended."""
+        # A ``once`` that is cut short is uncertain, so it gets time to finish.
+        spared = {task for operation, task in self._branches.items() if operation.is_in_once and self.why is None}
+        # Nested operations share a branch, which is cancelled once. Unlike a set, a dict has a reproducible order.
         for task in dict.fromkeys(self._branches.values()):
-            if task not in onces:
+            if task not in spared:
                 task.cancel()
-        await self.own.wait(lambda: not self._has_once(), CLEANUP_S if onces else 0.0)
+        await self.own.wait(lambda: not self._has_once(), CLEANUP_S if spared else 0.0)
         for task in dict.fromkeys(self._branches.values()):
-            if task in onces:
+            if task in spared:
                 task.cancel()
         await self.own.wait(lambda: not self._branches, UNWIND_S)
 
+    def _has_once(self) -> bool:
+        return any(operation.is_once for operation in self._branches)
+
     def has_once_below(self, step: Operation) -> bool:
-        """Whether a ``once`` is running that ``step`` has called."""
-        return any(each.is_once and each.is_below(step) for each in self._branches)
+        """Return whether a ``once`` is running that ``step`` has called."""
+        return any(operation.is_once and operation.is_below(step) for operation in self._branches)
 
     async def end_calls(self, step: Operation, error: Exception) -> None:
-        """Before ``step`` is tried again: let a ``once`` of its last try finish, cancel its other calls, and forget the
-        cancellations that ended the try."""
+        """End the calls that a failed try of ``step`` has left open, so that the next try does not run beside them.
 
-        def inner() -> list[Operation]:
-            return [each for each in self._branches if each.is_below(step)]
+        A ``once`` among them finishes first.
+        """
 
-        while step.children and inner():
+        def open_calls() -> list[Operation]:
+            return [operation for operation in self._branches if operation.is_below(step)]
+
+        while step.children and open_calls():
             await self.own.wait(lambda: not self.has_once_below(step))
-            if not self.has_once_below(step):
-                for each in inner():
-                    each.is_abandoned = True
-                for task in dict.fromkeys(self._branches[each] for each in inner()):
-                    task.cancel()
-                await self.own.wait(lambda: not inner(), UNWIND_S)
+            # Another ``once`` may have begun before this branch woke up.
+            if self.has_once_below(step):
+                continue
+            abandoned = open_calls()
+            for operation in abandoned:
+                operation.is_abandoned = True
+            for task in dict.fromkeys(self._branches[operation] for operation in abandoned):
+                task.cancel()
+            await self.own.wait(lambda: not open_calls(), UNWIND_S)
+        # If the cancels that ended the try stayed on record, the next try would wait for them instead of running.
         for name in self.errors.last_cancels(step, error):
             await self.write(step, Cleared(name, "cancel"))
 
     # -- interruptions -----------------------------------------------------------------------------------------------
 
     def interrupt(self, why: Interruption) -> None:
-        """Raise ``CancelledError`` in the function."""
-        if self.is_closed or self._main is None or (self.why is not None and why in ("canceled", "timeout")):
+        """Raise ``CancelledError`` in the function, and limit the time that it has left."""
+        if self.is_closed or self._main is None:
             return
-        self.why = why  # also during a clean-up, which the next owner then continues
-        if self._timer is not None:
-            self._timer.cancel()
+        # A second cancel would end the clean-up. Only a change of owner may do that, since the next one continues it.
+        if self.why is not None and why in WITH_CLEANUP:
+            return
+        self.why = why
+        if self._end_timer is not None:
+            self._end_timer.cancel()
         self.limits.pause()
-        seconds = CLEANUP_S if why in ("canceled", "timeout") else UNWIND_S
-        for order in (self._order, *(each.order for each in self._branches if each.order)):
+        # The function now leaves its recorded path, so an outcome would wait in vain for the calls on that path.
+        for order in self._open_orders():
             order.release_all()
-        if self.is_plain:  # a thread can be interrupted only in its calls of the context
-            seconds = seconds if self._branches or why == "canceled" else 0.0
+        seconds = CLEANUP_S if why in WITH_CLEANUP else UNWIND_S
+        if self.is_plain:
+            # A thread can be interrupted only in its calls of the context. If it is in none, only a canceled task
+            # waits for the next one.
+            if not self._branches and why != "canceled":
+                seconds = 0.0
             for operation, task in self._branches.items():
                 if operation.parent is None:
                     task.cancel()
         else:
+            # The function itself may be the caller, and its context cannot be entered while it runs.
             self._loop.call_soon(self._cancel_main)
-        self._timer = self._loop.call_later(seconds, self._on_time_over)
+        self._end_timer = self._loop.call_later(seconds, self._on_time_over)
         self.own.notify()
 
-    def _has_once(self) -> bool:
-        return any(each.is_once for each in self._branches)
+    def _cancel_main(self) -> None:
+        assert self._main is not None
+        # A branch copies the context when it begins, so only branches that begin from now on see this.
+        self._context.run(BEGAN_AFTER.set, self)
+        self._main.cancel()
+
+    def _on_timeout(self, error: TookTooLong) -> None:
+        if self.why is not None:
+            return
+        self.too_long = error
+        self.running_step = self._newest_running_step()
+        if self._is_last and self.status.overdue is None:
+            # The clean-up may undo the work, so a later owner must not continue the task as if it still had time.
+            self.add(Overdue(str(error), self.running_step[:STEP_CHARS_MAX]))
+        self.interrupt("timeout")
+
+    def _newest_running_step(self) -> str:
+        for operation in reversed(self._branches):
+            if not operation.waits and not operation.name.startswith(TIMER):
+                return operation.name
+        return ""
+
+    async def stop_here(self, why: Interruption) -> None:
+        """Interrupt the attempt from one of its operations. This never returns: it waits until it is cancelled."""
+        self.interrupt(why)
+        await self._loop.create_future()
+
+    # -- a replay after the engine has used up a timeout -------------------------------------------------------------
+    #
+    # Timers of asyncio keep running while a pause or a stop holds a call back. If one fires, the function takes its
+    # path for a timeout although the call was not late. So the attempt ends, and a replay starts the timer anew.
+
+    def _was_held_up(self, step: Operation | None) -> bool:
+        """Return whether a timer may have woken the function of ``step`` while one of its calls is held back.
+
+        ``asyncio.wait`` cancels nothing at its timeout. The only sign is that the function continues although it has
+        not just seen an outcome.
+        """
+        order = self._order if step is None else step.inner_order
+        if order is None or not self._is_held(None):
+            return False
+        if order.since_outcome_ms() < SAME_MS:
+            return False
+        return any(operation.was_paused and operation.order is order for operation in self._branches)
 
     def _replay_soon(self) -> None:
-        """End the attempt as soon as no ``once`` runs. The function may be on a path that a replay does not take, so
-        its calls and cancels stand still until then, and are not recorded."""
+        """End the attempt as soon as no ``once`` runs, which would become uncertain.
+
+        The function may be on a path that a replay does not take. So its calls and cancels block until then, and are
+        not recorded.
+        """
         if not self._has_once():
             self.interrupt("moved")
         elif not self._must_replay:
             self._must_replay = True
-            self._timer = self._timer or self._loop.call_later(ONCE_S, self.interrupt, "moved")
+            if self._end_timer is None:
+                self._end_timer = self._loop.call_later(ONCE_S, self.interrupt, "moved")
 
-    async def _stand_still(self, operation: Operation) -> None:
-        """Return when the end of the attempt has cancelled ``operation``."""
+    async def _block_until_end(self, operation: Operation) -> None:
+        """Return when the end of the attempt has cancelled ``operation``. Cancels by the function are ignored."""
         while self.why is None and not self.is_closed:
             with self.waiting(operation), suppress(asyncio.CancelledError):
                 await self._loop.create_future()
 
     async def admit(self, *, is_named: bool) -> None:
-        """The function makes a call. If it has to be replayed first, this raises ``CancelledError``."""
+        """Let the function make a call. Raises ``CancelledError`` if it has to be replayed first."""
+        if self.why is not None:
+            return
         step = STEP.get()
-        if self.why is not None or (step is not None and step.is_in_once):
+        # The replay waits for a running ``once``, so blocking its calls would be a deadlock.
+        if step is not None and step.is_in_once:
             return
         if self._must_replay or (is_named and self._was_held_up(step)):
             self._replay_soon()
             with self.operation("", is_cleanup=False) as operation:
-                await self._stand_still(operation)
+                await self._block_until_end(operation)
             raise asyncio.CancelledError("the attempt has ended")
 
-    def _cancel_main(self) -> None:
-        assert self._main is not None
-        self._context.run(BEGAN_AFTER.set, self)
-        self._main.cancel()
-
-    def _on_timeout(self, error: TookTooLong) -> None:
-        if self.why is None:
-            self.too_long = error
-            running = (each.name for each in reversed(self._branches) if not each.waits and each.name[:1] != TIMER)
-            self.running_step = next(running, "")
-            if self._is_last and self.status.overdue is None:
-                self.add(Overdue(str(error), self.running_step[:STEP_CHARS_MAX]))  # its clean-up may have effects
-            self.interrupt("timeout")
-
-    async def stop_here(self, why: Interruption) -> None:
-        """Interrupt the attempt from one of its operations, which does not return."""
-        self.interrupt(why)
-        await self._loop.create_future()
+    # -- a replay for the clean-up -----------------------------------------------------------------------------------
 
     @property
     def is_catching_up(self) -> bool:
         """Whether the task is canceled or overdue, and the function has not yet come back to where it stood."""
         return self._canceled_at is not None and self.why is None and bool(self.unreached)
 
-    def _replay_on(self) -> None:
-        """A canceled or overdue task is replayed up to where it stood, for its ``finally`` blocks."""
-        if self._canceled_at is not None and self.why is None:
-            if self._timer is not None:
-                self._timer.cancel()
-            seconds = self._canceled_at + CATCH_UP_S - self._loop.time() if self.unreached else REPLAY_S
-            self._timer = self._loop.call_later(STANDING_S if self.is_standing else seconds, self._end_replay)
+    def _extend_replay(self) -> None:
+        """Restart the timer that ends a replay for the clean-up, if this is one.
+
+        It takes a timer, since the function may have stood in code of its own, which the journal does not show.
+        """
+        if self._canceled_at is None or self.why is not None:
+            return
+        if self._end_timer is not None:
+            self._end_timer.cancel()
+        if self.is_standing:
+            seconds = STANDING_S
+        elif self.unreached:
+            seconds = self._canceled_at + CATCH_UP_S - self._loop.time()
+        else:
+            seconds = REPLAY_S
+        self._end_timer = self._loop.call_later(seconds, self._end_replay)
 
     def _end_replay(self) -> None:
         assert self._canceled_at is not None
-        replayed = (each for each in self._branches if not self._is_withheld(each))
-        is_replaying = any(each.name in self.status.outcomes or each.is_held_back for each in replayed)
-        if self.is_standing and is_replaying and self._loop.time() < self._canceled_at + CATCH_UP_S:
-            self._replay_on()
+        is_replaying = any(
+            operation.name in self.status.outcomes or operation.is_held_back
+            for operation in self._branches
+            if not self._is_withheld(operation)
+        )
+        has_time = self._loop.time() < self._canceled_at + CATCH_UP_S
+        if self.is_standing and is_replaying and has_time:
+            # One branch has arrived, but another may not have entered its ``try`` yet.
+            self._extend_replay()
         else:
-            self.interrupt(self._ending)
+            self.interrupt(self._after_replay)
 
     def _is_withheld(self, operation: Operation) -> bool:
-        """Whether a replay for the clean-up stands before this outcome, as the function did. Else it could leave a
-        ``try``, and the cancel would end its ``finally`` block."""
+        """Return whether the replay must stop before this outcome, which the function never saw.
+
+        With the outcome it could leave a ``try``, and the cancel would then end its ``finally`` block.
+        """
         return self.why is None and self.status.is_withheld(operation.name)
 
+    # -- the state of the task ---------------------------------------------------------------------------------------
+
     def update(self) -> None:
-        """Something has changed: a request came, the node wants to stop, or operations began or ceased to wait."""
+        """React to a change: a request came, the node wants to stop, or an operation began or ceased to wait."""
         if self.is_closed:
             return
         if self.status.request.do == "cancel" and self._canceled_at is None:
             self._canceled_at = self._loop.time()
             if self.unreached:
-                self._replay_on()
+                # A cancel now would miss the ``finally`` blocks of each ``try`` that the replay has yet to enter.
+                self._extend_replay()
             else:
                 self.interrupt("canceled")
         may_change = self.activity.waiting or self._is_busy or self._is_backing_off or self.own.must_stop
-        if self._updating is None and (may_change or self._must_replay):
-            self._updating = self._loop.call_later(SUSPEND_S, self._update)
+        if self._update_timer is None and (may_change or self._must_replay):
+            # Between two steps nothing computes for a moment. That should neither cost the slot nor write entries.
+            self._update_timer = self._loop.call_later(SUSPEND_S, self._update)
 
     def _update(self) -> None:
-        self._updating, own, status = None, self.own, self.status
+        self._update_timer = None
+        own = self.own
         is_suspended = self.activity.is_suspended
         must_end = own.must_stop or self._must_replay or (own.is_leaving and is_suspended)
+        # A move would make a running ``once`` uncertain. Its end leads here again.
         if self.why is None and must_end and not self._has_once():
             self.interrupt("moved")
             return
         if is_suspended and own.has_slot:
+            # Tasks that wait could otherwise hold all slots, also those that their own children need.
             own.give_slot()
             self.limits.pause()
-        if (is_busy := bool(status.waits) and not is_suspended) != self._is_busy:
+        self._record_state(is_suspended)
+
+    def _record_state(self, is_suspended: bool) -> None:
+        status = self.status
+        # If this node dies, these two entries show whether the task was computing, and so may have been the cause.
+        is_busy = bool(status.waits) and not is_suspended
+        if is_busy != self._is_busy:
             self._is_busy = is_busy
             self.add(Busy(is_busy))
-        if (is_backing_off := self.backoffs > 0 and is_suspended) != self._is_backing_off:
+        is_backing_off = self.backoffs > 0 and is_suspended
+        if is_backing_off != self._is_backing_off:
             self._is_backing_off = is_backing_off
             self.add(BackingOff(is_backing_off))
         if status.request.do == "pause" and is_suspended and not self._is_paused and self.why is None:
@@ -365,22 +503,29 @@ class Attempt:
             self._is_paused = False
             self.add(StateChanged(self.status.waiting_state, self.status.request.by))
 
-    # -- operations --------------------------------------------------------------------------------------------------
+    # -- beginning and ending operations -----------------------------------------------------------------------------
 
     def is_cleanup(self, handled: BaseException | None) -> bool:
-        """Whether a call after an interruption belongs to the clean-up. ``handled``: the exception that the caller is
-        handling."""
-        while handled is not None and not isinstance(handled, asyncio.CancelledError):
+        """Return whether a call after an interruption belongs to the clean-up.
+
+        ``handled`` is the exception that the caller is handling. A function that has swallowed its cancel handles
+        none, and must not continue its work.
+        """
+        while handled is not None:
+            if isinstance(handled, asyncio.CancelledError):
+                return True
             handled = handled.__context__
-        if handled is not None or ((step := STEP.get()) is not None and step.is_cleanup):
+        step = STEP.get()
+        if step is not None and step.is_cleanup:
             return True
+        # A branch that a ``finally`` block starts, as with ``gather``, handles no exception itself.
         is_new_branch = BEGAN_AFTER.get() is self and asyncio._get_running_loop() is not None
         return is_new_branch and asyncio.current_task() is not self._main
 
     def operation(self, name: str, *, is_cleanup: bool) -> AbstractContextManager[Operation]:
-        """Begin one call of the context, which ends with the block. Raises ``CancelledError`` if the attempt takes no
-        more."""
-        operation, task = Operation(name, STEP.get(), is_cleanup), asyncio.current_task()
+        """Begin an operation, which ends with the block. Raises ``CancelledError`` if the attempt takes no more."""
+        operation = Operation(name, STEP.get(), is_cleanup)
+        task = asyncio.current_task()
         assert task is not None
         self._check(operation)
         self.errors.begin(operation)
@@ -388,32 +533,28 @@ class Attempt:
         self.activity.change(operation, is_open=True)
         if name == self.unreached:
             self.unreached = ""
-        self._replay_on()
+        self._extend_replay()
+        # A replay waits for the function's timers. Those that the engine starts in this call must not count as such.
         scope = SCOPE.set(None)
         if name:
             operation.order = self._order_in(operation.parent)
+            # A replay makes the calls of a clean-up only after its own interruption, so it must not wait for them.
             operation.order.begin(operation, is_recorded=self.why is None)
         return Finally(operation, lambda: self._end_operation(operation, scope))
 
     def _end_operation(self, operation: Operation, scope: Token[object]) -> None:
         if operation.order is not None:
             operation.order.end(operation)
-        self._leave_line(operation)
+        self._leave_turnstile(operation)
         del self._branches[operation]
         self.activity.change(operation, is_open=False)
         self.update()
+        # ``notify`` tests every waiter, and only in these cases can one be waiting for the end of an operation.
         if self.is_closed or operation.parent is not None or self.why is not None:
             self.own.notify()
-        with suppress(ValueError):  # the garbage collector closes it, in another context
+        # The garbage collector may close the coroutine, in a context to which the token does not belong.
+        with suppress(ValueError):
             SCOPE.reset(scope)
-
-    def _was_held_up(self, step: Operation | None) -> bool:
-        """Whether the function of ``step`` goes on, after a time, while a pause or a stop holds one of its calls back.
-        That may have used up the time of an ``asyncio.wait``. A replay gives the function all of it again."""
-        order = self._order if step is None else step.inner_order
-        if order is None or not self._is_held(None):
-            return False
-        return order.times_ms()[0] >= SAME_MS and any(it.was_paused and it.order is order for it in self._branches)
 
     def _order_in(self, step: Operation | None) -> CallOrder:
         if step is None:
@@ -424,33 +565,46 @@ class Attempt:
                 step.inner_order.release_all()
         return step.inner_order
 
+    def _open_orders(self) -> list[CallOrder]:
+        """Return the call order of the task's function, and that of each step with an open call."""
+        orders = [operation.order for operation in self._branches if operation.order is not None]
+        return list(dict.fromkeys([self._order, *orders]))
+
     async def check(self, operation: Operation) -> None:
-        """Raises ``CancelledError`` unless ``operation`` may begin."""
+        """Raise ``CancelledError`` unless ``operation`` may begin."""
         if self.why is not None:
             await self._let_cancel_arrive(operation)
         self._check(operation)
 
     async def _let_cancel_arrive(self, operation: Operation) -> None:
-        """The cancel of an interruption may be on its way to this branch. It has to arrive in ``operation``, since it
-        would end the ``finally`` block that a refusal or an outcome begins."""
+        """Give the cancel of an interruption time to reach this branch while it is still in ``operation``.
+
+        A refusal or an outcome may lead the branch into a ``finally`` block, which a later cancel would end.
+        """
         if not self.is_closed and not operation.is_cleanup:
             for _ in range(CANCEL_TURNS):
                 await asyncio.sleep(0)
 
     def _check(self, operation: Operation) -> None:
+        # The thread of a plain step outlives its timeout, and must not begin new work.
         if operation.is_in_ended_try:
             raise asyncio.CancelledError("the step that makes this call was cut short")
+        # A ``once`` gets time to finish after the function has returned, and may need further calls for that.
         if self.why is None and (not self.is_closed or operation.is_in_once):
             return
-        is_ending = self.why == "canceled" or (self.why == "timeout" and self._is_last)  # else the next attempt goes on
-        if self.is_closed or not operation.is_cleanup or not is_ending:
-            if operation.name and self.why == "canceled" and (operation.is_cleanup or self.is_closed):
-                self.left_out.append(operation.name)
-            raise asyncio.CancelledError(f"the attempt has ended: {self.why or 'its function returned'}")
+        # If another attempt or owner continues the task, a clean-up would undo work that its replay takes for done.
+        is_task_ending = self.why == "canceled" or (self.why == "timeout" and self._is_last)
+        if is_task_ending and operation.is_cleanup and not self.is_closed:
+            return
+        if self.why == "canceled" and self.is_closed and operation.name:
+            self.left_out.append(operation.name)
+        raise asyncio.CancelledError(f"the attempt has ended: {self.why or 'its function returned'}")
+
+    # -- waiting, and the slot ---------------------------------------------------------------------------------------
 
     @contextmanager
     def waiting(self, operation: Operation) -> Iterator[None]:
-        """In this block ``operation`` needs no slot, and its time does not count."""
+        """Mark a block in which ``operation`` needs no slot, and its time does not count."""
         self.activity.change(operation, waits=1)
         self.update()
         try:
@@ -460,12 +614,12 @@ class Attempt:
             self.update()
 
     async def wait(self, operation: Operation, holds: Callable[[], object], seconds: float | None = None) -> bool:
-        """Wait until ``holds``, at most ``seconds``; whether it does."""
+        """Wait at most ``seconds`` until the condition ``holds``, and return whether it does."""
         with self.waiting(operation):
             return await self.own.wait(holds, seconds)
 
     async def without_slot(self, work: Coroutine[Any, Any, T]) -> T:
-        """The function waits for ``work``, which is no call of its context and is not recorded."""
+        """Let the function wait without a slot for ``work``, which is no call of its context and is not recorded."""
         if self.is_closed or asyncio._get_running_loop() is not self._loop:
             return await work
         try:
@@ -474,21 +628,23 @@ class Attempt:
                     with self.waiting(operation):
                         value = await work
                 except (Exception, asyncio.CancelledError):
+                    # This is no ``finally``, since a coroutine must not wait after ``GeneratorExit``.
                     await self.resume(operation)
                     raise
                 await self.resume(operation)
                 return value
         finally:
+            # If the operation was refused, Python would warn that ``work`` was never awaited.
             work.close()
 
     @contextmanager
     def _unrecorded(self) -> Iterator[Operation]:
-        """A thread cannot be cancelled, so its wait is a branch, which ends with the attempt. A coroutine is left
-        alone, since it may be meant to outlive the task."""
         if threads.waiting_thread() is not None:
+            # A thread cannot be cancelled, so its wait becomes a branch, which ends with the attempt.
             with self.operation("", is_cleanup=True) as operation:
                 yield operation
             return
+        # A coroutine does not become a branch, since it may be meant to outlive the task.
         operation = Operation("", STEP.get())
         self.activity.change(operation, is_open=True)
         try:
@@ -498,8 +654,9 @@ class Attempt:
             self.update()
 
     async def resume(self, operation: Operation) -> None:
-        """Return with a slot."""
+        """Return when the task has a slot, or the attempt is closed."""
         while not self.own.has_slot and not self.is_closed:
+            # The time for a clean-up would run out in the queue, so it takes a slot beyond the limit.
             self.own.request_slot(force=self.why is not None)
             with self.waiting(operation):
                 await self.own.wait_for_slot(lambda: self.is_closed)
@@ -507,21 +664,29 @@ class Attempt:
             self.limits.resume()
 
     def _is_held(self, operation: Operation | None) -> bool:
-        """Whether new work must wait, since the task is paused or about to move."""
+        """Return whether new work must wait, since the task is paused or about to move."""
+        # A clean-up has little time, and a move waits for a running ``once``. So neither is held.
         if self.why is not None or (operation is not None and operation.is_in_once):
             return False
         return self.status.request.do == "pause" or self.own.is_leaving
 
+    def _is_held_by_pause(self, operation: Operation) -> bool:
+        return self.status.request.do == "pause" and self._is_held(operation)
+
     async def safe_point(self, operation: Operation) -> None:
-        """Return when new work may begin."""
+        """Return when new work may begin. Raises ``CancelledError`` if the attempt ends first."""
         if self._canceled_at is not None and self.why is None:
+            # A replay for the clean-up must do no new work. The branch stays here until it is interrupted.
             self.is_standing = True
-            self._replay_on()
+            self._extend_replay()
             await self._loop.create_future()
-        if self._cancelled is not None and not self._cancelled.done():  # this branch may follow from it
-            await self.written(operation, self._cancelled)
+        if self._cancel_write is not None and not self._cancel_write.done():
+            # This work may follow from that cancel. If a crash lost the entry, a replay would take the other path too.
+            await self.written(operation, self._cancel_write)
+        # A pause can come during the wait for a slot, and the slot is given back during a pause.
         while self._is_held(operation) or not self.own.has_slot:
-            operation.was_paused |= self._is_held(operation)
+            if self._is_held(operation):
+                operation.was_paused = True
             await self.wait(operation, lambda: not self._is_held(operation))
             await self.resume(operation)
             await self.check(operation)
@@ -529,69 +694,96 @@ class Attempt:
         await self.check(operation)
         self.errors.unused_cancels.clear()
 
+    # -- the journal -------------------------------------------------------------------------------------------------
+
     async def write(
         self, operation: Operation, entry: AnyEntry | None, *, decision: bool = False, patient: bool = False
     ) -> int:
         """Write an entry, and return its number of copies. See ``Journal.write``."""
         self.own.flush_reports()
-        copies = await self.written(operation, self.journal.write(entry, decision=decision, patient=patient))
+        write = self.journal.write(entry, decision=decision, patient=patient)
+        copies = await self.written(operation, write)
         self.limits.heartbeat()
         return copies
 
     async def written(self, operation: Operation, write: asyncio.Future[T]) -> T:
-        """The result of a write, which goes on if this is cancelled."""
+        """Return the result of a write. The write continues if this is cancelled."""
         if not write.done():
             await asyncio.wait((write,), timeout=SLOW_WRITE_S)
         if not write.done():
+            # Unreachable keepers should neither block a slot nor use up the task's timeout.
             with self.waiting(operation):
                 await asyncio.wait((write,))
         return write.result()
 
     async def load(self, operation: Operation, stored: Raw) -> bytes:
-        """A recorded value. Raises ``Fatal`` for an imported one whose blob is gone."""
+        """Return a recorded value. Raises ``Fatal`` for an imported one whose blob has expired."""
         if large_of(stored) is None:
             return bytes(stored)
         with self.waiting(operation):
             return await self.own.load(stored)
 
+    def on_checkpoint(self) -> None:
+        """Note that a new checkpoint is recorded."""
+        for order in self._open_orders():
+            order.pace.checkpoint()
+
+    # -- outcomes ----------------------------------------------------------------------------------------------------
+
     async def outcome(
         self, operation: Operation, perform: Callable[[], Awaitable[Outcome]], *, is_repeated: bool = False
     ) -> Outcome:
-        """The recorded outcome of ``operation``, or else the one that ``perform`` records. ``is_repeated``: it is
-        performed in any case."""
+        """Return the recorded outcome of ``operation``, or else the one that ``perform`` records.
+
+        With ``is_repeated`` it is performed even if it has an outcome.
+        """
         assert operation.order is not None
-        if (cancelled := self.status.cancelled.get(operation.name)) is not None:
+        cancelled = self.status.cancelled.get(operation.name)
+        if cancelled is not None:
+            # An earlier run cancelled this call, so any other outcome would change the path. The wait returns only if
+            # the function does not cancel it again.
             await self._hold_back(operation, operation.order.wait_for_cancel(cancelled))
             await self.write(operation, Cleared(operation.name, "cancel"))
-        self._leave_line(operation)  # an earlier outcome was refused
-        if is_new := is_repeated or operation.name not in self.status.outcomes:
+        # After a refused answer the operation still has that ticket, which would block all later outcomes.
+        self._leave_turnstile(operation)
+        is_new = is_repeated or operation.name not in self.status.outcomes
+        if is_new:
             await self.safe_point(operation)
-            self.is_replaying = False  # it has come to new work
-            self.unreached = self.unreached if operation.is_cleanup else ""
-        elif self._is_withheld(operation):
-            self.is_standing = True
-            self._replay_on()
-            await self.own.wait(lambda: self.why is not None)
-        outcome = await perform() if is_new else self.status.outcomes[operation.name]
-        self._tickets[operation] = self._line_of(operation).join(outcome.position)
-        if is_new and self.status.request.do == "pause" and self._is_held(operation):
+            self.is_replaying = False
+            # In a clean-up it stays, so that the task's error can report that the replay fell short.
+            if not operation.is_cleanup:
+                self.unreached = ""
+            outcome = await perform()
+        else:
+            if self._is_withheld(operation):
+                self.is_standing = True
+                self._extend_replay()
+                await self.own.wait(lambda: self.why is not None)
+            outcome = self.status.outcomes[operation.name]
+        self._tickets[operation] = self._turnstile_of(operation).join(outcome.position)
+        if is_new and self._is_held_by_pause(operation):
+            # With the outcome the function could enter a ``finally`` block, which a cancel in the pause would end.
             operation.was_paused = True
-            await self.wait(operation, lambda: self.status.request.do != "pause" or not self._is_held(operation))
+            await self.wait(operation, lambda: not self._is_held_by_pause(operation))
         return outcome
 
     async def deliver(self, operation: Operation, outcome: Outcome) -> None:
-        """Return when the function may see ``outcome``."""
+        """Return when the function may see ``outcome``.
+
+        It has to follow the same calls (``call_order``), timers (``pace``) and outcomes (``turnstile``) in every run.
+        """
         order = operation.order
         assert order is not None
         if order.holds(outcome.position):
             await self._hold_back(operation, order.wait(outcome.position))
         if order.pace.is_early(operation.name, self._loop.time()):
             await self._hold_back(operation, self._keep_pace(operation, order))
+        # The slot comes first, since branches that waited for it behind the turnstile could overtake each other.
         await self.resume(operation)
         self._unpause()
         branch = None if self.is_plain else asyncio.current_task()
         is_alone = operation.parent is None and order.has_one_call
-        await self._line_of(operation).enter(self._tickets[operation], branch, order.scope, is_alone=is_alone)
+        await self._turnstile_of(operation).enter(self._tickets[operation], branch, order.scope, is_alone=is_alone)
         if self.why is not None:
             await self._let_cancel_arrive(operation)
         order.saw(operation)
@@ -599,8 +791,10 @@ class Attempt:
 
     async def _keep_pace(self, operation: Operation, order: CallOrder) -> None:
         while True:
-            await self._line_of(operation).reach_front(self._tickets[operation])
-            if not (seconds := order.pace.wait_s(operation.name, self._loop.time())):
+            # The delay depends on the function's timers, which it may start or cancel after each earlier outcome.
+            await self._turnstile_of(operation).reach_front(self._tickets[operation])
+            seconds = order.pace.wait_s(operation.name, self._loop.time())
+            if not seconds:
                 return
             order.pacing += 1
             try:
@@ -608,66 +802,90 @@ class Attempt:
             finally:
                 order.pacing -= 1
 
-    def on_checkpoint(self) -> None:
-        """A new one is recorded."""
-        for order in dict.fromkeys((self._order, *(each.order for each in self._branches if each.order))):
-            order.pace.checkpoint()
-
     async def _hold_back(self, operation: Operation, wait: Awaitable[None]) -> None:
-        operation.is_held_back = True  # it stays so if this is cancelled
+        operation.is_held_back = True
         with self.waiting(operation):
             await wait
+        # This is no ``finally``: after a cancel, ``_on_own_cancel`` needs to know that the call was held back.
         operation.is_held_back = False
 
-    def _line_of(self, operation: Operation) -> Turnstile:
+    def _new_turnstile(self) -> Turnstile:
+        return Turnstile(outcome.position for outcome in self.status.outcomes.values())
+
+    def _turnstile_of(self, operation: Operation) -> Turnstile:
         if operation.parent is None:
             return self._turnstile
-        if self._inner is None:
-            self._inner = Turnstile(each.position for each in self.status.outcomes.values())
-        return self._inner
+        if self._inner_turnstile is None:
+            self._inner_turnstile = self._new_turnstile()
+        return self._inner_turnstile
 
-    def _leave_line(self, operation: Operation) -> None:
-        if (ticket := self._tickets.pop(operation, None)) is not None:
-            self._line_of(operation).leave(ticket)
+    def _leave_turnstile(self, operation: Operation) -> None:
+        ticket = self._tickets.pop(operation, None)
+        if ticket is not None:
+            self._turnstile_of(operation).leave(ticket)
+
+    # -- cancels by the function -------------------------------------------------------------------------------------
 
     async def recorded(self, operation: Operation, work: Coroutine[Any, Any, T]) -> T:
-        """The result of ``work``. If the function cancels it, that is the outcome of ``operation``."""
+        """Return the result of ``work``. If the function cancels it, that is the outcome of ``operation``."""
         try:
             return await work
         except asyncio.CancelledError as error:
-            task = asyncio.current_task()
-            is_by_engine = self.is_closed or self.why in ("moved", "fenced") or (self.why and not operation.is_cleanup)
-            if is_by_engine or task is None or not task.cancelling():
-                raise
-            order, ticket = operation.order, self._tickets.get(operation)
-            assert order is not None
-            self._leave_line(operation)
-            if operation.is_abandoned and operation.is_held_back and ticket is not None:
-                raise  # it has an outcome, which the next try gets
-            is_early = operation.is_held_back and ticket is not None
-            was_held_up = (operation.was_paused or self._must_replay) and not operation.is_in_once
-            if self.why is None and (is_early or was_held_up):
-                # The engine may have used up the time of a ``wait_for``. A replay gives the function all of it again.
-                if is_early and self.status.releases:  # else an error may have caused this, which does not recur
-                    order.give_up()
-                if operation.is_in_once:  # which cannot end without it
-                    self.interrupt("moved")
-                else:
-                    self._replay_soon()
-                    await self._stand_still(operation)
-                raise
-            if self.why is not None and operation.parent is None and operation.name[:1] != TIMER:
-                self.cut_short = operation.name
-            self.errors.add(operation, error, "cancel")
-            order.pace.fired(self._loop.time())
-            if operation.name not in self.status.cancelled:
-                self.own.flush_reports()
-                self._cancelled = self.journal.write(order.cancel(operation, self.own.wall_ms()))
-                self.errors.unused_cancels.add(operation.name)
-            self._replay_on()
-            try:
-                await self.resume(operation)
-            finally:
-                self._line_of(operation).react(task, order.scope)
-                order.pass_cancel(operation.name)
+            branch = asyncio.current_task()
+            was_cancelled = branch is not None and branch.cancelling() > 0
+            # A cancel by the engine is no outcome: the next run would wait for the function to repeat it.
+            if was_cancelled and not self._is_cancelled_by_engine(operation):
+                await self._on_own_cancel(operation, error)
             raise
+
+    def _is_cancelled_by_engine(self, operation: Operation) -> bool:
+        if self.is_closed:
+            return True
+        if self.why in WITH_CLEANUP:
+            return not operation.is_cleanup
+        return self.why is not None
+
+    async def _on_own_cancel(self, operation: Operation, error: asyncio.CancelledError) -> None:
+        """Record that the function has cancelled ``operation``, unless a delay by the engine may have caused that."""
+        order = operation.order
+        assert order is not None
+        has_held_outcome = operation.is_held_back and operation in self._tickets
+        self._leave_turnstile(operation)
+        if has_held_outcome and operation.is_abandoned:
+            # A recorded cancel would override the outcome, which the next try of the step has to get.
+            return
+        was_held_up = (operation.was_paused or self._must_replay) and not operation.is_in_once
+        # The engine may have used up the time of a ``wait_for``. A replay gives the function all of it again.
+        needs_replay = self.why is None and (has_held_outcome or was_held_up)
+        if not needs_replay:
+            await self._record_cancel(operation, order, error)
+            return
+        if has_held_outcome and self.status.releases:
+            # The first time, an error that does not recur may be the cause. But the task was released already without
+            # progress, and with the same order it could be replayed for ever.
+            order.give_up()
+        if operation.is_in_once:
+            # The ``once`` cannot end while this call blocks, so waiting for it would be a deadlock.
+            self.interrupt("moved")
+        else:
+            self._replay_soon()
+            await self._block_until_end(operation)
+
+    async def _record_cancel(self, operation: Operation, order: CallOrder, error: asyncio.CancelledError) -> None:
+        branch = asyncio.current_task()
+        if self.why is not None and operation.parent is None and not operation.name.startswith(TIMER):
+            self.cut_short = operation.name
+        self.errors.add(operation, error, "cancel")
+        order.pace.fired(self._loop.time())
+        if operation.name not in self.status.cancelled:
+            self.own.flush_reports()
+            # The cancel need not wait for this write, since ``safe_point`` does before any work follows from it.
+            self._cancel_write = self.journal.write(order.cancel(operation, self.own.wall_ms()))
+            self.errors.unused_cancels.add(operation.name)
+        self._extend_replay()
+        try:
+            await self.resume(operation)
+        finally:
+            # The outcomes that waited for this cancel must not overtake the function's reaction to it.
+            self._turnstile_of(operation).react(branch, order.scope)
+            order.pass_cancel(operation.name)

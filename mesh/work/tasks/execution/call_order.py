@@ -18,11 +18,12 @@ from contextvars import ContextVar
 from heapq import heapify, heappop, heappush
 from itertools import count
 from math import inf
+from typing import NamedTuple
 
 from mesh.base.loggers import escaping_logger
 from mesh.work.tasks.execution.loop_timers import due_times, next_timer
 from mesh.work.tasks.execution.pace import SAME_MS, Pace
-from mesh.work.tasks.execution.replay import LOOK_S, Operation, Patience
+from mesh.work.tasks.execution.replay import POLL_S, Operation, ReplayDeadline
 from mesh.work.tasks.journal.entries import CANCEL, AnyEntry, Called, Cancelled, Cleared
 from mesh.work.tasks.journal.interface import Journal
 
@@ -34,170 +35,240 @@ SCOPE: ContextVar[object] = ContextVar("gossamer.scope", default=None)
 log = escaping_logger("gossamer.tasks")
 
 
+class ExpectedCall(NamedTuple):
+    """A recorded call. ``after`` is the position of the last outcome before it, or 0. Later outcomes wait for it."""
+
+    after: int
+    name: str
+
+
+class HeldOutcome(NamedTuple):
+    """An outcome that waits for a call. ``number`` breaks ties in the heap, since futures cannot be compared."""
+
+    position: int
+    number: int
+    released: asyncio.Future[None]
+
+
 class CallOrder:
-    """The calls of one attempt outside of steps, or those of one try of ``step``, since the loop time ``began``.
-    A function that makes one call at a time writes no entry for it. ``add`` writes an entry."""
+    """Records and replays the order of the calls of one attempt outside of steps, or of one try of ``step``.
+
+    The function started at the loop time ``began``. ``add`` writes an entry.
+    """
 
     def __init__(
         self, journal: Journal, add: Callable[[AnyEntry], object], scope: object, began: float, step: str = ""
     ) -> None:
-        self._journal, self._add, self.scope, self._began, self._step = journal, add, scope, began, step
-        self._loop, status = asyncio.get_running_loop(), journal.status
-        self._last, self._last_at = "", began  # the outcome that the function saw last
+        status = journal.status
+        self.scope = scope
+        self._journal = journal
+        self._add = add
+        self._began = began
+        self._step = step
+        self._loop = asyncio.get_running_loop()
         self.pace = Pace(step, status.paces.get(step), began, lambda: due_times(SCOPE, scope) or ())
         self.pacing = 0  # outcomes that wait for their time
+
+        # This run.
+        self._last_outcome = ""  # the operation whose outcome the function saw last
+        self._last_outcome_at = began
         self._open: dict[Operation, None] = {}
         self._alone: Called | None = None  # the only open call, while it is not recorded
-        self._missing = {
-            name: each for name, each in status.calls.get(step, {}).items()
-            if not each.after or each.after in status.outcomes
-        }  # fmt: skip
-        self._expected = [
-            (status.outcomes[each.after].position if each.after else 0, name) for name, each in self._missing.items()
-        ]
+
+        # The recorded calls that this run has not repeated yet.
+        self._missing: dict[str, Called] = {}
+        self._expected: list[ExpectedCall] = []  # a heap of them, from which ``holds`` drops the repeated ones
+        for name, call in status.calls.get(step, {}).items():
+            # The outcome that led to this call was cleared, as by a retry. So the call need not come again.
+            if call.after and call.after not in status.outcomes:
+                continue
+            position = status.outcomes[call.after].position if call.after else 0
+            self._missing[name] = call
+            self._expected.append(ExpectedCall(position, name))
         heapify(self._expected)
-        self._held: list[tuple[int, int, asyncio.Future[None]]] = []
-        self._holding, self._numbers = 0, count()
+
+        # The outcomes that wait for them.
+        self._held: list[HeldOutcome] = []  # a heap, in which cancelled waits remain
+        self._waiters = 0
+        self._numbers = count()
         self._timer: asyncio.TimerHandle | None = None
-        self._looked_at, self._next_event = -inf, inf
+        self._polled_at = -inf
+        self._next_event = inf  # when the function continues, as found at that time
 
     @property
     def has_one_call(self) -> bool:
         """Whether the function is in one call only."""
         return len(self._open) == 1
 
-    def times_ms(self) -> tuple[int, int]:
-        """How long ago the function saw its last outcome, and how long ago it began."""
-        now = self._loop.time()
-        return round((now - self._last_at) * 1000), round((now - self._began) * 1000)
+    def since_outcome_ms(self) -> int:
+        """Return how long ago the function saw its last outcome, or began if it has seen none."""
+        return round((self._loop.time() - self._last_outcome_at) * 1000)
+
+    def _age_ms(self) -> int:
+        return round((self._loop.time() - self._began) * 1000)
 
     def begin(self, operation: Operation, *, is_recorded: bool) -> None:
-        """The function calls ``operation``."""
+        """Note that the function calls ``operation``. Without ``is_recorded`` nothing is written."""
         name = operation.name
-        call = None if name in self._missing else Called(name, self._last, *self.times_ms(), self._step)
-        calls, self._alone = ((self._alone, call), None) if self._open else ((), call)
+        after_ms = self.since_outcome_ms()
+        is_expected = name in self._missing
+        is_overlapping = bool(self._open)
+        call = None if is_expected else Called(name, self._last_outcome, after_ms, self._age_ms(), self._step)
         self._open[operation] = None
-        if self._missing.pop(name, None):
+        if is_expected:
+            del self._missing[name]
             self._release()
-        is_timed = (call is None or bool(calls)) and self.times_ms()[0] >= SAME_MS
-        if is_timed:
+        # If no outcome has just woken the function, one of its timers may have.
+        follows_timer = (is_expected or is_overlapping) and after_ms >= SAME_MS
+        if follows_timer:
             self.pace.fired(self._loop.time())
         self.pace.begin(name, self._loop.time())
-        for each in calls if is_recorded else ():
-            known = each and self._journal.status.calls.get(self._step, {}).get(each.operation)
-            if each and not (known and known.after == each.after):
-                if is_timed:
+        if not is_overlapping:
+            # One call at a time has only one order, so it costs no entry unless another call joins it.
+            self._alone = call
+            return
+        # Calls that overlap can end in any order, so a replay needs their order on record.
+        overlapping = (self._alone, call)
+        self._alone = None
+        for entry in overlapping:
+            if is_recorded and entry is not None and not self._is_in_journal(entry):
+                if follows_timer:
                     self._record_pace()
-                self._add(each)
+                self._add(entry)
+
+    def _is_in_journal(self, call: Called) -> bool:
+        recorded = self._journal.status.calls.get(self._step, {}).get(call.operation)
+        return recorded is not None and recorded.after == call.after
 
     def _record_pace(self) -> None:
-        for each in self.pace.entries():
-            self._add(each)
+        for entry in self.pace.entries():
+            self._add(entry)
 
     def end(self, operation: Operation) -> None:
-        """That call is over, with or without an outcome."""
+        """Note that the call is over, with or without an outcome."""
         self._open.pop(operation, None)
         self.pace.end(operation.name)
 
     def cancel(self, operation: Operation, at_ms: int) -> Cancelled:
-        """The entry for a call that the function cancels now."""
-        after_ms, age_ms = self.times_ms()
-        after = None if self.has_one_call else self._last
+        """Record the pace so far, and return the entry for a call that the function cancels now."""
+        # With no other call open, no outcome can overtake the cancel on replay.
+        after = None if self.has_one_call else self._last_outcome
+        entry = Cancelled(operation.name, self._age_ms(), at_ms, self.since_outcome_ms(), after, self._step)
         self._record_pace()
-        return Cancelled(operation.name, age_ms, at_ms, after_ms, after, self._step)
+        return entry
 
     def saw(self, operation: Operation) -> None:
-        """The function gets the outcome of ``operation``."""
-        self._last, self._last_at = operation.name, self._loop.time()
-        self.pace.saw(operation.name, self._last_at)
+        """Note that the function gets the outcome of ``operation``."""
+        self._last_outcome = operation.name
+        self._last_outcome_at = self._loop.time()
+        self.pace.saw(operation.name, self._last_outcome_at)
 
     # -- outcomes that wait for a call -------------------------------------------------------------------------------
 
     def holds(self, position: float) -> bool:
-        """Whether the outcome at ``position`` waits for a call."""
+        """Return whether the outcome at ``position`` has to wait for a call."""
         expected = self._expected
-        while expected and expected[0][1] not in self._missing:
+        while expected and expected[0].name not in self._missing:
             heappop(expected)
-        return bool(expected) and expected[0][0] < position
+        return bool(expected) and expected[0].after < position
 
     async def wait(self, position: int) -> None:
-        """Return when it no longer does."""
+        """Return when the calls before the outcome at ``position`` were repeated, or are no longer expected."""
         released: asyncio.Future[None] = self._loop.create_future()
-        heappush(self._held, (position, next(self._numbers), released))
-        self._holding += 1
+        heappush(self._held, HeldOutcome(position, next(self._numbers), released))
+        self._waiters += 1
         if self._timer is None:
-            self._timer = self._loop.call_later(LOOK_S, self._watch, None, None)
+            self._timer = self._loop.call_later(POLL_S, self._watch, None, None)
         try:
             await released
         finally:
-            self._holding -= 1
-            if not self._holding and self._timer is not None:
+            self._waiters -= 1
+            if not self._waiters and self._timer is not None:
                 self._timer.cancel()
                 self._timer = None
 
-    def _watch(self, awaited: Called | None, patience: Patience | None) -> None:
+    def _watch(self, awaited: Called | None, deadline: ReplayDeadline | None) -> None:
+        """Give up if the first expected call is overdue. The arguments are those of the last poll."""
         self._timer = None
-        if not self.holds(self._held[0][0] if self._held else 0):
+        if not self._held or not self.holds(self._held[0].position):
             return
-        call = self._missing[self._expected[0][1]]
-        if call is not awaited or patience is None:
-            patience = Patience(self._loop.time(), call.after_ms / 1000, call.age_ms / 1000)
-        if (seconds := self._look(patience, *_awaited(call.operation))) is not None:
-            self._timer = self._loop.call_later(seconds, self._watch, call, patience)
-        else:
+        call = self._missing[self._expected[0].name]
+        if call is not awaited or deadline is None:
+            deadline = self._deadline_for(call)
+        verb, operation = _verb_and_operation(call.operation)
+        seconds = self._poll(deadline, verb, operation)
+        if seconds is None:
             self.give_up()
+        else:
+            self._timer = self._loop.call_later(seconds, self._watch, call, deadline)
 
     def give_up(self) -> None:
-        """The function has taken another path. Later replays do not wait for the old one either."""
+        """Stop expecting the recorded calls, since the function has taken another path."""
         if self.holds(inf):
+            verb, operation = _verb_and_operation(self._expected[0].name)
             log.warning(
                 "the task %s did not %s %.200r again on replay: its code has changed, or it may take another path",
                 self._journal.status.id,
-                *_awaited(self._expected[0][1]),
+                verb,
+                operation,
             )
+        # Without this entry each later replay would wait for the old path again.
         self._add(Cleared(self._step, "calls"))
         self.release_all()
 
     def release_all(self) -> None:
-        """Wait for no call any more."""
+        """Stop holding outcomes back in this run."""
         self._missing.clear()
         self.pace.forget()
         self._release()
 
     def _release(self) -> None:
-        while self._held and not self.holds(self._held[0][0]):
-            if not (released := heappop(self._held)[2]).done():
-                released.set_result(None)
+        while self._held and not self.holds(self._held[0].position):
+            held = heappop(self._held)
+            if not held.released.done():
+                held.released.set_result(None)
 
     # -- calls that wait for a cancel --------------------------------------------------------------------------------
 
     async def wait_for_cancel(self, cancelled: Cancelled) -> None:
-        """Return if the function does not repeat it."""
-        patience = Patience(self._loop.time(), cancelled.after_ms / 1000, cancelled.age_ms / 1000)
-        seconds: float | None = LOOK_S
+        """Wait for the function to cancel this call again. This returns only if it does not."""
+        deadline = self._deadline_for(cancelled)
+        seconds: float | None = POLL_S
         while seconds is not None:
             await asyncio.sleep(seconds)
-            seconds = self._look(patience, "cancel", cancelled.operation)
+            seconds = self._poll(deadline, "cancel", cancelled.operation)
         self.pass_cancel(cancelled.operation)
 
     def pass_cancel(self, operation: str) -> None:
-        """No outcome waits for the cancel of ``operation`` any more."""
+        """Release the outcomes that wait for the cancel of ``operation``."""
         if self._missing.pop(CANCEL + operation, None):
             self._release()
 
-    def _look(self, patience: Patience, verb: str, operation: str) -> float | None:
-        """When to look again; None: it will not come."""
-        now, status = self._loop.time(), self._journal.status
-        if now - self._looked_at >= LOOK_S / 2:  # thousands of calls may wait at once
-            is_replaying = self.pacing or any(it.name in status.outcomes and not it.is_held_back for it in self._open)
-            self._looked_at, self._next_event = now, 0.0 if is_replaying else next_timer(SCOPE, self.scope)
-        if not patience.is_logged and now - patience.began >= LOGGED_S:
-            patience.is_logged = True
+    # -- how long both wait ------------------------------------------------------------------------------------------
+
+    def _deadline_for(self, entry: Called | Cancelled) -> ReplayDeadline:
+        return ReplayDeadline(self._loop.time(), entry.after_ms / 1000, entry.age_ms / 1000)
+
+    def _poll(self, deadline: ReplayDeadline, verb: str, operation: str) -> float | None:
+        """Return the seconds until the next poll, or None if the call or cancel is no longer expected."""
+        now = self._loop.time()
+        status = self._journal.status
+        # Thousands of calls may wait at once, so they share one search through the loop's timers.
+        if now - self._polled_at >= POLL_S / 2:
+            self._polled_at = now
+            has_outcome_coming = self.pacing or any(
+                call.name in status.outcomes and not call.is_held_back for call in self._open
+            )
+            self._next_event = 0.0 if has_outcome_coming else next_timer(SCOPE, self.scope)
+        if not deadline.is_logged and now - deadline.began >= LOGGED_S:
+            deadline.is_logged = True
             text = "the replay of the task %s waits for the function to %s %.200r again, for at most another %.0f s"
-            log.warning(text, status.id, verb, operation, patience.ends - now)
-        return patience.look(now, self._last_at, self._next_event)
+            log.warning(text, status.id, verb, operation, deadline.ends - now)
+        return deadline.poll(now, self._last_outcome_at, self._next_event)
 
 
-def _awaited(name: str) -> tuple[str, str]:
-    """What the function is to do, and with which operation."""
-    return ("cancel", name.removeprefix(CANCEL)) if name.startswith(CANCEL) else ("call", name)
+def _verb_and_operation(name: str) -> tuple[str, str]:
+    """Split the name of an expected call into what the function has to do, and with which operation."""
+    if name.startswith(CANCEL):
+        return "cancel", name.removeprefix(CANCEL)
+    return "call", name

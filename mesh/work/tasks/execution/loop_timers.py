@@ -8,48 +8,68 @@ from __future__ import annotations
 
 import asyncio
 import gc
-from collections.abc import Iterable
 from contextvars import Context, ContextVar
 from math import inf
 from typing import Any
 
 
 def next_timer(variable: ContextVar[Any], value: object) -> float:
-    """The loop time of the next timer in whose context ``variable`` is ``value``: ``inf`` if there is none, and 0 if
-    the loop does not show its timers."""
+    """Return the loop time of the next timer in whose context ``variable`` is ``value``, or ``inf`` without one."""
     due = due_times(variable, value)
-    return 0.0 if due is None else min(due, default=inf)
+    if due is None:
+        # A hidden timer may be due at any moment. A replay that assumed none would give up, and take another path.
+        return 0.0
+    return min(due, default=inf)
 
 
 def due_times(variable: ContextVar[Any], value: object) -> list[float] | None:
-    """The loop times of all such timers, or None."""
+    """Return when the timers are due in whose context ``variable`` is ``value``, or None if the loop hides them."""
     loop = asyncio.get_running_loop()
-    probe = loop.call_later(60.0, int)  # it tells where the loop keeps them
+    # The collection that holds this timer is the one in which the loop keeps all of them.
+    probe = loop.call_later(60.0, int)
     try:
-        timers = loop.timers() if hasattr(loop, "timers") else _container(loop, probe)
-        if timers is None or _context(probe) is None:
+        timers = loop.timers() if hasattr(loop, "timers") else _timers_beside(loop, probe)
+        if timers is None or _context_of(probe) is None:
             return None
     finally:
         probe.cancel()
-    own = (each for each in timers if not each.cancelled() and (_context(each) or Context()).get(variable) is value)
-    return [each.when() for each in own]
+    due = []
+    for timer in timers:
+        if timer.cancelled():
+            continue
+        context = _context_of(timer)
+        if context is not None and context.get(variable) is value:
+            due.append(timer.when())
+    return due
 
 
 def has_ready(variable: ContextVar[Any], value: object, *, if_hidden: bool) -> bool:
-    """Whether a callback is ready in whose context ``variable`` is ``value``. ``if_hidden``: the answer for a loop that
-    does not show them, such as uvloop. The simulator's runs them all before any timer, from which this is called."""
+    """Return whether a callback is ready in whose context ``variable`` is ``value``. Call it from a timer.
+
+    ``if_hidden`` is the answer for a loop that does not show its callbacks, such as uvloop.
+    """
     loop = asyncio.get_running_loop()
     if hasattr(loop, "timers"):
+        # The simulator runs all ready callbacks before any timer.
         return False
-    if (ready := getattr(loop, "_ready", None)) is None:
+    ready = getattr(loop, "_ready", None)
+    if ready is None:
         return if_hidden
-    return any(each._context.get(variable) is value for each in [*ready])  # a copy, since threads append to it
+    # Other threads append to the deque, which would break an iteration over it.
+    callbacks = list(ready)
+    return any(callback._context.get(variable) is value for callback in callbacks)
 
 
-def _container(loop: asyncio.AbstractEventLoop, probe: asyncio.TimerHandle) -> Iterable[asyncio.TimerHandle] | None:
-    parts = (*getattr(loop, "__dict__", {}).values(), *gc.get_referents(loop))
-    return next(([*part] for part in parts if type(part) in (list, set) and any(each is probe for each in part)), None)
+def _timers_beside(loop: asyncio.AbstractEventLoop, probe: asyncio.TimerHandle) -> list[asyncio.TimerHandle] | None:
+    attributes = getattr(loop, "__dict__", {}).values()
+    for candidate in (*attributes, *gc.get_referents(loop)):
+        if type(candidate) in (list, set) and any(item is probe for item in candidate):
+            return list(candidate)
+    return None
 
 
-def _context(timer: asyncio.TimerHandle) -> Context | None:
-    return next((each for each in gc.get_referents(timer) if isinstance(each, Context)), None)
+def _context_of(timer: asyncio.TimerHandle) -> Context | None:
+    for referent in gc.get_referents(timer):
+        if isinstance(referent, Context):
+            return referent
+    return None

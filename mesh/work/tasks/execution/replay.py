@@ -23,17 +23,24 @@ NAME_BYTES_MAX = 32 << 10  # a question is its own name
 NAMES_BYTES_MAX = 40 << 10  # of one list in an entry
 STEP_CHARS_MAX = 200  # of the name of the step that failed an attempt
 JITTER_MAX = 3.0  # durations that differ by less than this factor are similar
-RETRY_S, RETRY_MAX_S = 1.0, 300.0  # the pause before the next attempt, doubled each time
-LOOK_S, LOOK_MAX_S, IDLE_LOOKS = 1.0, 60.0, 5  # see ``Patience``
+NAME_OVERHEAD_BYTES = 5  # the longest header of a string in MessagePack
+RETRY_S = 1.0  # the pause before the second attempt, doubled for each further one
+RETRY_MAX_S = 300.0
+POLL_S = 1.0  # how often a replay checks whether a recorded call can still come
+POLL_MAX_S = 60.0  # the same in a long wait
+IDLE_POLLS = 5  # it gives up after this many in a row have found nothing to wait for
 JOIN = f"{TIMER}child/"  # the prefix of a wait for a child
 
 Interruption: TypeAlias = Literal["canceled", "timeout", "moved", "fenced"]
 """Why the engine ends an attempt. After the first two, steps in ``finally`` blocks may still run."""
 
+ErrorKind: TypeAlias = Literal["step", "question", "cancel"]
+"""What has raised in the function: a failed step or child, a question that timed out, or a cancelled call."""
+
 
 @dataclass(slots=True, eq=False)
 class Operation:
-    """One call of the context, while it is under way. ``parent``: the step that made the call."""
+    """One call of the context, while it is under way. ``parent`` is the step that made the call."""
 
     name: str
     parent: Operation | None
@@ -45,19 +52,19 @@ class Operation:
     is_held_back: bool = False  # it waits for the function to repeat a call or a cancel
     is_cut_short: bool = False  # its last try was cancelled or took too long, but a thread of it may still run
     is_abandoned: bool = False  # the try that called it has failed
-    order: CallOrder | None = None  # of the calls among which it is
+    order: CallOrder | None = None  # of the function that has called it
     inner_order: CallOrder | None = None  # of the calls of its current try
     try_began: float = 0.0
-    number: int = 0  # how many operations had begun with it
+    number: int = 0  # operations are numbered from 1 as they begin
     waits: int = 0  # above 0 while it waits for something other than its own function
-    children: int = 0
-    last_call: int = 0  # how many operations had begun with the last one that it called itself
+    children: int = 0  # its own calls that are open
+    last_call: int = 0  # the number of the last operation that it called itself
     names: list[str] = field(default_factory=list)  # of the operations below it, in its current try
     sleeps: set[str] = field(default_factory=set)  # and the sleeps without a name
     to_await: list[Coroutine[Any, Any, Any]] = field(default_factory=list)  # the calls that its thread has made
 
     def is_below(self, step: Operation) -> bool:
-        """Whether ``step`` has called it, at any depth."""
+        """Return whether ``step`` has called it, at any depth."""
         return self.parent is not None and (self.parent is step or self.parent.is_below(step))
 
     @property
@@ -86,7 +93,8 @@ class Activity:
     """
 
     def __init__(self) -> None:
-        self.computing = self.waiting = 0
+        self.computing = 0
+        self.waiting = 0
 
     @property
     def is_suspended(self) -> bool:
@@ -100,7 +108,7 @@ class Activity:
                 self.computing += sign
 
     def change(self, operation: Operation, *, is_open: bool | None = None, waits: int = 0) -> None:
-        """``operation`` begins or ends, or begins (1) or stops (-1) to wait."""
+        """Note that ``operation`` opens or closes, or that it begins (``waits=1``) or ceases (-1) to wait."""
         parent = operation.parent
         self._count(operation, -1)
         self._count(parent, -1)
@@ -113,52 +121,81 @@ class Activity:
         self._count(operation, 1)
 
 
-class Patience:
-    """How long a replay waits, from the time ``began``, for the function to repeat a call or a cancel. That came
-    ``after_s`` behind an outcome, and ``age_s`` behind the function's start, so no timer that led to it is longer."""
+class ReplayDeadline:
+    """Decides how long a replay waits, from the time ``began``, for the function to repeat a call or a cancel.
+
+    In the recorded run that came ``after_s`` after an outcome, and ``age_s`` after the function's start.
+    """
 
     def __init__(self, began: float, after_s: float, age_s: float) -> None:
-        self.began, self.ends, self._after_s = began, began + max(after_s, age_s) + IDLE_LOOKS * LOOK_S, after_s
+        self.began = began
+        # No timer that led to the call can be longer than the function had run by then.
+        self.ends = began + max(after_s, age_s) + IDLE_POLLS * POLL_S
         self.is_logged = False
-        self._idle = 0  # looks in a row; not seconds, since the process may be frozen
+        self._after_s = after_s
+        # It counts polls and not seconds, since time also passes while the process is frozen.
+        self._idle_polls = 0
 
-    def look(self, now: float, last_outcome: float, next_event: float) -> float | None:
-        """The seconds until the next look, or None to give up. ``next_event``: when the function continues."""
-        due = min(last_outcome + self._after_s, self.ends)
-        is_idle = now >= self.ends - IDLE_LOOKS * LOOK_S or (now >= due and next_event > self.ends)
-        self._idle = self._idle + 1 if is_idle else 0
-        if self._idle >= IDLE_LOOKS:
-            return None
-        return LOOK_S if is_idle else max(LOOK_S, min((now - self.began) / 10, LOOK_MAX_S, self.ends - now))
+    def poll(self, now: float, last_outcome_at: float, next_event: float) -> float | None:
+        """Return the seconds until the next poll, or None to give up. The function continues at ``next_event``."""
+        is_past_all_timers = now >= self.ends - IDLE_POLLS * POLL_S
+        is_due = now >= last_outcome_at + self._after_s
+        continues_in_time = next_event <= self.ends
+        # Always waiting until ``ends`` would stall an old task for days after a deploy that removed the call.
+        if is_past_all_timers or (is_due and not continues_in_time):
+            self._idle_polls += 1
+            return POLL_S if self._idle_polls < IDLE_POLLS else None
+        self._idle_polls = 0
+        waited_s = now - self.began
+        return max(POLL_S, min(waited_s / 10, POLL_MAX_S, self.ends - now))
+
+
+class SleepSite(NamedTuple):
+    """Where a sleep without a name was called: in which step, and at which place in the code."""
+
+    step: str
+    place: str
 
 
 class Names:
-    """The names that one attempt has used. Operations are found by name, so each is used once."""
+    """The names that one attempt has used. Operations are found by name, so each is used once.
+
+    A *wait* is a sleep without a name, or a wait for a child. It is named by a prefix and a count.
+    """
 
     def __init__(self) -> None:
         self._used: set[str] = set()
-        self._failed: set[str] = set()  # of these: their names may be used again
-        self._similar: dict[tuple[str, str], deque[TimerStarted]] | None = None  # recorded sleeps, by step and place
-        self._sleeps: dict[str, int] = {}  # since the last checkpoint
-        self._sleeping: set[str] = set()
-        self._slept: set[str] = set()  # since the last checkpoint
-        self.repeated: set[str] = set()  # of these: by a try that has failed, so that the next one sleeps again
-        self.slept = 0  # sleeps without a name since the last checkpoint
+        self._failed: set[str] = set()  # used names that may be called again, as a new operation
+        self._open_waits: set[str] = set()
+
+        # Since the last checkpoint.
+        self.slept = 0  # the number of waits
+        self.repeated: set[str] = set()  # sleeps of a failed try, which the next try sleeps again
+        self._used_waits: set[str] = set()
+        self._wait_counts: dict[str, int] = {}  # by prefix
+        self._recorded_sleeps: dict[SleepSite, deque[TimerStarted]] | None = None  # built when it is first needed
 
     def __len__(self) -> int:
         return len(self._used)
 
     def use(self, name: str, parent: Operation | None, *, is_timer: bool = False) -> str:
-        """The operation of that name. Raises ``TypeError`` and ``ValueError`` for a name that cannot be used."""
+        """Return the name under which a call of ``name`` is recorded.
+
+        Raises ``TypeError`` or ``ValueError`` for an invalid name, and ``NameInUse`` for a second use.
+        """
         if not isinstance(name, str):
             raise TypeError(f"the name of a step is a str, not {name!r:.80}")
-        if name[:1] == TIMER or len(raw := name.encode(errors="replace")) > NAME_BYTES_MAX or raw.decode() != name:
+        raw = name.encode(errors="replace")
+        is_valid_text = raw.decode() == name
+        if name.startswith(TIMER) or len(raw) > NAME_BYTES_MAX or not is_valid_text:
             raise ValueError(
                 f"the name of a step, or a question without `name=`, is valid text of at most {NAME_BYTES_MAX} bytes, "
                 f"not {name!r:.80}; pass long text as data"
             )
-        operation = TIMER + NAMED + name if is_timer else name
-        first, number = operation, 1
+        first = TIMER + NAMED + name if is_timer else name
+        operation = first
+        number = 1
+        # Under the old name, a function that retries a call itself would only get the recorded failure again.
         while operation in self._failed:
             number += 1
             operation = f"{first} ({number})"
@@ -177,215 +214,301 @@ class Names:
             parent = parent.parent
 
     def replayed(self, step: Operation, inner: Iterable[str], status: Status) -> None:
-        """``step`` is replayed. When it ran, it called the operations ``inner``."""
-        for each in inner:
-            self._take(each, step)
-            if status.has_failed(each) and each not in status.begun:
-                self._failed.add(each)
+        """Use the names ``inner``, which ``step`` called when it ran.
+
+        A replay skips the step's function, but later calls have to be named or refused as in the first run.
+        """
+        for operation in inner:
+            self._take(operation, step)
+            # A ``once`` that failed may have had its effect, so it cannot be called again.
+            if status.has_failed(operation) and operation not in status.begun:
+                self._failed.add(operation)
 
     def fail(self, operation: str) -> None:
-        """It has ended without a value. Another call with its name is a new operation: "NAME (2)"."""
+        """Note that ``operation`` has ended without a value. The next call with its name becomes "NAME (2)"."""
         if operation in self._used:
             self._failed.add(operation)
 
     def release(self, step: Operation) -> None:
-        """``step`` is tried again, and will repeat its calls."""
+        """Free the names that ``step`` has used, since its next try repeats those calls."""
         self._used.difference_update(step.names)
         self._failed.difference_update(step.names)
-        for each in (*step.sleeps, *(each for each in step.names if each.startswith(JOIN))):
-            self._slept.discard(each)  # the next try has the same waits, with the same cancels and order
-            self._sleeps.pop(each.rpartition("/")[0] + "/", None)
+        joins = [name for name in step.names if name.startswith(JOIN)]
+        # The waits of the next try need the same names, to find their recorded cancels and order.
+        for wait in (*step.sleeps, *joins):
+            self._used_waits.discard(wait)
+            prefix = wait.rpartition("/")[0] + "/"
+            self._wait_counts.pop(prefix, None)
         if step.sleeps:
             self.repeated |= step.sleeps
-            self._similar = None
+            self._recorded_sleeps = None
         step.names.clear()
         step.sleeps.clear()
 
     def sleep(self, duration_ms: int, parent: Operation | None, place: str, status: Status) -> str:
-        """The operation of a sleep without a name: its enclosing step, its duration, and its count among equal ones
-        since the last checkpoint. In an imported journal it has only its position.
+        """Return a name for a sleep that has none, and is called at ``place`` in the code.
 
-        If there is none such, it is the next recorded sleep of a similar duration at the same ``place`` in the code,
-        since a duration often has jitter.
+        It consists of the enclosing step, the duration, and the count among equal sleeps since the last checkpoint.
         """
         self.slept += 1
+        # A journal that was imported from 0.2 knows a sleep only by its number.
         numbered = TIMER + str(self.slept)
         if numbered in status.timers or numbered in status.outcomes:
             return numbered
         step = f"in/{parent.name if parent else ''}"
-        operation = self._next(f"{TIMER}{step}/{duration_ms}/")
+        operation = self._next_wait(f"{TIMER}{step}/{duration_ms}/")
         if operation not in status.timers and operation not in status.outcomes:
-            operation = self._similar_sleep(step, place, duration_ms, status) or operation
-        self._sleeping.add(operation)
-        self._slept.add(operation)
+            # A duration with jitter differs in each run, and the sleep would begin anew in each replay.
+            operation = self._similar_sleep(SleepSite(step, place), duration_ms, status) or operation
+        self._open_waits.add(operation)
+        self._used_waits.add(operation)
         while parent is not None:
             parent.sleeps.add(operation)
             parent = parent.parent
         return operation
 
     def join(self, child: str, parent: Operation | None) -> str:
-        """The operation of a wait for ``child``. It is counted like a sleep, since a child may be awaited again."""
+        """Return a name for a wait for ``child``. It is counted like a sleep, since a child may be awaited again."""
         self.slept += 1
-        operation = self._next(f"{JOIN}{parent.name if parent else ''}/{child}/")
-        self._sleeping.add(operation)
-        self._slept.add(operation)
+        operation = self._next_wait(f"{JOIN}{parent.name if parent else ''}/{child}/")
+        self._open_waits.add(operation)
+        self._used_waits.add(operation)
         self._take(operation, parent)
         return operation
 
-    def _next(self, kind: str) -> str:
-        while True:
-            self._sleeps[kind] = self._sleeps.get(kind, 0) + 1
-            if (operation := f"{kind}{self._sleeps[kind]}") not in self._sleeping and operation not in self._slept:
-                return operation
+    def _is_taken(self, wait: str) -> bool:
+        # A wait in another branch can stay open across a checkpoint, and keeps its name.
+        return wait in self._used_waits or wait in self._open_waits
 
-    def _similar_sleep(self, step: str, place: str, duration_ms: int, status: Status) -> str | None:
-        if self._similar is None:
-            self._similar = {}
-            for each in status.timers.values():
-                if each.place:
-                    self._similar.setdefault((each.name.rsplit("/", 2)[0], each.place), deque()).append(each)
-        found = self._similar.get((step, place))
-        while found and (TIMER + found[0].name in self._slept or TIMER + found[0].name in self._sleeping):
-            found.popleft()
-        is_similar = found and found[0].duration_ms / JITTER_MAX <= duration_ms <= found[0].duration_ms * JITTER_MAX
-        return TIMER + found[0].name if found and is_similar else None
+    def _next_wait(self, prefix: str) -> str:
+        while True:
+            count = self._wait_counts.get(prefix, 0) + 1
+            self._wait_counts[prefix] = count
+            wait = f"{prefix}{count}"
+            if not self._is_taken(wait):
+                return wait
+
+    def _similar_sleep(self, site: SleepSite, duration_ms: int, status: Status) -> str | None:
+        """Return the next recorded sleep at ``site``, if its duration is similar."""
+        if self._recorded_sleeps is None:
+            self._recorded_sleeps = _sleeps_by_site(status)
+        timers = self._recorded_sleeps.get(site)
+        while timers and self._is_taken(TIMER + timers[0].name):
+            timers.popleft()
+        if not timers:
+            return None
+        timer = timers[0]
+        is_similar = timer.duration_ms / JITTER_MAX <= duration_ms <= timer.duration_ms * JITTER_MAX
+        return TIMER + timer.name if is_similar else None
 
     def wake(self, operation: str) -> None:
-        """That sleep or wait is over."""
-        self._sleeping.discard(operation)
+        """Note that a wait is over."""
+        self._open_waits.discard(operation)
 
     def checkpoint(self) -> None:
-        """Count sleeps from the beginning."""
-        self._sleeps.clear()
-        self._slept.clear()
+        """Count waits from the beginning, as a run will that is restored from this checkpoint."""
+        self.slept = 0
         self.repeated.clear()
-        self.slept, self._similar = 0, None
+        self._used_waits.clear()
+        self._wait_counts.clear()
+        self._recorded_sleeps = None
+
+
+def _sleeps_by_site(status: Status) -> dict[SleepSite, deque[TimerStarted]]:
+    sleeps: dict[SleepSite, deque[TimerStarted]] = {}
+    for timer in status.timers.values():
+        if timer.place:
+            step = timer.name.rsplit("/", 2)[0]  # without the duration and the count
+            sleeps.setdefault(SleepSite(step, timer.place), deque()).append(timer)
+    return sleeps
 
 
 class Raised(NamedTuple):
-    """An operation has raised ``error`` in the function, after ``began`` operations had begun. ``name``: for people.
-    ``caller``: the step in which it was raised. ``number``: of the operation. ``seen``: an index of outcomes."""
+    """An error that an operation has raised in the function."""
 
     operation: str
     error: BaseException
-    kind: Literal["step", "question", "cancel"]
-    began: int
-    name: str
-    caller: Operation | None
+    kind: ErrorKind
+    shown_name: str  # for the error of the task
+    caller: Operation | None  # the step in which it was raised
+    number: int  # of the operation
+    newest_number: int  # of the newest operation at that time
+    deliveries: int  # the length of ``Errors._delivered`` at that time
+
+
+class Delivered(NamedTuple):
+    """An outcome that the function of ``caller`` has seen. ``number`` is that of its operation."""
+
     number: int
-    seen: int
+    caller: Operation | None
 
 
 class Errors:
-    """What operations have raised in one attempt, so that its end can be traced to them."""
+    """What operations have raised in one attempt, so that its end can be traced to them.
+
+    A failure or a cancel stays in the journal if the function may have acted on it: with another outcome, a replay
+    would take the other path as well. It is *unused* if nothing recorded follows from it, and can then be cleared.
+    """
 
     def __init__(self) -> None:
-        self.began = 0
-        self._last_call = 0  # as of an ``Operation``, for the function itself
         self.unseen: dict[str, None] = {}  # steps and waits for children whose failure is recorded, and not raised yet
         self.unused_cancels: set[str] = set()  # recorded in this attempt, and no new work has begun since
+        self._newest_number = 0
+        self._last_call = 0  # like ``Operation.last_call``, for the function of the task
         self._raised: list[Raised] = []
-        self._seen: list[tuple[int, Operation | None]] = []  # outcomes since the first error: number, caller
+        self._delivered: list[Delivered] = []  # only for operations that were open when an error was raised
 
     def begin(self, operation: Operation) -> None:
-        operation.number = self.began = self.began + 1
+        """Give ``operation`` its number."""
+        self._newest_number += 1
+        operation.number = self._newest_number
         if operation.parent is None:
-            self._last_call = self.began
+            self._last_call = operation.number
         else:
-            operation.parent.last_call = self.began
+            operation.parent.last_call = operation.number
 
-    def add(
-        self, operation: Operation, error: BaseException, kind: Literal["step", "question", "cancel"], name: str = ""
-    ) -> None:
+    def add(self, operation: Operation, error: BaseException, kind: ErrorKind, name: str = "") -> None:
+        """Note that ``operation`` raises ``error`` in the function. ``name`` replaces its own name in messages."""
         self.unseen.pop(operation.name, None)
-        place = operation.parent, operation.number, len(self._seen)
-        self._raised.append(Raised(operation.name, error, kind, self.began, name or operation.name, *place))
+        raised = Raised(
+            operation=operation.name,
+            error=error,
+            kind=kind,
+            shown_name=name or operation.name,
+            caller=operation.parent,
+            number=operation.number,
+            newest_number=self._newest_number,
+            deliveries=len(self._delivered),
+        )
+        self._raised.append(raised)
 
     def saw(self, operation: Operation) -> None:
-        """The function gets the outcome of ``operation``."""
-        if self._raised and self._raised[-1].began >= operation.number:
-            self._seen.append((operation.number, operation.parent))
-
-    def _may_be_followed(self, raised: Raised, chain: Collection[int], failed: Operation | None = None) -> bool:
-        """Whether a later call that was open at this cancel has succeeded it. ``Task.cancel`` takes some turns of the
-        loop to arrive, so the function may have made that call afterwards; not so if it waited for the cancel, which
-        is then in the ``chain`` of its error."""
-        callers, caller = {raised.caller}, raised.caller
-        while caller is not failed and caller is not None:
-            callers.add(caller := caller.parent)
-        later = (each for number, each in self._seen[raised.seen :] if raised.number < number <= raised.began)
-        return id(raised.error) not in chain and any(each in callers for each in later)
+        """Note that the function gets the outcome of ``operation``."""
+        if self._raised and operation.number <= self._raised[-1].newest_number:
+            self._delivered.append(Delivered(operation.number, operation.parent))
 
     def _is_unused(self, raised: Raised, chain: Collection[int], failed: Operation | None = None) -> bool:
-        """Whether nothing that is recorded follows from this error."""
-        return self._is_last(raised, failed) and not (
-            raised.kind == "cancel" and self._may_be_followed(raised, chain, failed)
-        )
+        """Return whether nothing that is recorded follows from ``raised``.
+
+        ``chain`` is the ``_chain_ids`` of the error that has ended the attempt, or the try of the step ``failed``.
+        """
+        if not self._is_last(raised, failed):
+            return False
+        return raised.kind != "cancel" or not self._may_be_followed(raised, chain, failed)
 
     def _is_last(self, raised: Raised, failed: Operation | None = None) -> bool:
-        """Whether no code that could see this error has begun anything since. Steps that run beside it cannot, nor can
-        the code around the step ``failed``, whose try has ended with it."""
+        """Return whether no code that could see this error has begun anything since."""
         if raised.kind == "cancel" and raised.operation in self.unused_cancels:
             return True
+        # Only its callers count. Steps that run beside them cannot see the error.
         caller = raised.caller
-        while caller is not None and caller.last_call <= raised.began:
+        while caller is not None:
+            if caller.last_call > raised.newest_number:
+                return False
             if caller is failed:
+                # The step is tried again, so the code around it does not see the error either.
                 return True
             caller = caller.parent
-        return caller is None and self._last_call <= raised.began
+        return self._last_call <= raised.newest_number
+
+    def _may_be_followed(self, cancel: Raised, chain: Collection[int], failed: Operation | None) -> bool:
+        """Return whether a later call, which was open when this cancel arrived, has had an outcome since.
+
+        ``Task.cancel`` takes some turns of the loop to arrive, so the function may have made that call after it.
+        """
+        # A cancel is in the chain of the function's error only if the function waited for it to arrive.
+        if id(cancel.error) in chain:
+            return False
+        caller = cancel.caller
+        callers = {caller}
+        while caller is not failed and caller is not None:
+            caller = caller.parent
+            callers.add(caller)
+        return any(
+            cancel.number < delivered.number <= cancel.newest_number and delivered.caller in callers
+            for delivered in self._delivered[cancel.deliveries :]
+        )
 
     def causes(self, error: BaseException, among: Collection[str]) -> tuple[str, ...]:
-        """Those of these operations whose errors led to ``error``."""
-        chain, names = {*map(id, failures.chain(error))}, {*among}
+        """Return the operations in ``among`` whose errors led to ``error``."""
+        chain = _chain_ids(error)
+        names = set(among)
         return bounded_names(
-            each.operation for each in self._raised if each.operation in names and id(each.error) in chain
+            raised.operation for raised in self._raised if raised.operation in names and id(raised.error) in chain
         )
 
     def last_cancels(self, step: Operation, error: BaseException) -> list[str]:
-        """The operations below ``step`` that were cancelled after its last call: nothing recorded follows from that."""
-        chain, names = {*map(id, failures.chain(error))}, {*step.names, *step.sleeps}
-        cancels = (each for each in self._raised if each.kind == "cancel" and each.operation in names)
-        return [*dict.fromkeys(each.operation for each in cancels if self._is_unused(each, chain, step))]
+        """Return the operations below ``step`` whose cancel is unused, after its try has ended with ``error``."""
+        chain = _chain_ids(error)
+        names = {*step.names, *step.sleeps}
+        cancels = [raised for raised in self._raised if raised.kind == "cancel" and raised.operation in names]
+        unused = [cancel.operation for cancel in cancels if self._is_unused(cancel, chain, step)]
+        return list(dict.fromkeys(unused))
 
     def judge(
         self, error: BaseException, status: Status, *, retries: int, now_ms: int, jitter: float, trace: str = ""
     ) -> AttemptFailed | Ended:
-        """What it means that the function raised ``error``. ``jitter`` is from 0 to 1. ``trace``: its traceback.
+        """Return the entry for an attempt whose function raised ``error``, with the traceback ``trace``.
 
-        A failure stays in the journal, so that each attempt takes the same path. It is cleared only if it caused this
-        error: at a retry by a person, or for the next attempt if the function has begun nothing since. A retry also
-        clears other steps and children that failed after the last call.
+        The entry names the outcomes to clear: for the next attempt, or for a retry by a person if the task ends.
+        ``jitter`` is from 0 to 1.
         """
-        chain, leaves = {*map(id, failures.chain(error))}, error_texts.leaves(error)
-        first = next((at for at, each in enumerate(self._raised) if id(each.error) in chain), len(self._raised))
-        is_timeout_or_group = any(isinstance(each, TimeoutError | BaseExceptionGroup) for each in failures.chain(error))
-        causes = [
-            each
-            for at, each in enumerate(self._raised)
-            if id(each.error) in chain
-            or (each.kind == "cancel" and (at > first or (is_timeout_or_group and self._is_unused(each, chain))))
-        ]
-        final = {id(each.error) for each in causes if each.kind == "step"}
-        text, origin = failures.describe(error).text, next((each for each in causes if each.kind != "cancel"), None)
-        step = "" if origin is None else origin.name[:STEP_CHARS_MAX]
-        outcome = status.outcomes.get(origin.operation) if origin is not None and origin.error is error else None
-        if outcome is not None and isinstance(outcome.entry, StepFailed):  # on replay the error has no frames
-            trace = outcome.entry.traceback or trace
-        if status.tries >= retries or any(isinstance(each, Fatal) or id(each) in final for each in (error, *leaves)):
-            beside = [each for each in self._raised if each.kind == "step" and self._is_last(each)]
-            names = [*(each.operation for each in causes + beside), *self.unseen]
-            return Ended("failed", now_ms, error=text, clears=bounded_names(names), step=step, traceback=trace)
+        chain = _chain_ids(error)
+        causes = self._involved_in(error, chain)
+        text = failures.describe(error).text
+        origin = next((cause for cause in causes if cause.kind != "cancel"), None)
+        step = ""
+        if origin is not None:
+            step = origin.shown_name[:STEP_CHARS_MAX]
+            outcome = status.outcomes.get(origin.operation)
+            if origin.error is error and outcome is not None and isinstance(outcome.entry, StepFailed):
+                # An error that was rebuilt on replay lacks the frames of the step.
+                trace = outcome.entry.traceback or trace
+
+        # A step or a child has had its own retries. Further attempts would multiply them.
+        step_errors = {id(cause.error) for cause in causes if cause.kind == "step"}
+        parts = (error, *error_texts.leaves(error))
+        is_final = any(isinstance(part, Fatal) or id(part) in step_errors for part in parts)
+        if is_final or status.tries >= retries:
+            # Failures in other branches are cleared too, or each of them would need a retry of its own.
+            beside = [raised for raised in self._raised if raised.kind == "step" and self._is_last(raised)]
+            cleared = [raised.operation for raised in causes + beside]
+            cleared.extend(self.unseen)
+            return Ended("failed", now_ms, error=text, clears=bounded_names(cleared), step=step, traceback=trace)
+
         pause_s = min(RETRY_S * 2 ** min(status.tries, 30), RETRY_MAX_S) * (0.75 + jitter / 2)
-        latest = [each.operation for each in causes if self._is_unused(each, chain) and each.kind != "question"]
-        return AttemptFailed(text, now_ms, now_ms + int(pause_s * 1000), bounded_names(latest), step, trace)
+        # The timeout of a question stays. Otherwise each attempt would ask again, and accept a late answer.
+        cleared = [cause.operation for cause in causes if cause.kind != "question" and self._is_unused(cause, chain)]
+        return AttemptFailed(text, now_ms, now_ms + int(pause_s * 1000), bounded_names(cleared), step, trace)
+
+    def _involved_in(self, error: BaseException, chain: Collection[int]) -> list[Raised]:
+        """Return the errors that led to ``error``, and the cancels that came with them, in their order."""
+        is_timeout_or_group = any(isinstance(link, TimeoutError | BaseExceptionGroup) for link in failures.chain(error))
+        involved = []
+        has_cause = False
+        for raised in self._raised:
+            if id(raised.error) in chain:
+                has_cause = True
+                involved.append(raised)
+            # A timeout or a failing group cancels other branches, and those cancels are not in the chain. If they
+            # stayed on record, the next run would wait for them instead of running those calls.
+            elif raised.kind == "cancel" and (has_cause or (is_timeout_or_group and self._is_unused(raised, chain))):
+                involved.append(raised)
+        return involved
+
+
+def _chain_ids(error: BaseException) -> set[int]:
+    """Return the ids of ``error`` and of all that led to it. The errors themselves may be unhashable, or equal."""
+    return {id(link) for link in failures.chain(error)}
 
 
 def bounded_names(operations: Iterable[str]) -> tuple[str, ...]:
-    """As many of them as fit into an entry."""
-    names, size = [], 0
-    for each in operations:
-        size += len(each.encode()) + 5
+    """Return the first of ``operations``, as many as fit into an entry."""
+    names = []
+    size = 0
+    for name in operations:
+        size += len(name.encode()) + NAME_OVERHEAD_BYTES
         if size > NAMES_BYTES_MAX:
             break
-        names.append(each)
+        names.append(name)
     return tuple(names)

@@ -12,13 +12,15 @@ from mesh.base.durations import positive_seconds, seconds, to_seconds
 from mesh.work.tasks.execution.replay import RETRY_MAX_S, RETRY_S
 from mesh.work.tasks.journal.errors import Fatal
 
+DOUBLINGS_MAX = 30  # so that the pause after very many tries does not overflow
+
 P = ParamSpec("P")
 T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """The checked options of a step. ``retries``: None for those of the task."""
+    """The checked options of a step. If ``retries`` is None, those of the task apply."""
 
     retries: int | None = None
     timeout_s: float | None = None
@@ -26,12 +28,17 @@ class Policy:
     fatal: tuple[type[BaseException], ...] = (Fatal,)
 
     def pause_s(self, error: BaseException, failed: int, task_retries: int) -> float | None:
-        """The pause after ``error``, when ``failed`` tries have failed before it; None if no try follows."""
-        if failed >= (task_retries if self.retries is None else self.retries):
+        """Return the pause after ``error``, or None if no try follows. ``failed`` tries have failed before it."""
+        retries = task_retries if self.retries is None else self.retries
+        if failed >= retries:
             return None
-        if any(isinstance(each, self.fatal) for each in (error, *error_texts.leaves(error))):
+        # A ``TaskGroup`` in the step wraps a fatal error in a group.
+        if any(isinstance(part, self.fatal) for part in (error, *error_texts.leaves(error))):
             return None
-        return min(self.backoff_s * 2.0 ** min(failed, 30), max(RETRY_MAX_S, self.backoff_s))
+        # The manual promises these exact lengths, so this is not the shared back-off, which has jitter.
+        doubled_s = self.backoff_s * 2.0 ** min(failed, DOUBLINGS_MAX)
+        limit_s = max(RETRY_MAX_S, self.backoff_s)
+        return min(doubled_s, limit_s)
 
 
 DEFAULT = Policy()
@@ -43,11 +50,11 @@ def policy_of(
     backoff: float | timedelta,
     fatal: type[BaseException] | Iterable[type[BaseException]],
 ) -> Policy:
-    """Raises ``ValueError`` and ``TypeError``."""
+    """Check the arguments of ``ctx.options``. Raises ``ValueError`` and ``TypeError``."""
     if retries is not None and (type(retries) is not int or retries < 0):
         raise ValueError(f"retries is a number of further tries from 0, or None, not {retries!r:.80}")
     classes = tuple(fatal) if isinstance(fatal, Iterable) else (fatal,)
-    if not all(isinstance(each, type) and issubclass(each, BaseException) for each in classes):
+    if not all(isinstance(kind, type) and issubclass(kind, BaseException) for kind in classes):
         raise TypeError(f"fatal has classes of exceptions, as in `fatal=(KeyError,)`; not {fatal!r:.80}")
     timeout_s = None if timeout is None else positive_seconds("timeout", timeout)
     backoff_s = seconds("backoff", backoff)
@@ -60,7 +67,8 @@ class StepOptions:
     """What ``ctx.options(…)`` returns. It can be used for any number of steps."""
 
     def __init__(self, run: Callable[..., Coroutine[Any, Any, Any]], policy: Policy) -> None:
-        self._run, self._policy = run, policy
+        self._run = run
+        self._policy = policy
 
     @overload
     def step(

@@ -10,30 +10,45 @@ from mesh.base.loggers import FIELDS
 from mesh.messaging.content.spans import Span
 
 BYTES_MAX = 6000  # its end is kept, where the error was raised
+PART_CHARS_MAX = BYTES_MAX // 4  # of one frame or message, so that a long message does not displace all frames
 FRAMES_MAX = 30
+ELLIPSIS = "…"
 _ENGINE = ("mesh.work.tasks.", "mesh.core.function_threads")
 
 
 def traceback_of(error: BaseException) -> str:
-    """As Python prints it, from the first frame of the application on. It has no values of variables."""
+    """Format the traceback as Python does, from the first frame of the application on, without local variables."""
     first = error.__traceback__
     while first is not None and str(first.tb_frame.f_globals.get("__name__")).startswith(_ENGINE):
         first = first.tb_next
     try:
         found = traceback.TracebackException(type(error), error, first, limit=-FRAMES_MAX)
-        parts = [each if len(each) <= BYTES_MAX // 4 else each[: BYTES_MAX // 4] + "…\n" for each in found.format()]
+        parts = [_shorten(part) for part in found.format()]
     except Exception:  # noqa: BLE001 - attributes of the application's error raise anything
         parts = traceback.format_tb(first, -FRAMES_MAX)
+    # A message may have lone surrogates, which an entry cannot store.
     raw = "".join(parts).encode(errors="backslashreplace")
-    return raw.decode() if len(raw) <= BYTES_MAX else "…" + raw[3 - BYTES_MAX :].decode(errors="ignore")
+    if len(raw) <= BYTES_MAX:
+        return raw.decode()
+    tail_bytes = BYTES_MAX - len(ELLIPSIS.encode())
+    # The cut may fall inside a character.
+    return ELLIPSIS + raw[-tail_bytes:].decode(errors="ignore")
+
+
+def _shorten(part: str) -> str:
+    if len(part) <= PART_CHARS_MAX:
+        return part
+    return part[:PART_CHARS_MAX] + ELLIPSIS + "\n"
 
 
 def log_fields(error: BaseException, text: str, trace: str, span: Span | None = None) -> dict[str, Any]:
-    """``extra`` for a log line about ``error``, with its recorded ``text`` and traceback. It was raised in ``span``."""
+    """Return the ``extra`` of a log line about ``error``, which was raised in ``span`` and recorded as ``text``."""
     kind = type(error).__name__
     fields = {
         "error.type": kind,
         "error.message": text.partition(f"{kind}: ")[2] or text,
         "error.stack_trace": escape_lines(trace),
     }
-    return {FIELDS: fields if span is None else {**fields, "span.id": span.span_id}}
+    if span is not None:
+        fields["span.id"] = span.span_id
+    return {FIELDS: fields}

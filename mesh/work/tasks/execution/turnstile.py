@@ -12,7 +12,7 @@ from mesh.work.tasks.execution.loop_timers import has_ready
 
 TURNS = 8  # of the event loop, in which an outcome travels through ``gather``, ``wait`` and the like
 MORE_TURNS_MAX = 128  # while the function still has a callback that is ready; each level of those takes up to three
-AT_ONCE_MAX = 200  # outcomes in a row without a turn of the loop
+AT_ONCE_MAX = 200  # outcomes in a row without a turn of the loop, so that a long replay does not block it
 
 
 @dataclass(slots=True, order=True)
@@ -26,86 +26,124 @@ class Ticket:
     stays: bool = field(default=False, compare=False)  # at the front, when its turn comes
     has_left: bool = field(default=False, compare=False)
 
+    @property
+    def is_void(self) -> bool:
+        """Whether its holder has left, or was cancelled while it waited."""
+        return self.has_left or (self.turn is not None and self.turn.done())
+
 
 class Turnstile:
-    """On replay all outcomes are there at once. A function that waits for the first of several must still see the one
-    that came first. So one outcome passes at a time, and the next when the function has had time to react.
+    """Lets one outcome pass at a time, and the next when the function has had time to react.
 
-    ``recorded``: the positions of the outcomes that the journal had when the attempt began.
+    On replay all outcomes are there at once. A function that waits for the first of several must still see the one
+    that came first. ``recorded`` has the positions of the outcomes that are in the journal already.
     """
 
     def __init__(self, recorded: Iterable[int]) -> None:
-        self._ahead = sorted(recorded, reverse=True)
-        self._line: list[Ticket] = []
-        self._last: object = None  # the branch that passed last, while it may still be reacting
+        self._ahead = sorted(recorded, reverse=True)  # recorded positions that are still to come, the next one last
+        self._line: list[Ticket] = []  # a heap
+        self._reacting: object = None  # the branch that passed last, while it may still be reacting
         self._scope: object = None  # of its function
-        self._turns = self._more_turns = self._in_a_row = 0  # no turns: nothing is reacting
+        self._turns_left = 0  # until the next outcome may pass; above 0 exactly while ``_turn`` is scheduled
+        self._more_turns_left = 0
+        self._passed_in_a_row = 0
 
     def join(self, position: int) -> Ticket:
-        """Later outcomes wait for this one from now on, also while its value is loaded. End it with ``leave``."""
+        """Make later outcomes wait for this one, also while its value is loaded. The caller has to ``leave``."""
         ticket = Ticket(position)
         heappush(self._line, ticket)
         return ticket
 
     def leave(self, ticket: Ticket) -> None:
-        """It has passed, or will not."""
+        """Give up the place of ``ticket``, unless it has passed."""
         if not ticket.has_left:
             ticket.has_left = True
-            self._settle()
+            self._restart_countdown()
 
     def react(self, branch: object, scope: object) -> None:
-        """``branch`` gets an outcome or a cancel. Other outcomes wait until its function has had time to react."""
-        self._last, self._scope = branch, scope
-        self._settle()
+        """Make other outcomes wait until ``branch`` has had time to react to an outcome or a cancel."""
+        self._reacting = branch
+        self._scope = scope
+        self._restart_countdown()
 
     async def reach_front(self, ticket: Ticket) -> None:
         """Return when ``ticket`` would pass. It stays in line."""
-        ticket.turn, ticket.stays = asyncio.get_running_loop().create_future(), True
-        if not self._turns:
-            self._settle()
-        await ticket.turn
+        ticket.stays = True
+        await self._request_turn(ticket)
 
     async def enter(self, ticket: Ticket, branch: object, scope: object, *, is_alone: bool) -> None:
-        """Return when it is the turn of ``ticket``, for which the task or thread ``branch`` waits. ``is_alone``: no
-        other operation is open, whose outcome may have been written just before and not be in line yet."""
-        is_next = len(self._line) == 1 and (ticket.position == self._ahead[-1] if self._ahead else is_alone)
-        ticket.branch, ticket.scope = branch, scope
-        if is_next and self._last in (None, branch) and self._in_a_row < AT_ONCE_MAX:
+        """Return when it is the turn of ``ticket``.
+
+        ``branch`` is the asyncio task that waits, or None for a thread. ``is_alone`` means that no other call is open.
+        """
+        ticket.branch = branch
+        ticket.scope = scope
+        # An earlier outcome may not be in line yet: on replay because its call is still to come, and otherwise because
+        # both were written together and this branch woke up first.
+        is_next = ticket.position == self._ahead[-1] if self._ahead else is_alone
+        # A branch that is back for its next outcome has reacted. So a sequential function need not wait.
+        has_reacted = self._reacting in (None, branch)
+        if is_next and len(self._line) == 1 and has_reacted and self._passed_in_a_row < AT_ONCE_MAX:
             self._pass(self._line.pop())
-            return
+        else:
+            await self._request_turn(ticket)
+
+    def _request_turn(self, ticket: Ticket) -> asyncio.Future[None]:
         ticket.turn = asyncio.get_running_loop().create_future()
-        if not self._turns:
-            self._settle()
-        await ticket.turn
+        if not self._turns_left:
+            self._restart_countdown()
+        return ticket.turn
 
     def _pass(self, ticket: Ticket) -> None:
+        # Some recorded outcomes never pass, such as those inside a step that is replayed as a whole.
         while self._ahead and self._ahead[-1] <= ticket.position:
             self._ahead.pop()
-        ticket.has_left, self._in_a_row = True, self._in_a_row + 1
+        ticket.has_left = True
+        self._passed_in_a_row += 1
         self.react(ticket.branch, ticket.scope)
 
-    def _settle(self) -> None:
-        if not self._turns:
+    def _restart_countdown(self) -> None:
+        if not self._turns_left:
             asyncio.get_running_loop().call_soon(self._turn)
-        self._turns, self._more_turns = TURNS, MORE_TURNS_MAX
+        self._turns_left = TURNS
+        self._more_turns_left = MORE_TURNS_MAX
 
     def _turn(self) -> None:
-        loop, line = asyncio.get_running_loop(), self._line
-        self._turns, self._in_a_row = self._turns - 1, 0
-        if self._turns > 1:
+        """Count one turn of the loop, and let the next outcome pass after the last one."""
+        loop = asyncio.get_running_loop()
+        self._turns_left -= 1
+        self._passed_in_a_row = 0
+        if self._turns_left > 1:
             loop.call_soon(self._turn)
-        elif self._turns:  # the simulator steps tasks in any order, but all of them before time moves
+        elif self._turns_left == 1:
+            # The simulator runs ready tasks in any order, but all of them before time moves.
             loop.call_later(1e-6, self._turn)
-        elif self._more_turns and self._scope is not None and has_ready(SCOPE, self._scope, if_hidden=bool(line)):
-            self._turns, self._more_turns = 1, self._more_turns - 1
+        elif self._more_turns_left and self._is_function_ready():
+            # These turns are limited, since a branch that polls with ``sleep(0)`` is always ready.
+            self._turns_left = 1
+            self._more_turns_left -= 1
             loop.call_soon(self._turn)
         else:
-            self._last = None
-            while line and (line[0].has_left or (line[0].turn is not None and line[0].turn.done())):
-                heappop(line)
-            if line and (turn := line[0].turn) is not None:
-                turn.set_result(None)
-                if line[0].stays:
-                    line[0].turn, line[0].stays = None, False
-                else:
-                    self._pass(heappop(line))
+            self._reacting = None
+            self._wake_first()
+
+    def _is_function_ready(self) -> bool:
+        # On a loop that hides its callbacks, the further turns are spent only if an outcome could overtake.
+        return self._scope is not None and has_ready(SCOPE, self._scope, if_hidden=bool(self._line))
+
+    def _wake_first(self) -> None:
+        line = self._line
+        while line and line[0].is_void:
+            heappop(line)
+        if not line:
+            return
+        first = line[0]
+        if first.turn is None:
+            # Its holder is not ready, and none may overtake it. The countdown restarts when it enters or leaves.
+            return
+        first.turn.set_result(None)
+        if first.stays:
+            first.turn = None
+            first.stays = False
+        else:
+            self._pass(heappop(line))
