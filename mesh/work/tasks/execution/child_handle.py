@@ -17,18 +17,26 @@ from mesh.work.tasks.journal.status import Status
 
 
 class ChildHandle(TaskHandle[Result]):
-    """What ``ctx.submit`` returns. The result comes from the parent's journal, through ``join``, which takes its type.
+    """The handle that ``ctx.submit`` returns. It gives the same answers in each replay of the parent.
 
-    ``name``: of the child in its parent. ``record`` runs a command unless it is replayed. What changes while the child
-    runs is not recorded, so it can be read only in a step.
+    ``name`` is the child's name in its parent. ``join`` takes a type, and returns the result from the parent's journal.
+    ``record`` runs a command unless it is replayed. What changes while the child runs is not recorded, so it can be
+    read only in a step.
     """
 
     def __init__(
-        self, children: Children, name: str, returns: Any, join: Callable[[Any], Awaitable[Any]],
+        self,
+        children: Children,
+        name: str,
+        returns: Any,
+        join: Callable[[Any], Awaitable[Any]],
         record: Callable[[str, Callable[[], Awaitable[None]]], Awaitable[Any]],
-    ) -> None:  # fmt: skip
+    ) -> None:
         super().__init__(children.engine, children.started(name).id, returns=returns)
-        self._children, self._name, self._join, self._record = children, name, join, record
+        self._children = children
+        self._name = name
+        self._join = join
+        self._record = record
         self._end_state: State | None = None  # as the function has seen it
 
     @property
@@ -77,8 +85,12 @@ class ChildHandle(TaskHandle[Result]):
         return value
 
     def _follow_replacement(self) -> None:
-        if (id := self._children.started(self._name).id) != self.id:
-            self.id, self._history, self._following = id, History(self._tasks.store, id), None
+        """Refer to the current child of this name. After a retry of the parent that may be a new task."""
+        id = self._children.started(self._name).id
+        if id != self.id:
+            self.id = id
+            self._history = History(self._tasks.store, id)
+            self._following = None
 
     async def _request(self, do: Literal["pause", "resume", "cancel", "retry"], by: str) -> None:
         if do == "retry":
@@ -86,12 +98,14 @@ class ChildHandle(TaskHandle[Result]):
         if do == "cancel":
             await self._children.give_up(self._name)
             await self._send(do, by)
-        else:  # unlike a cancel, it would undo a later command
+        else:
+            # A replay may repeat a cancel, but a repeated pause or resume would undo a later command.
             await self._record(do, partial(self._send, do, by))
 
     async def _send(self, do: Literal["pause", "resume", "cancel"], by: str) -> None:
         self._follow_replacement()
-        with suppress(TaskOver, UnknownTask):  # on replay it may have ended
+        # By the time of a replay the child may have ended. An error would send the parent down another branch.
+        with suppress(TaskOver, UnknownTask):
             await super()._request(do, by)
 
     async def resolve(self, step: str, result: Any = None, *, run_again: bool = False, by: str = "") -> None:

@@ -9,10 +9,11 @@ After a retry of the parent, a child that has no result is *stale*. It runs agai
 from __future__ import annotations
 
 import asyncio
+import contextvars
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
-from contextvars import Context as Variables
-from typing import TYPE_CHECKING, Any, TypeVar
+from functools import partial
+from typing import Any, TypeVar
 
 from msgspec import Raw
 from msgspec.structs import replace
@@ -29,6 +30,7 @@ from mesh.work.agents.errors import UnexpectedResult
 from mesh.work.agents.results import as_type
 from mesh.work.tasks.api.handle import TaskHandle
 from mesh.work.tasks.execution.attempt import Attempt
+from mesh.work.tasks.execution.engine_access import EngineAccess
 from mesh.work.tasks.execution.operations import filled_in, outcome_of, require_kind
 from mesh.work.tasks.execution.ownership import Ownership
 from mesh.work.tasks.execution.replay import Operation
@@ -39,10 +41,8 @@ from mesh.work.tasks.journal.errors import NO_RETRY, TaskCanceled, TaskFailed, T
 from mesh.work.tasks.journal.status import Outcome, Status
 from mesh.work.tasks.journal.submission import Submission
 
-if TYPE_CHECKING:
-    from mesh.work.tasks.engine import Engine
-
-AGAIN_S, AGAIN_MAX_S = 0.5, 8.0  # pauses while keepers are away or too many tasks are pending, doubled
+AGAIN_S = 0.5  # the first pause while keepers are unreachable, or too many tasks are pending
+AGAIN_MAX_S = 8.0
 CANCELS_AT_ONCE = 32
 ERROR_CHARS_MAX = 500  # of a child's error, where an explanation is added to it
 TOO_LATE = (
@@ -58,8 +58,10 @@ log = escaping_logger("gossamer.tasks")
 class Children:
     """The children of one task, while this node owns it."""
 
-    def __init__(self, engine: Engine, context: Context, own: Ownership) -> None:
-        self.engine, self._context, self._own = engine, context, own
+    def __init__(self, engine: EngineAccess, context: Context, own: Ownership) -> None:
+        self.engine = engine
+        self._context = context
+        self._own = own
         self._members = engine.store.records.members
         self._watching: dict[str, asyncio.Task[None]] = {}  # by id
         self._creating: set[asyncio.Task[Any]] = set()
@@ -71,7 +73,7 @@ class Children:
         return self._own.journal.status
 
     def started(self, name: str) -> ChildStarted:
-        """The entry that names the current child ``name``."""
+        """Return the entry that names the current child ``name``."""
         return self._status.child_records[name].started
 
     # -- creating ----------------------------------------------------------------------------------------------------
@@ -92,122 +94,179 @@ class Children:
         await require_kind(attempt, name, "child")
         outcome = await attempt.outcome(operation, perform)
         child = self._status.child_records.get(name)
-        if child is None or (not child.is_created and self._status.request.do != "cancel"):
+        # A canceled task is replayed only for its clean-up, which must not start the children of its earlier work.
+        is_canceled = self._status.request.do == "cancel"
+        if child is None or (not child.is_created and not is_canceled):
+            # Despite the outcome it may not exist: an earlier owner may have crashed while it replaced the child.
             await self._create(attempt, operation, name, submission, detached)
-        elif self._status.is_stale(child) and self._status.request.do != "cancel":
+        elif self._status.is_stale(child) and not is_canceled:
             with attempt.waiting(operation):
-                found = await _patiently(lambda: self._settled(child.started.id))
+                found = await _until_reachable(lambda: self._settled_status(child.started.id))
             if found is not None and (not found.is_over or found.state == "completed"):
-                await self._keep(attempt, operation, name)
+                await self._adopt(attempt, operation, name)
         await attempt.deliver(operation, outcome)
 
     async def _create(
         self, attempt: Attempt, operation: Operation, name: str, submission: Submission, detached: bool
     ) -> None:
-        """Finish the creation of the child ``name``. One that exists is replaced."""
+        """Begin or finish the creation of the child ``name``. One that exists is replaced."""
         child = self._status.child_records.get(name)
-        started = None if child is None or child.is_created else child.started
-        id = self.engine.new_id() if started is None else started.id
-        submission, pause = replace(submission, id=id, parent=self._status.id), AGAIN_S
+        earlier = None if child is None or child.is_created else child.started
+        # An earlier try may have succeeded unnoticed. With a new id there would be two children.
+        id = self.engine.new_id() if earlier is None else earlier.id
+        submission = replace(submission, id=id, parent=self._status.id)
+        pause = AGAIN_S
         while True:
-            if self._may_create(submission, started):
-                is_first, keepers = started is None, self._place(id, () if started is None else started.keepers)
-                at_ms = self._context.now_ms() if started is None else started.at_ms
+            if self._may_create(submission, id, earlier):
                 started = ChildStarted(
-                    name, id, submission.name, detached, at_ms, keepers, self._status.retries,
-                    submission.namespace, submission.version, submission.agent,
-                )  # fmt: skip
+                    name=name,
+                    id=id,
+                    task=submission.name,
+                    is_detached=detached,
+                    at_ms=self._context.now_ms() if earlier is None else earlier.at_ms,
+                    keepers=self._choose_keepers(id, () if earlier is None else earlier.keepers),
+                    retries=self._status.retries,
+                    namespace=submission.namespace,
+                    version=submission.version,
+                    agent=submission.agent,
+                )
+                # A majority has the id before the child exists. Otherwise the next owner could create another one.
                 await attempt.write(operation, started, decision=True)
+                # The attempt may have been interrupted during that write.
                 await attempt.check(operation)
-                creating = start_later(self._store(submission, keepers, is_first), "child task", context=Variables())
+                # The creation outlives a cancel of this call, so that ``cancel_open`` can wait for its outcome.
+                work = self._store(submission, started, is_first=earlier is None)
+                creating = _start_in_background(work, "child task")
                 self._creating.add(creating)
                 creating.add_done_callback(self._creating.discard)
-                if (handle := await attempt.written(operation, creating)) is not None:
+                handle = await attempt.written(operation, creating)
+                if handle is not None:
                     await attempt.write(operation, ChildCreated(name))
                     self._watch(name, handle)
                     return
+                earlier = started
+            # Unlike a sleep, this frees the slot, which the pending tasks may need.
             await attempt.wait(operation, lambda: False, pause)
             await attempt.safe_point(operation)
             pause = min(2 * pause, AGAIN_MAX_S)
 
-    def _place(self, id: str, earlier: tuple[bytes, ...]) -> tuple[bytes, ...]:
-        """The keepers of the earlier try, while most of them can take it. One that has crashed may hold a copy from
-        that try, and drops it only if the others have the new one."""
-        return earlier if is_majority(Config(earlier), self._members.usable) else self._members.place(id)
+    def _choose_keepers(self, id: str, earlier: tuple[bytes, ...]) -> tuple[bytes, ...]:
+        """Return the keepers of the earlier try while most of them are usable, and new ones otherwise."""
+        # A keeper that has crashed may hold a copy from that try, and drops it only if the others have the new one.
+        # Otherwise the copy would become a second task.
+        if is_majority(Config(earlier), self._members.usable):
+            return earlier
+        return self._members.place(id)
 
-    def _may_create(self, submission: Submission, earlier: ChildStarted | None) -> bool:
-        """Not while too many tasks are pending, nor while an earlier try may have succeeded behind a cut."""
-        if self._own.journal.lacks_majority() or (earlier is not None and self.engine.are_cut_off(earlier.keepers)):
+    def _may_create(self, submission: Submission, id: str, earlier: ChildStarted | None) -> bool:
+        """Return whether a try may begin now. If so, the child is counted as pending."""
+        if self._own.journal.lacks_majority():
+            return False
+        if earlier is not None and self.engine.are_cut_off(earlier.keepers):
+            # The earlier try may have succeeded behind the cut. The child would then run on both sides.
             return False
         try:
-            self.engine.admit(submission, submission.id or "")
+            self.engine.admit(submission, id)
         except TasksFull:
             return False
         return True
 
-    async def _store(self, submission: Submission, keepers: tuple[bytes, ...], is_first: bool) -> TaskHandle | None:
-        """Create it on ``keepers``, where the next owner looks for it. None: that has to be tried again."""
-        id, loop = submission.id or "", asyncio.get_running_loop()
-        if self._place(id, keepers) != keepers:
-            return None
+    async def _store(self, submission: Submission, started: ChildStarted, *, is_first: bool) -> TaskHandle | None:
+        """Create the child on the recorded keepers, where the next owner looks for it. Returns None if that fails."""
+        loop = asyncio.get_running_loop()
+        keepers = started.keepers
+
+        def needs_other_keepers() -> bool:
+            return self._choose_keepers(started.id, keepers) != keepers
 
         def on_members() -> None:
-            if self._place(id, keepers) != keepers and not limit.expired():
+            # Other keepers have to be recorded in the parent first, so this try ends at once.
+            if needs_other_keepers() and not limit.expired():
                 limit.reschedule(loop.time())
 
+        if needs_other_keepers():
+            return None
         with suppress(KeepersUnreachable, TimeoutError):
             async with asyncio.timeout(None) as limit:
-                end = self._context.on_members(on_members)
+                unsubscribe = self._context.on_members(on_members)
                 try:
                     return await self.engine.create(submission, is_first=is_first, is_admitted=True, keepers=keepers)
                 finally:
-                    end()
+                    unsubscribe()
         return None
 
     # -- after a retry of the parent ---------------------------------------------------------------------------------
 
-    async def _settled(self, id: str) -> Status | None:
-        """The status of a child, after its end if it is being canceled. None: it was removed."""
+    async def _settled_status(self, id: str) -> Status | None:
+        """Return the status of a child, or None if it was removed."""
         handle = self.engine.task(id)
         try:
             status = await handle.refresh()
             if status.request.do == "cancel" and not status.is_over:
+                # A child that is still cleaning up looks open. If it were adopted, its cancel would fail the retry.
                 with suppress(TaskFailed):
                     await handle.stored_result(is_firm=True)
         except UnknownTask:
             return None
         return handle.known
 
-    async def _keep(self, attempt: Attempt, operation: Operation, name: str) -> None:
-        """From now on the end of this child counts again."""
-        self._watch(name, self.engine.task(self.started(name).id))
-        await attempt.write(operation, replace(self.started(name), retries=self._status.retries))
+    async def _adopt(self, attempt: Attempt, operation: Operation, name: str) -> None:
+        """Record that a child is no longer stale, so that its end counts again."""
+        started = self.started(name)
+        self._watch(name, self.engine.task(started.id))
+        await attempt.write(operation, replace(started, retries=self._status.retries))
+
+    async def _renew_if_stale(self, attempt: Attempt, operation: Operation, name: str, submission: Submission) -> None:
+        """Make sure that the child for which the function waits will have an end that counts."""
+        # Several branches may wait for one child. Each of them would otherwise create a replacement.
+        while name in self._renewing:
+            await attempt.wait(operation, lambda: name not in self._renewing)
+        child = self._status.child_records[name]
+        if child.is_created and not self._status.is_stale(child):
+            return
+        self._renewing.add(name)
+        try:
+            await self._renew(attempt, operation, name, submission)
+        finally:
+            self._renewing.remove(name)
+            self._own.notify()
 
     async def _renew(self, attempt: Attempt, operation: Operation, name: str, submission: Submission) -> None:
-        """The function waits for a stale child. Retry it if it has failed. Replace it if it was rejected, or canceled
-        by the parent's failure. Any other end stays."""
+        """Retry a stale child that has failed, and replace one that needs it. Any other end stays."""
         child = self._status.child_records[name]
         if child.is_created:
             with attempt.waiting(operation):
-                found = await _patiently(lambda: self._settled(child.started.id))
-                if found is not None and found.state == "failed" and not found.is_final and not child.is_given_up:
+                found = await _until_reachable(lambda: self._settled_status(child.started.id))
+                if found is not None and _can_be_retried(found) and not child.is_given_up:
+                    # A retry keeps the child's journal. A replacement would repeat its ``once`` steps.
+                    by = f"its parent {self._status.id}"
                     with suppress(TaskOver, UnknownTask):
-                        await _patiently(lambda: self.engine.task(found.id).retry(f"its parent {self._status.id}"))
-            is_by_failure = found is not None and found.request.by == _end_of(self._status)
-            is_void = found is not None and (found.state == "rejected" or (found.state == "canceled" and is_by_failure))
-            if child.is_given_up or not is_void:
-                await self._keep(attempt, operation, name)
+                        await _until_reachable(lambda: self.engine.task(found.id).retry(by))
+            if child.is_given_up or not self._needs_replacement(found):
+                await self._adopt(attempt, operation, name)
                 return
         await self._create(attempt, operation, name, submission, child.started.is_detached)
 
+    def _needs_replacement(self, child: Status | None) -> bool:
+        if child is None:
+            # It may have completed before it was removed.
+            return False
+        if child.state == "canceled":
+            # A retry undoes what the parent's failure has caused, but not the cancel of a person.
+            return child.request.by == _canceler_name(self._status)
+        return child.state == "rejected"
+
     async def give_up(self, name: str) -> None:
-        """The function is about to cancel this child."""
+        """Record that the function is about to cancel this child, so that a retry does not run it again."""
         child = self._status.child_records[name]
-        if not child.is_given_up and not self._is_closed:
-            self._own.flush_reports()
-            await asyncio.wait((self._own.journal.write(ChildGivenUp(name)),))
-            if child.is_created and child.end is None:
-                self._watch(name, self.engine.task(child.started.id))
+        if child.is_given_up or self._is_closed:
+            return
+        self._own.flush_reports()
+        written = self._own.journal.write(ChildGivenUp(name))
+        await asyncio.wait((written,))
+        if child.is_created and child.end is None:
+            # If it was stale, nothing watches it yet, and a wait for its end would never return.
+            self._watch(name, self.engine.task(child.started.id))
 
     # -- their ends --------------------------------------------------------------------------------------------------
 
@@ -220,128 +279,152 @@ class Children:
     def _watch(self, name: str, handle: TaskHandle) -> None:
         if handle.id not in self._watching and not self._is_closed:
             work = self._record_end(name, handle)
-            self._watching[handle.id] = start_later(work, "end of a child task", context=Variables())
+            self._watching[handle.id] = _start_in_background(work, "end of a child task")
 
     async def _record_end(self, name: str, handle: TaskHandle) -> None:
-        id, own = handle.id, self._own
+        """Copy the end of a child into the parent's journal, since a replay may come after the child was removed."""
+        end = await self._wait_for_end(name, handle)
+        if end is None:
+            return
+        self._own.flush_reports()
+        await self._own.journal.write(end)
+        del self._watching[handle.id]
+        self._own.notify()
+
+    async def _wait_for_end(self, name: str, handle: TaskHandle) -> ChildEnded | None:
+        """Return the end of a child, or None if the next owner has to read it."""
+        id = handle.id
         try:
-            stored = await _patiently(lambda: handle.stored_result(is_firm=True))
-            entry = ChildEnded(name, id, "completed", handle.known.ended_ms or 0, Raw(stored))
+            # A provisional end could still be replaced, while its copy in the parent would stay.
+            stored = await _until_reachable(lambda: handle.stored_result(is_firm=True))
+            return ChildEnded(name, id, "completed", handle.known.ended_ms or 0, Raw(stored))
         except TaskFailed as failed:
             is_too_late = failed.state == "failed" and handle.known.is_final and self._status.retries > 0
             error = f"{failed.error[:ERROR_CHARS_MAX]}. {TOO_LATE}" if is_too_late else failed.error
-            entry = ChildEnded(name, id, failed.state, handle.known.ended_ms or 0, error=error)
+            return ChildEnded(name, id, failed.state, handle.known.ended_ms or 0, error=error)
         except UnknownTask as unknown:
-            entry = ChildEnded(name, id, "unknown", 0, error=str(unknown))
+            return ChildEnded(name, id, "unknown", 0, error=str(unknown))
         except Closed:
-            return
+            return None
         except Exception as bug:
-            if self._context.guard is not None and self._context.guard.is_out:
-                return  # the next owner reads it
+            guard = self._context.guard
+            if guard is not None and guard.is_out:
+                # This node was revoked, which is no failure of the child.
+                return None
+            # Without an end the parent would wait for ever.
             log.exception("the end of the task %s, a child of %s, cannot be read", id, self._status.id)
-            entry = ChildEnded(name, id, "failed", 0, error=f"its end cannot be read: {bug!r:.1000}")
-        own.flush_reports()
-        await own.journal.write(entry)
-        del self._watching[id]
-        own.notify()
+            return ChildEnded(name, id, "failed", 0, error=f"its end cannot be read: {bug!r:.1000}")
 
     async def join(
         self, attempt: Attempt, operation: Operation, name: str, submission: Submission, returns: Any
     ) -> Any:
         """Wait for the child ``name``, or replay that. Returns its result as ``returns``, or raises its failure."""
 
-        def end_of() -> ChildEnded | None:
+        def recorded_end() -> ChildEnded | None:
             return self._status.child_records[name].end
 
         async def perform() -> Outcome:
-            while name in self._renewing:
-                await attempt.wait(operation, lambda: name not in self._renewing)
-            if not (child := self._status.child_records[name]).is_created or self._status.is_stale(child):
-                self._renewing.add(name)
-                try:
-                    await self._renew(attempt, operation, name, submission)
-                finally:
-                    self._renewing.remove(name)
-                    self._own.notify()
-            if end_of() is None:
+            await self._renew_if_stale(attempt, operation, name, submission)
+            if recorded_end() is None:
                 attempt.add(Awaited(operation.name))
-                await attempt.wait(operation, end_of)
-            if (end := end_of()) is not None and end.state != "completed":
+                await attempt.wait(operation, recorded_end)
+            end = recorded_end()
+            if end is not None and end.state != "completed":
+                # Another branch may fail the task before this error is raised. A retry must still include this child.
                 attempt.errors.unseen[operation.name] = None
             await attempt.write(operation, Joined(operation.name, name))
             return await outcome_of(attempt, operation)
 
         try:
             outcome = await attempt.outcome(operation, perform)
-            while (end := end_of()) is None:
-                await attempt.wait(operation, end_of)
+            while (end := recorded_end()) is None:
+                await attempt.wait(operation, recorded_end)
             value = None
             if end.state == "completed":
                 try:
                     value = await _result(attempt, operation, end, returns)
-                except (UnexpectedResult, values.ValueUnfit) as wrong:
-                    why = wrong.__cause__ or wrong
-                    attempt.unfit = f"the result of the child {name!r} does not fit the code here: {why}"
+                except (UnexpectedResult, values.ValueUnfit) as unfit:
+                    # If this were raised, the function could take another branch than it did with the earlier code.
+                    cause = unfit.__cause__ or unfit
+                    attempt.unfit = f"the result of the child {name!r} does not fit the code here: {cause}"
                     await attempt.stop_here("moved")
             await attempt.deliver(operation, outcome)
         finally:
             attempt.names.wake(operation.name)
         if end.state == "completed":
             return value
-        kind = TaskCanceled if end.state == "canceled" else TaskFailed
-        failed = kind(end.id, self.started(name).task, end.state, end.error, can_retry=False)
-        error = _removed(self._status.child_records[name]) if end.state == "unknown" else failed
+        error = _error_of(self._status.child_records[name], end)
         attempt.errors.add(operation, error, "step", name)
         raise error
 
     # -- the end of the parent ---------------------------------------------------------------------------------------
 
     async def cancel_open(self) -> None:
-        """The task is about to end: cancel its children that are open and not detached."""
+        """Cancel the children that are open and not detached. Call it before the end of the task is written."""
         self._stop_watching()
         if self._creating:
+            # A cancel that overtook the creation would find no task, and the child would run without its parent.
             await asyncio.wait(self._creating)
         if self._status.attached:
-            await self._own.journal.write(None, decision=True)  # the end of a minority must not cancel anything
-            await cancel_children(self.engine, self._status)
+            # A majority confirms this owner first. The parent may be running on the other side of a cut.
+            await self._own.journal.write(None, decision=True)
+            await self.engine.cancel_children(self._status)
 
     def _stop_watching(self) -> None:
         self._is_closed = True
-        for each in self._watching.values():
-            each.cancel()
+        for watcher in self._watching.values():
+            watcher.cancel()
         self._watching.clear()
 
     def close(self) -> None:
-        """This node no longer runs the task."""
+        """End the background work, since this node no longer runs the task. The children continue."""
         self._stop_watching()
-        for each in [*self._creating]:
-            each.cancel()
+        for creation in [*self._creating]:
+            creation.cancel()
 
 
-async def cancel_children(engine: Engine, parent: Status) -> None:
-    """Return when a majority of its keepers has a cancel for each attached child, however long they are away."""
-    left = iter([*parent.attached.values()])
+async def cancel_children(engine: EngineAccess, parent: Status) -> None:
+    """Cancel each attached child. Returns when a majority of its keepers has the cancel, however long that takes."""
+    remaining = iter([*parent.attached.values()])
 
     async def cancel(child: Child) -> None:
         handle = engine.task(child.started.id)
         try:
-            await handle.cancel(_end_of(parent))
+            await handle.cancel(_canceler_name(parent))
         except (TaskOver, UnknownTask):
             pass
         except KeepersUnreachable:
-            if child.is_created or handle.known.count or engine.are_cut_off(child.started.keepers):
+            # While a member is down, a child that was never created looks unreachable too. A wait for that one could
+            # keep the parent open for ever.
+            is_known_to_exist = child.is_created or handle.known.count > 0
+            if is_known_to_exist or engine.are_cut_off(child.started.keepers):
                 raise
 
-    async def cancel_next() -> None:
-        for child in left:
-            await _patiently(lambda child=child: cancel(child))  # type: ignore[misc]
+    async def cancel_remaining() -> None:
+        for child in remaining:
+            await _until_reachable(partial(cancel, child))
 
-    await asyncio.gather(*(cancel_next() for _ in range(min(CANCELS_AT_ONCE, len(parent.attached)))))
+    concurrency = min(CANCELS_AT_ONCE, len(parent.attached))
+    await asyncio.gather(*(cancel_remaining() for _ in range(concurrency)))
 
 
-def _removed(child: Child) -> UnknownTask:
-    """Not ``TaskFailed``: the child may have completed after the last end that its parent has seen."""
-    error, last = UnknownTask(child.started.id), child.former_end
+def _canceler_name(parent: Status) -> str:
+    """Return the ``by`` of the cancels at the end of ``parent``. A retry compares stored ones with this exact text."""
+    return f"the end of its parent {parent.id}"
+
+
+def _can_be_retried(child: Status) -> bool:
+    return child.state == "failed" and not child.is_final
+
+
+def _error_of(child: Child, end: ChildEnded) -> TaskFailed | UnknownTask:
+    """Return what a wait raises for a child that has no result."""
+    if end.state != "unknown":
+        error_class = TaskCanceled if end.state == "canceled" else TaskFailed
+        return error_class(end.id, child.started.task, end.state, end.error, can_retry=False)
+    # This is no ``TaskFailed``: the child may have completed after the last end that its parent has seen.
+    error = UnknownTask(child.started.id)
+    last = child.former_end
     seen = "" if last is None else f", and was last seen as {last.state}: {last.error[:ERROR_CHARS_MAX]}"
     error.args = (
         f"the child {child.started.name!r:.80} ({error.task}) was removed after its `keep` or at the limit of disk"
@@ -350,29 +433,31 @@ def _removed(child: Child) -> UnknownTask:
     return error
 
 
-def _end_of(parent: Status) -> str:
-    """Who cancels the children that are open at the end of ``parent``."""
-    return f"the end of its parent {parent.id}"
+def _start_in_background(work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
+    # With the caller's context variables, its waits would count as those of the task's function.
+    return start_later(work, name, context=contextvars.Context())
 
 
-async def _patiently(work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-    """The result of ``work``, which is repeated while keepers are away."""
+async def _until_reachable(work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+    """Return the result of ``work``, which is repeated while keepers are unreachable."""
     pause = AGAIN_S
     while True:
         try:
             return await work()
-        except KeepersUnreachable as away:
-            log.info("a task waits for the keepers of its child: %s", away)
+        except KeepersUnreachable as unreachable:
+            log.info("a task waits for the keepers of its child: %s", unreachable)
         await asyncio.sleep(pause)
         pause = min(2 * pause, AGAIN_MAX_S)
 
 
 async def _result(attempt: Attempt, operation: Operation, end: ChildEnded, returns: Any) -> Any:
-    """The result of a completed child, with the same defaults in each run."""
+    """Return the result of a completed child as the type ``returns``."""
 
     def build(raw: bytes) -> Any:
         return as_type(values.decode(raw), returns, "it")
 
     if not values.has_factories(returns):
         return build(await attempt.load(operation, end.stored))
-    return await filled_in(attempt, operation, f"{TIMER}{end.id}/{type_name(returns):.100}", end.stored, build)
+    # A default factory would give another value in each replay, so its values are recorded.
+    entry_name = f"{TIMER}{end.id}/{type_name(returns):.100}"
+    return await filled_in(attempt, operation, entry_name, end.stored, build)

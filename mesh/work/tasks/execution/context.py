@@ -33,7 +33,7 @@ from mesh.work.tasks.journal.interface import BACKLOG_BYTES_MAX
 from mesh.work.tasks.journal.status import Status
 from mesh.work.tasks.journal.submission import Submission, encoded
 
-STEPS_WARNED = 10_000
+STEPS_WARNED = 10_000  # a task with this number of operations gets the advice to use checkpoints
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -59,14 +59,16 @@ class TaskContext(BaseTaskContext):
 
     def __init__(self, attempt: Attempt, children: Callable[[], Children], restored: Any = None) -> None:
         self._children = children
-        self._attempt, self._loop = attempt, asyncio.get_running_loop()
+        self._attempt = attempt
+        self._loop = asyncio.get_running_loop()
         status = attempt.status
         self.id: str = status.id
         self.parent: str | None = status.task.parent
         self.caller: Principal | None = status.task.caller
         self.attempt: int = len(status.attempts) + 1
         self.epoch: int = attempt.own.epoch
-        self._restored, self._is_restored_read = restored, False
+        self._restored = restored
+        self._is_restored_read = False
 
     @property
     def restored(self) -> Any:
@@ -121,9 +123,13 @@ class TaskContext(BaseTaskContext):
         return self._step(name, function, arguments, named, DEFAULT, is_once=True)
 
     def options(
-        self, *, retries: int | None = None, timeout: float | timedelta | None = None, backoff: float | timedelta = 1.0,
+        self,
+        *,
+        retries: int | None = None,
+        timeout: float | timedelta | None = None,
+        backoff: float | timedelta = 1.0,
         fatal: type[BaseException] | Iterable[type[BaseException]] = (),
-    ) -> StepOptions:  # fmt: skip
+    ) -> StepOptions:
         """Options for steps: ``await ctx.options(retries=5, timeout=30).step("fetch", fetch, url)``.
 
         - ``retries``: the number of tries after the first one. The default is the task's ``retries``.
@@ -136,42 +142,102 @@ class TaskContext(BaseTaskContext):
 
     @overload
     def submit(
-        self, task: Callable[..., Awaitable[T]], /, arguments: Any = None, *, name: str | None = None,
-        detached: bool = False, delay: float | timedelta | None = None, at: datetime | None = None,
-        agent: str | None = None, namespace: str | None = None, priority: Priority | None = None,
-        ttl: float | timedelta | None = None, version: str | int | None = None, about: Any = None, returns: None = None,
-    ) -> Coroutine[Any, Any, TaskHandle[T]]: ...  # fmt: skip
+        self,
+        task: Callable[..., Awaitable[T]],
+        /,
+        arguments: Any = None,
+        *,
+        name: str | None = None,
+        detached: bool = False,
+        delay: float | timedelta | None = None,
+        at: datetime | None = None,
+        agent: str | None = None,
+        namespace: str | None = None,
+        priority: Priority | None = None,
+        ttl: float | timedelta | None = None,
+        version: str | int | None = None,
+        about: Any = None,
+        returns: None = None,
+    ) -> Coroutine[Any, Any, TaskHandle[T]]: ...
 
     @overload
     def submit(
-        self, task: Callable[..., T], /, arguments: Any = None, *, name: str | None = None,
-        detached: bool = False, delay: float | timedelta | None = None, at: datetime | None = None,
-        agent: str | None = None, namespace: str | None = None, priority: Priority | None = None,
-        ttl: float | timedelta | None = None, version: str | int | None = None, about: Any = None, returns: None = None,
-    ) -> Coroutine[Any, Any, TaskHandle[T]]: ...  # fmt: skip
+        self,
+        task: Callable[..., T],
+        /,
+        arguments: Any = None,
+        *,
+        name: str | None = None,
+        detached: bool = False,
+        delay: float | timedelta | None = None,
+        at: datetime | None = None,
+        agent: str | None = None,
+        namespace: str | None = None,
+        priority: Priority | None = None,
+        ttl: float | timedelta | None = None,
+        version: str | int | None = None,
+        about: Any = None,
+        returns: None = None,
+    ) -> Coroutine[Any, Any, TaskHandle[T]]: ...
 
     @overload
     def submit(
-        self, task: str | Callable[..., Any], /, arguments: Any = None, *, name: str | None = None,
-        detached: bool = False, delay: float | timedelta | None = None, at: datetime | None = None,
-        agent: str | None = None, namespace: str | None = None, priority: Priority | None = None,
-        ttl: float | timedelta | None = None, version: str | int | None = None, about: Any = None, returns: type[T],
-    ) -> Coroutine[Any, Any, TaskHandle[T]]: ...  # fmt: skip
+        self,
+        task: str | Callable[..., Any],
+        /,
+        arguments: Any = None,
+        *,
+        name: str | None = None,
+        detached: bool = False,
+        delay: float | timedelta | None = None,
+        at: datetime | None = None,
+        agent: str | None = None,
+        namespace: str | None = None,
+        priority: Priority | None = None,
+        ttl: float | timedelta | None = None,
+        version: str | int | None = None,
+        about: Any = None,
+        returns: type[T],
+    ) -> Coroutine[Any, Any, TaskHandle[T]]: ...
 
     @overload
     def submit(
-        self, task: str | Callable[..., Any], /, arguments: Any = None, *, name: str | None = None,
-        detached: bool = False, delay: float | timedelta | None = None, at: datetime | None = None,
-        agent: str | None = None, namespace: str | None = None, priority: Priority | None = None,
-        ttl: float | timedelta | None = None, version: str | int | None = None, about: Any = None, returns: Any = None,
-    ) -> Coroutine[Any, Any, TaskHandle[Any]]: ...  # fmt: skip
+        self,
+        task: str | Callable[..., Any],
+        /,
+        arguments: Any = None,
+        *,
+        name: str | None = None,
+        detached: bool = False,
+        delay: float | timedelta | None = None,
+        at: datetime | None = None,
+        agent: str | None = None,
+        namespace: str | None = None,
+        priority: Priority | None = None,
+        ttl: float | timedelta | None = None,
+        version: str | int | None = None,
+        about: Any = None,
+        returns: Any = None,
+    ) -> Coroutine[Any, Any, TaskHandle[Any]]: ...
 
     def submit(
-        self, task: str | Callable[..., Any], /, arguments: Any = None, *, name: str | None = None,
-        detached: bool = False, delay: float | timedelta | None = None, at: datetime | None = None,
-        agent: str | None = None, namespace: str | None = None, priority: Priority | None = None,
-        ttl: float | timedelta | None = None, version: str | int | None = None, about: Any = None, returns: Any = None,
-    ) -> Coroutine[Any, Any, TaskHandle[Any]]:  # fmt: skip
+        self,
+        task: str | Callable[..., Any],
+        /,
+        arguments: Any = None,
+        *,
+        name: str | None = None,
+        detached: bool = False,
+        delay: float | timedelta | None = None,
+        at: datetime | None = None,
+        agent: str | None = None,
+        namespace: str | None = None,
+        priority: Priority | None = None,
+        ttl: float | timedelta | None = None,
+        version: str | int | None = None,
+        about: Any = None,
+        returns: Any = None,
+    ) -> Coroutine[Any, Any, TaskHandle[Any]]:
         """Submit a child task, and return its handle. Await that for the result; the parent holds no slot meanwhile.
 
         A replay gets the same child, and the same result or ``TaskFailed``. The submission waits while the parent
@@ -184,39 +250,64 @@ class TaskContext(BaseTaskContext):
 
         The other options are those of ``node.submit``.
         """
-        attempt, own = self._attempt, self._attempt.status.task
+        attempt = self._attempt
+        parent = attempt.status.task
+        # For a function, ``prepare`` replaces "default" by the namespace of its agent.
+        default_namespace = "default" if callable(task) else parent.namespace
         prepared, returns = submission.prepare(
-            task, arguments, namespace=namespace or ("default" if callable(task) else own.namespace),
-            priority=priority or cast(Priority, [*PRIORITIES][own.priority]), ttl=ttl, version=version, about=about,
-            delay=delay, at=at, agent=agent, returns=returns, is_checked_later=True,
-        )  # fmt: skip
-        is_in_thread = self._attempt.is_plain and asyncio._get_running_loop() is not self._loop
+            task,
+            arguments,
+            namespace=namespace or default_namespace,
+            priority=priority or cast(Priority, [*PRIORITIES][parent.priority]),
+            ttl=ttl,
+            version=version,
+            about=about,
+            delay=delay,
+            at=at,
+            agent=agent,
+            returns=returns,
+            is_checked_later=True,
+        )
+        is_in_thread = attempt.is_plain and asyncio._get_running_loop() is not self._loop
         refusal: Exception | None = None
         try:
-            submission.check_arguments(task, arguments, prepared)  # now, since the caller may change them
-        except Exception as wrong:  # noqa: BLE001 - validators of the application raise anything
-            refusal = wrong
+            # They are checked now, since the caller may change them before it awaits the call.
+            submission.check_arguments(task, arguments, prepared)
+        except Exception as error:  # noqa: BLE001 - validators of the application raise anything
+            refusal = error
 
         async def submit(operation: Operation) -> Any:
+            # Older code may have created the child. To refuse it now would send the replay down another branch.
             if refusal is not None and operation.name not in attempt.status.child_records:
-                raise refusal  # a child that exists may be of older code
+                raise refusal
             children = self._children()
             await children.submit(attempt, operation, prepared, detached=bool(detached))
-            join, record = partial(self._join, operation.name, prepared), partial(self._command, operation.name)
+            join = partial(self._join, operation.name, prepared)
+            record = partial(self._command, operation.name)
             handle = ChildHandle[Any](children, operation.name, returns, join, record)
             return Blocking(handle, threads.RunningLoop()) if is_in_thread else handle
 
         return self._operate(prepared.name if name is None else name, submit, arguments, is_child=True)
 
     def _join(self, child: str, prepared: Submission, returns: Any) -> Pending:
-        return self._on_child(child, lambda it: self._children().join(self._attempt, it, child, prepared, returns))
+        def work(operation: Operation) -> Pending:
+            return self._children().join(self._attempt, operation, child, prepared, returns)
 
-    def _command(self, child: str, do: str, give: Callable[[], Awaitable[None]]) -> Pending:
-        return self._on_child(f"{child}/{TIMER}{do}", lambda it: operations.command(self._attempt, it, give))
+        return self._operate_on_child(child, work)
 
-    def _on_child(self, name: str, work: Callable[[Operation], Pending]) -> Pending:
-        attempt, thread = self._attempt, threads.waiting_thread()
-        is_cleanup = attempt.why is not None and attempt.is_cleanup(thread.handled if thread else sys.exception())
+    def _command(self, child: str, command: str, send: Callable[[], Awaitable[None]]) -> Pending:
+        def work(operation: Operation) -> Pending:
+            return operations.command(self._attempt, operation, send)
+
+        return self._operate_on_child(f"{child}/{TIMER}{command}", work)
+
+    def _operate_on_child(self, name: str, work: Callable[[Operation], Pending]) -> Pending:
+        """Begin an operation for a ``ChildHandle``. This runs on the event loop, also for a plain function."""
+        attempt = self._attempt
+        # The exception that a plain function is handling is in its thread, where ``sys.exception`` does not look.
+        thread = threads.waiting_thread()
+        handled = thread.handled if thread else sys.exception()
+        is_cleanup = attempt.why is not None and attempt.is_cleanup(handled)
         return self._run(lambda: attempt.names.join(name, STEP.get()), work, is_cleanup)
 
     def checkpoint(self, value: Any, replicas: int = 2, *, strict: bool = False) -> Coroutine[Any, Any, int]:
@@ -229,6 +320,7 @@ class TaskContext(BaseTaskContext):
         async def save(operation: Operation) -> int:
             raw = encoded(value, "the checkpoint")
             copies = await operations.checkpoint(self._attempt, operation, raw)
+            # The function gets a decoded copy, as it would after a restart.
             self.restored = values.decode(raw)
             if strict and 0 < copies < replicas:
                 raise TooFewCopies(self.id, copies, replicas)
@@ -239,11 +331,12 @@ class TaskContext(BaseTaskContext):
     def safe_point(self) -> Coroutine[Any, Any, None]:
         """Allow the task to be paused or moved to another node here. Each step, checkpoint and wait also does that."""
 
-        async def stand(operation: Operation) -> None:
+        async def work(operation: Operation) -> None:
+            # The replay of a canceled task must get to where the task stood, or it would miss ``finally`` blocks.
             if not self._attempt.is_catching_up:
                 await self._attempt.safe_point(operation)
 
-        return self._operate(_unnamed, stand)
+        return self._operate(_unnamed, work)
 
     # -- waiting -----------------------------------------------------------------------------------------------------
 
@@ -253,33 +346,53 @@ class TaskContext(BaseTaskContext):
         A sleep without a ``name`` is identified by its enclosing step, its duration, and its position among equal
         sleeps since the last checkpoint.
         """
-        duration, attempt, caller = durations.seconds("a sleep", seconds), self._attempt, sys._getframe(1)
-        place = "" if name is not None else f"{caller.f_code.co_name}:{caller.f_lineno - caller.f_code.co_firstlineno}"
+        attempt = self._attempt
+        duration = durations.seconds("a sleep", seconds)
+        place = ""
+        if name is None:
+            # The line is counted from the start of the function, so that an edit above the function does not change it.
+            caller = sys._getframe(1)
+            place = f"{caller.f_code.co_name}:{caller.f_lineno - caller.f_code.co_firstlineno}"
 
-        def naming() -> str:
+        def make_name() -> str:
             if name is not None:
                 return attempt.names.use(name, STEP.get(), is_timer=True)
             return attempt.names.sleep(round(duration * 1000), STEP.get(), place, attempt.status)
 
-        return self._operate(naming, lambda it: operations.sleep(attempt, it, duration, place))
+        return self._operate(make_name, lambda operation: operations.sleep(attempt, operation, duration, place))
 
     @overload
     def ask(
-        self, question: str, data: Any, returns: type[T],
-        timeout: float | timedelta | None = None, *, name: str | None = None,
-    ) -> Coroutine[Any, Any, T]: ...  # fmt: skip
+        self,
+        question: str,
+        data: Any,
+        returns: type[T],
+        timeout: float | timedelta | None = None,
+        *,
+        name: str | None = None,
+    ) -> Coroutine[Any, Any, T]: ...
 
     @overload
     def ask(
-        self, question: str, data: Any = None, *, returns: type[T],
-        timeout: float | timedelta | None = None, name: str | None = None,
-    ) -> Coroutine[Any, Any, T]: ...  # fmt: skip
+        self,
+        question: str,
+        data: Any = None,
+        *,
+        returns: type[T],
+        timeout: float | timedelta | None = None,
+        name: str | None = None,
+    ) -> Coroutine[Any, Any, T]: ...
 
     @overload
     def ask(
-        self, question: str, data: Any = None, returns: Any = None,
-        timeout: float | timedelta | None = None, *, name: str | None = None,
-    ) -> Coroutine[Any, Any, Any]: ...  # fmt: skip
+        self,
+        question: str,
+        data: Any = None,
+        returns: Any = None,
+        timeout: float | timedelta | None = None,
+        *,
+        name: str | None = None,
+    ) -> Coroutine[Any, Any, Any]: ...
 
     def ask(
         self,
@@ -300,10 +413,12 @@ class TaskContext(BaseTaskContext):
         later answer is rejected.
         """
         seconds = None if timeout is None else durations.seconds("a timeout", timeout)
-        found = self._operate(
-            name or question, lambda it: operations.ask(self._attempt, it, question, data, returns, seconds), data
-        )
-        return found if self._attempt.is_plain else _Answer(found)
+
+        def work(operation: Operation) -> Pending:
+            return operations.ask(self._attempt, operation, question, data, returns, seconds)
+
+        answer = self._operate(name or question, work, data)
+        return answer if self._attempt.is_plain else _Answer(answer)
 
     # -- for watchers ------------------------------------------------------------------------------------------------
 
@@ -319,7 +434,9 @@ class TaskContext(BaseTaskContext):
 
         def report(reports: ProgressReports) -> None:
             status = self._attempt.status
-            is_old = fraction < status.progress or (fraction == status.progress and text in (None, status.text))
+            is_repeated = fraction == status.progress and text in (None, status.text)
+            is_old = is_repeated or fraction < status.progress
+            # A replay passes its earlier reports again. Watchers would see the progress jump back.
             if not (self._attempt.is_replaying and is_old):
                 reports.progress(float(fraction), text)
 
@@ -334,28 +451,40 @@ class TaskContext(BaseTaskContext):
         if len(raw) > INLINE_BYTES_MAX:
             why = f"an event has at most {INLINE_BYTES_MAX} bytes; put it into node.blobs, and emit str(ref)"
             raise UnfitValue("the emitted value", why)
+        # This call cannot wait for the keepers, so only an error bounds the memory.
         if self._attempt.journal.backlog > BACKLOG_BYTES_MAX:
             raise BufferError(
                 f"{BACKLOG_BYTES_MAX} bytes of the task {self.id} wait for its keepers, so nothing was emitted; "
                 "`await ctx.checkpoint(…)` now and then waits for them"
             )
-        self._report(
-            lambda reports: reports.emit_text(value) if type(value) is str else reports.emit(raw, is_parts(value))
-        )
 
-    def _report(self, report: Callable[[Any], None]) -> None:
-        attempt = self._attempt
-        if asyncio._get_running_loop() is not self._loop:  # the thread of a plain function or step
-            if not attempt.is_closed:
-                threads.run_on(self._loop, self._report_there(report))
-        elif not attempt.is_closed or ((step := STEP.get()) is not None and step.is_in_once):
-            attempt.limits.heartbeat()
-            report(attempt.own.reports)
+        def report(reports: ProgressReports) -> None:
+            if type(value) is str:
+                reports.emit_text(value)
+            else:
+                reports.emit(raw, is_parts(value))
 
-    async def _report_there(self, report: Callable[[Any], None]) -> None:
         self._report(report)
 
-    # -- inside ------------------------------------------------------------------------------------------------------
+    def _report(self, report: Callable[[ProgressReports], None]) -> None:
+        attempt = self._attempt
+        if asyncio._get_running_loop() is not self._loop:
+            # This is the thread of a plain function or step, and the journal is not thread-safe.
+            if not attempt.is_closed:
+                threads.run_on(self._loop, self._report_on_loop(report))
+            return
+        if attempt.is_closed:
+            # Code that outlives its attempt must not report into the next one. Only a ``once`` is allowed to finish.
+            step = STEP.get()
+            if step is None or not step.is_in_once:
+                return
+        attempt.limits.heartbeat()
+        report(attempt.own.reports)
+
+    async def _report_on_loop(self, report: Callable[[ProgressReports], None]) -> None:
+        self._report(report)
+
+    # -- operations --------------------------------------------------------------------------------------------------
 
     def _step(
         self, name: str, function: Callable[..., Any], arguments: Any, named: Any, policy: Policy, *, is_once: bool
@@ -379,26 +508,36 @@ class TaskContext(BaseTaskContext):
         *,
         is_child: bool = False,
     ) -> Pending:
-        """Begin an operation; in a plain function, return its result. Whether it cleans up is seen here, in the
-        caller's frame."""
-        attempt, digest = self._attempt, digest_of(arguments) if self._is_restored_read else None
+        """Return the coroutine of an operation. In the thread of a plain task, run it and return its result.
+
+        ``name`` may be a function, which makes the name when the operation begins.
+        """
+        attempt = self._attempt
+        loop = asyncio._get_running_loop()
+        # Only a function that has read its checkpoint can skip the first use of a name: see ``name_reuse``.
+        digest = digest_of(arguments) if self._is_restored_read else None
         run = partial(self._run, name, work, digest=digest, is_child=is_child)
-        if not self._attempt.is_plain:
-            pending = run(attempt.why is not None and attempt.is_cleanup(sys.exception()))
-            if asyncio._get_running_loop() is None and (step := STEP.get()) is not None:
+        # This is decided now: the coroutine may run in another asyncio task, which sees no exception being handled.
+        is_cleanup = attempt.why is not None and attempt.is_cleanup(sys.exception())
+        if not attempt.is_plain:
+            pending = run(is_cleanup)
+            step = STEP.get()
+            # A call without ``await`` would be skipped in silence, so it is checked when its step or task returns.
+            if loop is None and step is not None:
                 step.to_await.append(pending)
-            elif name is not _unnamed and asyncio._get_running_loop() is self._loop:
+            elif loop is self._loop and name is not _unnamed:
                 attempt.forgotten.add(pending)
             return pending
-        if asyncio._get_running_loop() is self._loop:
+        if loop is self._loop:
             if STEP.get() is None:
                 raise RuntimeError(
                     "the simulator runs a plain function in one step: make one that uses its context async"
                 )
-            return run(attempt.is_cleanup(sys.exception()))  # an async step of a plain function
+            # The caller is an async step of a plain function. To block here would stop the event loop.
+            return run(attempt.is_cleanup(sys.exception()))
         if attempt.is_closed and STEP.get() is None:
+            # A thread can be interrupted only in its calls of the context.
             raise asyncio.CancelledError("the attempt has ended")
-        is_cleanup = attempt.why is not None and attempt.is_cleanup(sys.exception())
         return cast(Pending, threads.run_on(self._loop, run(is_cleanup)))
 
     async def _run(
@@ -409,8 +548,13 @@ class TaskContext(BaseTaskContext):
         digest: int | None = None,
         is_child: bool = False,
     ) -> Any:
-        attempt, name = self._attempt, EMPTY_NAME if name == "" else name
+        """Give an operation its name in the journal, and return the result of ``work``."""
+        attempt = self._attempt
+        if name == "":
+            # Programs for 0.2 may call a step "", which here stands for the function of the task.
+            name = EMPTY_NAME
         await attempt.admit(is_named=name is not _unnamed)
+        # The check comes first, so that a call that is refused does not use up its name.
         await attempt.check(Operation(name if isinstance(name, str) else "", STEP.get(), is_cleanup))
         if name is _unnamed:
             with attempt.operation("", is_cleanup=is_cleanup) as operation:
@@ -427,13 +571,14 @@ class TaskContext(BaseTaskContext):
             try:
                 return await attempt.recorded(operation, work(operation))
             except BaseException:
-                if key not in attempt.status.begun:  # a ``once`` never gets a second try
+                # The name of a failed call may be used again, except that of a ``once``, which would then run twice.
+                if key not in attempt.status.begun:
                     attempt.names.fail(key)
                 raise
 
 
 class _Answer(Coroutine[Any, Any, Any]):
-    """The coroutine of a question. Any other would count as a yes in ``if ctx.ask(…)``."""
+    """The coroutine of a question. A plain coroutine would count as a yes in ``if ctx.ask(…)`` without ``await``."""
 
     def __init__(self, pending: Pending) -> None:
         self._pending = pending
@@ -456,7 +601,7 @@ class _Answer(Coroutine[Any, Any, Any]):
 
 
 def status_of(context: TaskContext) -> Status:
-    """The status of a running task, as its owner has it. For the gateways, which must not change it."""
+    """Return the status of a running task, as its owner has it. The caller must not change it."""
     return context._attempt.status
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from functools import cached_property
 from typing import Any
 
 from msgspec import Raw
@@ -17,32 +16,43 @@ from mesh.work.tasks.journal.errors import Fatal
 from mesh.work.tasks.journal.interface import Journal
 from mesh.work.tasks.scheduling.slots import Slots
 
-PRELOADED_BYTES_MAX = 64 << 20
-AGAIN_S = 1.0
+PRELOADED_BYTES_MAX = 64 << 20  # of the results that one task holds in memory for its replay
+AGAIN_S = 1.0  # between tries to load a value whose keepers are unreachable
 QUEUED_S = 1.0  # a longer wait for a slot is recorded, so that other nodes can give it as the reason
 
 
 class Ownership:
-    """It begins with a slot. ``is_leaving``: the task moves at its next safe point; ``must_stop``: at once.
-    ``wall_ms`` is this node's own clock, for the timeline."""
+    """The state that all attempts of a run share. The caller has already taken one of ``slots`` for it.
+
+    ``wall_ms`` is this node's own clock, for the timeline. Times on which another node acts come from ``clock``.
+    """
 
     def __init__(self, journal: Journal, slots: Slots, clock: SharedClock, wall_ms: Callable[[], int]) -> None:
-        self.journal, self.clock, self.wall_ms, self._slots = journal, clock, wall_ms, slots
+        self.journal = journal
+        self.clock = clock
+        self.wall_ms = wall_ms
         self.epoch = 0
-        self.has_slot, self._is_queued = True, False
-        self.is_leaving = self.must_stop = False
+        self.has_slot = True
+        self.is_leaving = False  # the task moves at its next safe point
+        self.must_stop = False  # the task moves at once
         self.threads: dict[str, asyncio.Future[Any]] = {}  # that still run, by the name of their step
-        self._preloaded: dict[bytes, bytes] = {}
-        self._waiting: dict[asyncio.Future[None], Callable[[], object]] = {}
+        self._slots = slots
+        self._is_queued = False  # as last recorded
+        self._reports: ProgressReports | None = None
+        self._preloaded: dict[bytes, bytes] = {}  # by the reference that the journal has
+        self._waiting: dict[asyncio.Future[None], Callable[[], object]] = {}  # the condition of each ``wait``
 
-    @cached_property
+    @property
     def reports(self) -> ProgressReports:
-        return ProgressReports(self.journal)
+        """The buffer for progress and partial results. It is created at first use."""
+        if self._reports is None:
+            self._reports = ProgressReports(self.journal)
+        return self._reports
 
     def flush_reports(self) -> None:
-        """Call it before any other entry is written."""
-        if "reports" in self.__dict__:
-            self.reports.flush()
+        """Call this before any other entry is written, or that entry would overtake earlier reports."""
+        if self._reports is not None:
+            self._reports.flush()
 
     def add(self, entry: AnyEntry) -> None:
         """Write an entry soon."""
@@ -52,7 +62,10 @@ class Ownership:
     # -- waiting -----------------------------------------------------------------------------------------------------
 
     async def wait(self, holds: Callable[[], object], seconds: float | None = None) -> bool:
-        """Wait until ``holds``, at most ``seconds``; whether it does. It is asked at each ``notify``."""
+        """Wait at most ``seconds`` until ``holds()`` is true. It is checked at each ``notify``.
+
+        Returns whether it is true now. Another branch may have made it false again before this one continued.
+        """
         if holds():
             return True
         loop = asyncio.get_running_loop()
@@ -68,7 +81,7 @@ class Ownership:
         return bool(holds())
 
     def notify(self) -> None:
-        """Something has changed."""
+        """Wake each ``wait`` whose condition is true. Call this after a change that a condition may read."""
         for woken, holds in self._waiting.items():
             if holds():
                 _wake(woken)
@@ -88,38 +101,49 @@ class Ownership:
 
     async def wait_for_slot(self, is_over: Callable[[], object]) -> None:
         """After ``request_slot``, wait until the task has it, or ``is_over``."""
-        if not await self.wait(lambda: self.has_slot or is_over(), QUEUED_S):
-            self.request_slot()  # it may have got one, and given it back, before this was woken
+
+        def may_continue() -> object:
+            return self.has_slot or is_over()
+
+        if not await self.wait(may_continue, QUEUED_S):
+            # The task may have got a slot and given it back before this was woken. Then it is no longer in the queue.
+            self.request_slot()
             self._record_queued(not self.has_slot)
-            await self.wait(lambda: self.has_slot or is_over())
+            await self.wait(may_continue)
         if not is_over():
             self._record_queued(False)
 
     def _record_queued(self, is_queued: bool) -> None:
         if is_queued != self._is_queued:
             self._is_queued = is_queued
-            self.flush_reports()
-            self.journal.add(Queued(is_queued))
+            self.add(Queued(is_queued))
 
     def _on_slot(self) -> None:
         self.has_slot = True
         self.notify()
 
     def give_slot(self) -> None:
+        """Give the slot back, or withdraw the request for one."""
         self._slots.withdraw(self._on_slot)
         if self.has_slot:
             self.has_slot = False
             self._slots.give()
         else:
-            self._is_queued = False  # its attempt has ended, which also ends that in its status
+            # This needs no entry: the attempt has ended, which also clears ``is_queued`` in the status.
+            self._is_queued = False
 
     def hold_slot(self, name: str, ended: asyncio.Future[Any]) -> None:
-        """The function of that step (or "": of the task) still runs, and takes a slot of its own until it has ended."""
+        """Take a further slot until ``ended``, for a function that has outlived its call.
+
+        ``name`` is that of its step, or "" for the function of the task.
+        """
+        # A thread cannot be cancelled. If it did not count, timeouts would pile up threads beyond the agent's limit.
         self._slots.take()
         self.threads[name] = ended
 
         def release(_: object) -> None:
             self._slots.give()
+            # A later try of the step may have left a thread under the same name.
             if self.threads.get(name) is ended:
                 del self.threads[name]
             self.notify()
@@ -130,27 +154,32 @@ class Ownership:
 
     async def preload(self) -> None:
         """Load the large results of steps, so that a replay does not wait for them inside a timeout."""
-        room = PRELOADED_BYTES_MAX
+        free_bytes = PRELOADED_BYTES_MAX
         for outcome in [*self.journal.status.outcomes.values()]:
-            stored = outcome.entry.stored if isinstance(outcome.entry, StepCompleted) else None
-            if stored is not None and (large := large_of(stored)) is not None and 0 < large.size <= room:
-                room -= large.size
+            if not isinstance(outcome.entry, StepCompleted):
+                continue
+            stored = outcome.entry.stored
+            large = large_of(stored)
+            if large is not None and 0 < large.size <= free_bytes:
+                free_bytes -= large.size
                 self._preloaded[bytes(stored)] = await self.load(stored)
 
     async def load(self, stored: Raw) -> bytes:
-        """A recorded value, however long its keepers are away. Raises ``Fatal`` for one whose blob is gone."""
+        """Return a recorded value. Raises ``Fatal`` if its blob has expired."""
         if large_of(stored) is None:
             return bytes(stored)
-        if (found := self._preloaded.pop(bytes(stored), None)) is not None:
-            return found
+        preloaded = self._preloaded.pop(bytes(stored), None)
+        if preloaded is not None:
+            return preloaded
         while True:
             try:
                 return await self.journal.load(stored)
-            except UnknownBlob as gone:
+            except UnknownBlob as expired:
                 raise Fatal(
-                    f"a large value of the task has expired, 90 days after it was stored: {gone.blob}"
+                    f"a large value of the task has expired, 90 days after it was stored: {expired.blob}"
                 ) from None
             except KeepersUnreachable:
+                # The function got this value before. An error in its place could send a replay down another branch.
                 await asyncio.sleep(AGAIN_S)
 
 

@@ -16,51 +16,59 @@ TEXT_CHARS_MAX = INLINE_BYTES_MAX // 4 - 8  # of one event; a character has up t
 
 
 class ProgressReports:
-    """The reports of one run."""
+    """Buffers the reports of one run. The timer is set whenever the buffer holds any."""
 
     def __init__(self, journal: Journal) -> None:
         self._journal = journal
         self._loop = asyncio.get_running_loop()
-        self._began = self._written_at = self._loop.time()
-        self._progress: tuple[float, str | None] | None = None
+        self._began = self._loop.time()
+        self._written_at = self._began  # of the last progress
+        self._progress: Progress | None = None
         self._texts: list[str] = []
         self._chars = 0
         self._timer: asyncio.TimerHandle | None = None
 
     def progress(self, fraction: float, text: str | None) -> None:
-        """The last one counts."""
-        self._progress, now = (fraction, text), self._loop.time()
-        self._flush_at(max(now, self._written_at + max(PROGRESS_S, PROGRESS_PART * (now - self._began))))
+        """Report progress. It replaces an earlier report that is not written yet."""
+        self._progress = Progress(fraction, text)
+        now = self._loop.time()
+        interval_s = max(PROGRESS_S, PROGRESS_PART * (now - self._began))
+        self._flush_by(max(now, self._written_at + interval_s))
 
     def emit_text(self, text: str) -> None:
-        """It is joined with the texts around it, as far as they fit into one event."""
+        """Emit a text. It is joined with the texts around it, as far as they fit into one event."""
         if self._chars + len(text) > TEXT_CHARS_MAX:
             self.flush()
         self._texts.append(text)
         self._chars += len(text)
-        self._flush_at(self._loop.time() + JOINED_S)
+        self._flush_by(self._loop.time() + JOINED_S)
 
     def emit(self, stored: bytes, is_parts: bool) -> None:
-        """An event of its own."""
+        """Emit an encoded value as an event of its own, after the earlier reports."""
         self.flush()
         self._journal.add(Progress(stored=Raw(stored), is_parts=is_parts))
 
-    def _flush_at(self, when: float) -> None:
-        if self._timer is None or when < self._timer.when():
-            if self._timer is not None:
-                self._timer.cancel()
-            self._timer = self._loop.call_at(when, self.flush)
+    def _flush_by(self, deadline: float) -> None:
+        if self._timer is not None:
+            # The timer is never postponed, or a steady stream of reports would not be written.
+            if self._timer.when() <= deadline:
+                return
+            self._timer.cancel()
+        self._timer = self._loop.call_at(deadline, self.flush)
 
     def flush(self) -> None:
-        """Add all that waits to the journal: before any other entry."""
+        """Add the buffered reports to the journal."""
         if self._timer is None:
             return
         self._timer.cancel()
         self._timer = None
         if self._texts:
-            texts, self._texts, self._chars = self._texts, [], 0
-            self._journal.add(Progress(stored=Raw(encode("".join(texts)))))
+            text = "".join(self._texts)
+            self._texts = []
+            self._chars = 0
+            self._journal.add(Progress(stored=Raw(encode(text))))
         if self._progress is not None:
-            (fraction, text), self._progress = self._progress, None
+            progress = self._progress
+            self._progress = None
             self._written_at = self._loop.time()
-            self._journal.add(Progress(fraction, text))
+            self._journal.add(progress)

@@ -1,4 +1,8 @@
-"""Runs one task on the node that owns it: takes it over, makes its attempts, and writes its end."""
+"""Runs one task on the node that owns it: takes it over, makes its attempts, and writes its end.
+
+The last entry of a run is ``Ended``, or ``Released`` if another owner is to continue. A run whose task another node has
+taken over writes neither.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +10,7 @@ import asyncio
 import traceback
 from collections.abc import Awaitable, Sequence
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from msgspec import Raw
 from msgspec.structs import replace
@@ -25,6 +29,7 @@ from mesh.work.agents.task_function import TaskFunction, choose
 from mesh.work.tasks.execution.attempt import CATCH_UP_S, CLEANUP_S, SLOW_WRITE_S, Attempt
 from mesh.work.tasks.execution.children import Children
 from mesh.work.tasks.execution.context import TaskContext
+from mesh.work.tasks.execution.engine_access import EngineAccess
 from mesh.work.tasks.execution.ownership import Ownership
 from mesh.work.tasks.execution.replay import STEP_CHARS_MAX
 from mesh.work.tasks.execution.tracebacks import log_fields, traceback_of
@@ -33,7 +38,6 @@ from mesh.work.tasks.journal.audit_entries import audit_end
 from mesh.work.tasks.journal.end_log import log_end
 from mesh.work.tasks.journal.entries import (
     NOTHING,
-    AnyEntry,
     AttemptFailed,
     Ended,
     Filled,
@@ -50,14 +54,19 @@ from mesh.work.tasks.journal.submission import encoded
 from mesh.work.tasks.journal.wire import Offer
 from mesh.work.tasks.scheduling.decisions import canceled
 
-if TYPE_CHECKING:
-    from mesh.work.tasks.engine import Engine
-
-WATCH_AFTER_S = 0.05  # a task that runs longer listens for commands
-OTHER_CODE_MS, OTHER_CODE_MAX_MS = 30_000, 3_600_000  # until it is offered again if the code does not fit it; doubled
-AGAIN_S = 1.0
-NAMES_SHOWN = 5
+WATCH_AFTER_S = 0.05  # a task that runs longer listens for commands; a shorter one saves those messages
+OTHER_CODE_MS = 30_000  # until a task is offered again if the code does not fit it; doubled with each release
+OTHER_CODE_MAX_MS = 3_600_000
+REOPEN_S = 1.0  # between tries to read a journal whose keepers are unreachable
+NAMES_SHOWN = 5  # steps that the error of a task lists
+REASON_CHARS_MAX = 3000  # of the reason for a release, which may quote the application's data
 REJECTED_WITHIN_MS = 30_000  # a task that has waited longer may have been valid for the code of its time
+EMPTY_DICT = b"\x80"  # in MessagePack
+
+# Reasons for a release, as users see them.
+NODE_IS_LEAVING = "its node takes no tasks"
+MAJORITY_LOST = "its node lost the majority"
+HELD_UP = "it is replayed, since it was held up"
 
 T = TypeVar("T")
 
@@ -66,322 +75,398 @@ log = escaping_logger("gossamer.tasks")
 
 @lru_cache(256)
 def _warn_of_result(task: str, reason: str) -> None:
+    """Log a result that does not fit its type. The cache keeps each task from repeating the warning."""
     log.warning("the result of the task %r is changed or refused if it is read as its return type: %s", task, reason)
 
 
 class Run:
-    """``functions``: the versions that this agent has of the task. ``me``: this node's id as text."""
+    """One period in which this node owns a task.
+
+    ``functions`` are the versions that the agent has of the task. ``me`` is this node's id as text.
+    """
 
     def __init__(
         self,
         node: CoreNode,
         context: Context,
-        engine: Engine,
+        engine: EngineAccess,
         own: Ownership,
         functions: Sequence[TaskFunction],
         offer: Offer,
         me: str,
     ) -> None:
-        self._node, self._context, self._functions, self.offer, self._me = node, context, functions, offer, me
+        self._node = node
+        self._context = context
         self._engine = engine
-        self.metrics = engine.metrics.functions.of(offer.namespace, offer.name)  # an agent here has that name
+        self._journal = own.journal
+        self._functions = functions
+        self._me = me
+        self.own = own
+        self.offer = offer
+        self.metrics = engine.metrics.functions.of(offer.namespace, offer.name)
+        self.attempt: Attempt | None = None  # while the function runs
+        self.bug: Exception | None = None  # an internal error that has ended the run
         self._children: Children | None = None
-        self.own, self._journal = own, own.journal
-        self.attempt: Attempt | None = None
-        self._task: asyncio.Task[Any] | None = None
-        self._watching: asyncio.TimerHandle | None = None
-        self._bug: Exception | None = None
+        self._task: asyncio.Task[Any] | None = None  # the one that runs ``execute``
+        self._watch_timer: asyncio.TimerHandle | None = None
         self._is_cut_off = False
-        self._owes_cleanup = False  # the last attempt timed out, and the steps in its ``finally`` blocks did not run
+        self._needs_cleanup = False  # the last attempt timed out, and the steps in its ``finally`` blocks did not run
 
     @property
     def status(self) -> Status:
         return self._journal.status
 
+    @property
+    def _is_cancel_requested(self) -> bool:
+        return self.status.request.do == "cancel"
+
+    def _is_leaving_or_canceled(self) -> bool:
+        return self.own.is_leaving or self._is_cancel_requested
+
     def children(self) -> Children:
-        """Created at first use."""
+        """Return the children of the task. Most tasks have none, so the object is created at first use."""
         if self._children is None:
             self._children = Children(self._engine, self._context, self.own)
         return self._children
 
-    async def go(self, *, is_granted: bool, is_own_offer: bool) -> None:
-        """Own the task until it ends or moves. ``is_granted``: the journal is new, and needs no claim."""
+    async def execute(self, *, is_granted: bool, is_own_offer: bool) -> None:
+        """Own the task until it ends or moves.
+
+        ``is_granted`` means that the offer brought the whole journal and its first ballot, so that it needs no read and
+        no claim. ``is_own_offer`` means that this node is also the coordinator of the task.
+        """
         HERE.set(self._node)
-        journal, self._task = self._journal, asyncio.current_task()
-        journal.on_update, journal.on_conflict, journal.on_lost = self.update, self._on_conflict, self._on_lost
+        self._task = asyncio.current_task()
+        journal = self._journal
+        journal.on_update = self.update
+        journal.on_conflict = self._on_conflict
+        journal.on_lost = self._on_lost
+        # A task that kills its nodes is stopped by counting their deaths, so another node must know of each start. A
+        # coordinator remembers its grant, unless it dies with this node.
+        must_record_start = not is_granted or is_own_offer
         try:
             if is_granted or await self._open():
                 with task_span(self._context.spans, journal):
-                    await self._own(must_record_start=not is_granted or is_own_offer)
+                    await self._take_over(must_record_start=must_record_start)
             else:
-                await self._unhurried(journal.update_head())
+                # The offer may be due to a head that lags behind the entries. It would then be repeated for ever.
+                await self._wait_for_keepers(journal.update_head())
         except (UnknownRecord, Closed):
-            pass
+            pass  # the task was removed, or this node stops
         except asyncio.CancelledError:
+            # A run that loses its journal cancels itself. Any other cancel belongs to the caller.
             if not journal.is_lost:
                 raise
         except Exception as bug:  # noqa: BLE001 - the task fails with it
-            self._bug = bug
+            self.bug = bug
         finally:
             journal.close()
             if self._children is not None:
                 self._children.close()
             self.own.give_slot()
-            if self._watching is not None:
-                self._watching.cancel()
-
-    @property
-    def bug(self) -> Exception | None:
-        """An internal error that has ended the run."""
-        return self._bug
+            self._cancel_watch_timer()
 
     async def _open(self) -> bool:
-        """Read the journal; whether this node should take the task over."""
+        """Read the journal, and return whether this node should take the task over."""
         while True:
             try:
-                await self._unhurried(self._journal.open())
+                await self._wait_for_keepers(self._journal.open())
                 break
             except KeepersUnreachable:
                 self.own.give_slot()
-                if await self.own.wait(lambda: self.own.is_leaving, AGAIN_S):
+                if await self.own.wait(lambda: self.own.is_leaving, REOPEN_S):
                     return False
         status = self.status
-        is_taken = status.epoch[0] >= self.offer.epoch and status.epoch[1] != self._me and not status.left
-        return not status.is_over and (not is_taken or status.is_retried)
+        if status.is_over:
+            return False
+        # An offer may arrive late. It must not displace an owner that has started since it was made.
+        epoch, owner = status.epoch
+        has_other_owner = epoch >= self.offer.epoch and owner != self._me and not status.left
+        return status.is_retried or not has_other_owner
 
-    async def _own(self, *, must_record_start: bool) -> None:
-        own, journal, cause = self.own, self._journal, self.offer.cause
+    async def _take_over(self, *, must_record_start: bool) -> None:
+        """Check the arguments, record the start, make the attempts, and write the last entry."""
+        # The journal decides the version, since the task may have started with one after the offer was made.
         version = self.status.version
         function = choose(self._functions, version or None, has_started=self.status.starts > 0 or version == "")
         if function is None:
             return
-        journal.is_exclusive = function.exclusive
+        self._journal.is_exclusive = function.exclusive
         try:
-            given = arguments = await self._load(self.status.filled.get("", self.status.task.stored))
-            if function.parameters.has_structures:
-                given = b"\x80" if given == bytes(NOTHING) else given  # no arguments are an empty dict
-                arguments = values.with_defaults(given, lambda raw: function.parameters.build(values.decode(raw)))
-            else:
-                function.parameters.read(values.decode(arguments), None)
-        except (ArgumentsRefused, values.ValueUnfit, Fatal) as wrong:
-            await self._finish(self._refuse(wrong, function))
+            recorded = await self._load(self.status.filled.get("", self.status.task.stored))
+            filled = _check_arguments(function, recorded)
+        except Fatal as expired:
+            await self._finish(self._failed(expired))
             return
-        if cause in ("closed", "lost"):  # the task may have caused that, and may end this process too
-            await journal.replace_dead_keepers()
-        own.epoch = self.status.epoch[0] + 1
-        started = Started(self._context.now_ms(), cause, function.version, own.epoch, self._me, function.offer.keep_ms)
-        if must_record_start or function.exclusive:
-            self._watch_after(SLOW_WRITE_S)  # until then the write itself shows what others have written
-            await self._unhurried(journal.write(started))
-            self._watch_after(WATCH_AFTER_S)
-            await self._unhurried(own.preload())
-        else:
-            journal.add(started)
-            self._watch_after(WATCH_AFTER_S)
-        if arguments is not given:
-            await self._unhurried(journal.write(Filled("", Raw(arguments))))
+        except (ArgumentsRefused, values.ValueUnfit) as refusal:
+            await self._finish(self._refuse(refusal, function))
+            return
+        await self._record_start(function, must_wait=must_record_start)
+        if filled.has_new_defaults:
+            # A default factory may give another value in each run. A ``once`` that is named after it would run twice.
+            await self._wait_for_keepers(self._journal.write(Filled("", Raw(filled.encoded))))
         if self.status.child_records:
             self.children().watch_all()
-        while isinstance(entry := await self._attempt(function, arguments), AttemptFailed):
-            if (last := await self._back_off(entry)) is not None:
-                await self._finish(last)
-                return
-        await self._finish(entry)
+        last_entry = await self._make_attempts(function, filled.encoded)
+        await self._finish(last_entry)
+
+    async def _record_start(self, function: TaskFunction, *, must_wait: bool) -> None:
+        """Begin a new epoch with this node as the owner."""
+        if self.offer.cause in ("closed", "lost"):
+            # The task may have killed its last owner, and may kill this process too. If both are keepers, no majority
+            # would be left to record that the task has failed.
+            await self._journal.replace_dead_keepers()
+        last_epoch, _ = self.status.epoch
+        self.own.epoch = last_epoch + 1
+        started = Started(
+            at_ms=self._context.now_ms(),
+            cause=self.offer.cause,
+            version=function.version,
+            epoch=self.own.epoch,
+            node=self._me,
+            keep_ms=function.offer.keep_ms,
+        )
+        # The epoch of an exclusive task is a fencing token. Until a majority has it, another owner could get it too.
+        if must_wait or function.exclusive:
+            # The answer to a write shows what others have written, so only a slow write needs a watch beside it.
+            self._watch_after(SLOW_WRITE_S)
+            await self._wait_for_keepers(self._journal.write(started))
+            self._watch_after(WATCH_AFTER_S)
+            await self._wait_for_keepers(self.own.preload())
+        else:
+            self._journal.add(started)
+            self._watch_after(WATCH_AFTER_S)
 
     def _watch_after(self, seconds: float) -> None:
-        if self._watching is not None:
-            self._watching.cancel()
-        self._watching = asyncio.get_running_loop().call_later(seconds, self._journal.watch)
+        self._cancel_watch_timer()
+        self._watch_timer = asyncio.get_running_loop().call_later(seconds, self._journal.watch)
+
+    def _cancel_watch_timer(self) -> None:
+        if self._watch_timer is not None:
+            self._watch_timer.cancel()
 
     async def _load(self, stored: Raw) -> bytes:
-        return bytes(stored) if large_of(stored) is None else await self._unhurried(self.own.load(stored))
+        if large_of(stored) is None:
+            return bytes(stored)
+        return await self._wait_for_keepers(self.own.load(stored))
 
-    async def _unhurried(self, work: Awaitable[T]) -> T:
-        """Wait for the keepers, without the slot if that takes long."""
+    async def _wait_for_keepers(self, work: Awaitable[T]) -> T:
+        """Return the result of a read or write, and give the slot back if that is slow."""
+        # Otherwise tasks whose keepers are unreachable would fill all slots, and block the tasks that could run.
         timer = asyncio.get_running_loop().call_later(SLOW_WRITE_S, self.own.give_slot)
         try:
             return await work
         finally:
             timer.cancel()
 
-    async def _finish(self, entry: AnyEntry) -> None:
-        """Write the last entry. Until a majority has it, this node may have to write it again."""
+    async def _finish(self, entry: Ended | Released) -> None:
+        """Write the last entry. The run lasts until a majority has it, since it may have to be sent again."""
         self.own.flush_reports()
         if self._children is not None or self.status.attached:
             if isinstance(entry, Ended):
+                # The children come first: once the task has ended, no next owner would cancel them after a crash.
                 self.own.give_slot()
                 await self.children().cancel_open()
             self.children().close()
+        # The answer to the write below shows what others have written.
+        self._cancel_watch_timer()
         if isinstance(entry, Released):
             entry = replace(entry, at_ms=self._context.now_ms())
-        if self._watching is not None:
-            self._watching.cancel()  # this write shows what others have written
-        if isinstance(entry, Ended) and entry.state == "failed":  # another node counts ``keep`` from this time
+        elif entry.state == "failed":
+            # Another node counts ``keep`` from this time. A wrong clock here must not shorten the time for a retry.
             entry = replace(entry, at_ms=await self.own.clock.now_ms())
         try:
             written = self._journal.write(entry, decision=True)
-        except UnfitValue as wrong:
-            entry = self._failed(wrong)
+        except UnfitValue as too_large:
+            entry = self._failed(too_large)
             written = self._journal.write(entry, decision=True)
-        await self._unhurried(written)
+        await self._wait_for_keepers(written)
         if isinstance(entry, Ended):
             self.metrics.ends[entry.state] += 1
             audit_end(AuditExtension.of(self._context.node), self.status, entry)
-            if not entry.traceback:  # else ``_judge`` has logged it
+            # An end with a traceback was logged by ``_judge_failure``.
+            if not entry.traceback:
                 log_end(self.status, entry)
 
     # -- attempts ----------------------------------------------------------------------------------------------------
 
+    async def _make_attempts(self, function: TaskFunction, arguments: bytes) -> Ended | Released:
+        """Call the function until no further attempt is due on this node, and return the last entry of the run."""
+        while True:
+            verdict = await self._attempt(function, arguments)
+            if not isinstance(verdict, AttemptFailed):
+                return verdict
+            await self._back_off(verdict)
+            if self._is_cancel_requested and not self._needs_cleanup:
+                return canceled(self.status.request.by, self._context.now_ms())
+            if self.own.is_leaving:
+                return Released(NODE_IS_LEAVING)
+            self._journal.add(StateChanged("processing"))
+
     async def _attempt(self, function: TaskFunction, arguments: bytes) -> AttemptFailed | Ended | Released:
         """Call the function once, and return what that means for the task."""
-        own, stored = self.own, self.status.checkpoint
+        own = self.own
+        checkpoint = self.status.checkpoint
         try:
-            restored = None if stored is None else values.decode(await self._load(stored))
-        except Fatal as gone:
-            return self._failed(gone)
+            restored = None if checkpoint is None else values.decode(await self._load(checkpoint))
+        except Fatal as expired:
+            return self._failed(expired)
         own.request_slot()
-        await own.wait_for_slot(lambda: own.is_leaving or self.status.request.do == "cancel")
-        if own.is_leaving and self.status.request.do != "cancel":
-            return Released("its node takes no tasks")
+        await own.wait_for_slot(self._is_leaving_or_canceled)
+        if own.is_leaving and not self._is_cancel_requested:
+            return Released(NODE_IS_LEAVING)
+        # A canceled task is replayed only for its ``finally`` blocks. Its end must not wait for other tasks.
         own.request_slot(force=True)
-        attempt = self.attempt = Attempt(own, function.timeout, function.stalled, retries=function.retries)
+        attempt = Attempt(own, function.timeout, function.stalled, retries=function.retries)
+        self.attempt = attempt
         context = TaskContext(attempt, self.children, restored)
         began = self._context.clock()
         try:
-            main = await attempt.run(function.call, function.parameters.read(values.decode(arguments), context))
+            # Each attempt decodes its own arguments, since the last one may have changed them in place.
+            named = function.parameters.read(values.decode(arguments), context)
+            main = await attempt.run(function.call, named)
         finally:
             self.metrics.processing_time.observe(self._context.clock() - began)
             self.attempt = None
             own.notify()
         if attempt.why == "fenced" or self._journal.is_lost:
+            # This node may write no more, and a write to a lost journal would never return.
             raise asyncio.CancelledError
         return self._judge(function, attempt, main)
 
-    def _canceled(self, attempt: Attempt, note: str = "") -> Ended:
-        status = self.status
-        failed = (status.outcomes[each].entry for each in status.begun & status.outcomes.keys())
-        uncertain = {
-            it.name for it in failed if isinstance(it, StepFailed) and it.failure.text.startswith("Uncertain:")
-        }
-        notes = [f"the `once` {each!r:.200} may have had its effect" for each in sorted(attempt.unsure | uncertain)]
-        return canceled(
-            status.request.by, self._context.now_ms(), "; ".join(filter(None, [note, *notes][:NAMES_SHOWN]))
-        )
+    async def _back_off(self, failed: AttemptFailed) -> None:
+        """Record a failed attempt, and wait until the next one is due, or the task has to end or move."""
+        own = self.own
+        own.flush_reports()
+        await self._wait_for_keepers(self._journal.write(failed))
+        self.metrics.retries += 1
+        own.give_slot()
+        pause_s = (failed.next_ms - failed.at_ms) / 1000
+        await own.wait(self._is_leaving_or_canceled, pause_s)
+        # A thread cannot be cancelled. Without this wait the next attempt would run beside the rest of the last one.
+        await own.wait(lambda: self._is_leaving_or_canceled() or not own.threads, CLEANUP_S)
 
-    def _check_result(self, function: TaskFunction, result: Any) -> None:
-        """Only a warning: the work is done, and a reader without the type gets the plain form."""
-        if type(result) not in SCALARS and (wanted := values.result_type(function.call)) is not Any:
-            try:
-                values.encode(result, wanted)
-            except values.ValueUnfit as wrong:
-                _warn_of_result(function.name, str(wrong))
+    # -- verdicts ----------------------------------------------------------------------------------------------------
 
     def _judge(
         self, function: TaskFunction, attempt: Attempt, main: asyncio.Task[Any]
     ) -> AttemptFailed | Ended | Released:
-        now_ms, request = self._context.now_ms(), self.status.request
+        """Return the entry that follows from an attempt. ``main`` has called its function."""
+        now_ms = self._context.now_ms()
+        # Interruptions come first: a function may catch the cancel, and what it returns then is no result.
         if attempt.why == "canceled":
             return self._canceled(attempt, _cleanup_note(attempt))
         if attempt.unfit:
-            return self._wait_for_other_code(attempt.unfit)
+            return self._release_for_other_code(attempt.unfit)
         if attempt.why == "moved":
-            why = "its node takes no tasks" if self.own.is_leaving else "it is replayed, since it was held up"
-            return Released("its node lost the majority" if self._is_cut_off else why)
-        error: BaseException | None = attempt.too_long or attempt.error
+            if self._is_cut_off:
+                return Released(MAJORITY_LOST)
+            return Released(NODE_IS_LEAVING if self.own.is_leaving else HELD_UP)
+        error = _error_of(attempt, main)
         if error is None:
-            error = asyncio.CancelledError("it cancelled itself") if main.cancelled() else main.exception()
-        if error is None:
-            error = attempt.forgotten.error()
-        if error is None:
+            result = main.result()
             try:
-                stored = Raw(encoded(main.result(), "the result of the task"))
-                self._check_result(function, main.result())
-                return Ended("completed", now_ms, stored, is_parts=is_parts(main.result()))
-            except UnfitValue as wrong:
-                error = wrong
-        self._owes_cleanup = attempt.why == "timeout" and self.status.tries < function.retries
-        if request.do == "cancel" and not self._owes_cleanup:
+                stored = Raw(encoded(result, "the result of the task"))
+                _check_result(function, result)
+                return Ended("completed", now_ms, stored, is_parts=is_parts(result))
+            except UnfitValue as unfit:
+                error = unfit
+        # An attempt that times out leaves the steps in its ``finally`` blocks to the next one. So a cancel needs that
+        # next attempt, or the clean-up would never run.
+        self._needs_cleanup = attempt.why == "timeout" and self.status.tries < function.retries
+        if self._is_cancel_requested and not self._needs_cleanup:
             return self._canceled(attempt)
-        jitter, trace = self._context.rng("tasks").random(), traceback_of(error)
+        return self._judge_failure(function, attempt, error, now_ms)
+
+    def _judge_failure(
+        self, function: TaskFunction, attempt: Attempt, error: BaseException, now_ms: int
+    ) -> AttemptFailed | Ended:
+        """Decide whether ``error`` ends the task or only this attempt, and log it."""
+        jitter = self._context.rng("tasks").random()
+        trace = traceback_of(error)
         verdict = attempt.errors.judge(
             error, self.status, retries=function.retries, now_ms=now_ms, jitter=jitter, trace=trace
         )
         if not verdict.step and attempt.too_long is not None:
             verdict = replace(verdict, step=attempt.running_step[:STEP_CHARS_MAX])
-        if isinstance(verdict, Ended) and attempt.why == "timeout" and (note := _cleanup_note(attempt)):
-            verdict = replace(verdict, error=f"{verdict.error}; {note}")
+        if isinstance(verdict, Ended) and attempt.why == "timeout":
+            note = _cleanup_note(attempt)
+            if note:
+                verdict = replace(verdict, error=f"{verdict.error}; {note}")
         log.warning(
             "%s %s (%s) failed%s%s: %.300r\n%s",
             "the task" if isinstance(verdict, Ended) else "an attempt of the task",
             self.status.id,
             function.name,
             f" in {verdict.step!r}" if verdict.step else "",
-            _place(error),
+            _source_line(error),
             verdict.error,
             trace.rstrip(),
             extra=log_fields(error, verdict.error, trace.rstrip()),
         )
         return verdict
 
-    async def _back_off(self, failed: AttemptFailed) -> Ended | Released | None:
-        """Wait for the next attempt; what to write instead, if there is to be none here."""
-        own = self.own
-        own.flush_reports()
-        await self._unhurried(self._journal.write(failed))
-        self.metrics.retries += 1
-        own.give_slot()
+    def _canceled(self, attempt: Attempt, cleanup_note: str = "") -> Ended:
+        """Return the end of a canceled task. It names each uncertain ``once``, whose effect a person has to check."""
+        status = self.status
+        uncertain = set(attempt.unsure)
+        for name in status.begun & status.outcomes.keys():
+            entry = status.outcomes[name].entry
+            if isinstance(entry, StepFailed) and entry.failure.text.startswith("Uncertain:"):
+                uncertain.add(entry.name)
+        notes = [cleanup_note]
+        notes += [f"the `once` {name!r:.200} may have had its effect" for name in sorted(uncertain)]
+        text = "; ".join(note for note in notes[:NAMES_SHOWN] if note)
+        return canceled(status.request.by, self._context.now_ms(), text)
 
-        def is_wanted() -> bool:
-            return own.is_leaving or self.status.request.do == "cancel"
+    def _refuse(self, refusal: Exception, function: TaskFunction) -> Ended | Released:
+        """Return the entry for a task whose arguments the function does not take."""
+        status = self.status
+        if status.starts:
+            # Other code has taken them, and may have done a part of the work. A deploy must not end such a task.
+            return self._release_for_other_code(f"the code here takes other arguments than it has: {refusal}")
+        now_ms = self._context.now_ms()
+        keep_ms = function.offer.keep_ms
+        _, _, message = failures.describe(refusal).text.partition(": ")
+        is_recent = now_ms - status.task.at_ms < REJECTED_WITHIN_MS
+        if is_recent and status.task.start_ms is None and not status.retries:
+            return Ended("rejected", now_ms, error=message, keep_ms=keep_ms)
+        # The code may have changed since the submission. Unlike a rejected task, a failed one can be retried.
+        error = f"the code here does not take its arguments: {message}. Deploy code that does"
+        return Ended("failed", now_ms, error=error, keep_ms=keep_ms)
 
-        await own.wait(is_wanted, (failed.next_ms - failed.at_ms) / 1000)
-        await own.wait(lambda: is_wanted() or not own.threads, CLEANUP_S)
-        if self.status.request.do == "cancel" and not self._owes_cleanup:
-            return canceled(self.status.request.by, self._context.now_ms())
-        if own.is_leaving:
-            return Released("its node takes no tasks")
-        self._journal.add(StateChanged("processing"))
-        return None
-
-    def _refuse(self, wrong: Exception, function: TaskFunction) -> Ended | Released:
-        """Arguments that the function does not take mean a wrong submission, or other code than it began with."""
-        if isinstance(wrong, Fatal):
-            return self._failed(wrong)
-        status, now_ms = self.status, self._context.now_ms()
-        if not status.starts:
-            error, keep_ms = failures.describe(wrong).text.partition(": ")[2], function.offer.keep_ms
-            if status.task.start_ms is None and not status.retries and now_ms - status.task.at_ms < REJECTED_WITHIN_MS:
-                return Ended("rejected", now_ms, error=error, keep_ms=keep_ms)
-            error = f"the code here does not take its arguments: {error}. Deploy code that does"
-            return Ended("failed", now_ms, error=error, keep_ms=keep_ms)
-        return self._wait_for_other_code(f"the code here takes other arguments than it has: {wrong}")
-
-    def _wait_for_other_code(self, why: str) -> Released:
+    def _release_for_other_code(self, reason: str) -> Released:
+        # All nodes may have this code. Without a delay they would pass the task around, and fill its journal.
         delay_ms = min(OTHER_CODE_MS << min(self.status.releases, 10), OTHER_CODE_MAX_MS)
-        why = why.encode(errors="replace").decode()[:3000]
-        log.warning("the task %s waits for a node with other code: %s", self.status.id, why)
-        return Released(why, self._context.now_ms() + delay_ms, delay_ms)
+        # A lone surrogate in the application's text could not be stored.
+        reason = reason.encode(errors="replace").decode()[:REASON_CHARS_MAX]
+        log.warning("the task %s waits for a node with other code: %s", self.status.id, reason)
+        return Released(reason, next_ms=self._context.now_ms() + delay_ms, delay_ms=delay_ms)
 
     def _failed(self, error: Exception) -> Ended:
         return Ended("failed", self._context.now_ms(), error=failures.describe(error).text)
 
-    # -- from outside ------------------------------------------------------------------------------------------------
+    # -- events from the worker and the journal ----------------------------------------------------------------------
 
     def update(self) -> None:
-        """Commands have come, or members have changed."""
-        if self._journal.is_exclusive and self.attempt is not None and self._journal.lacks_majority():
-            self._is_cut_off = self.own.must_stop = True
+        """React to a new command, or to a change of the members."""
         if self.attempt is not None:
+            if self._journal.is_exclusive and self._journal.lacks_majority():
+                # The majority will choose another owner, and an exclusive task must not run on both.
+                self._is_cut_off = True
+                self.own.must_stop = True
             self.attempt.update()
         self.own.notify()
 
     def on_keeper_down(self) -> None:
-        """Let a majority hold a later line than any that the keeper may continue alone, so that this owner stays."""
+        """Confirm this owner after a member has fallen silent."""
+        # That member may be a keeper that continues the journal alone behind a cut. Its provisional lines rank below
+        # any later line of a majority, so one such line keeps them from displacing this owner amid a long step.
         if self.attempt is not None and self.own.has_slot and not self._journal.lacks_majority():
             self._journal.write(None)
 
     def is_idle(self) -> bool:
-        """Whether its function is not running."""
+        """Return whether no attempt is running."""
         return self.attempt is None
 
     def leave(self) -> None:
@@ -396,27 +481,80 @@ class Run:
             self.attempt.interrupt("moved")
 
     def _on_conflict(self) -> None:
+        """Release the task for a replay: the function has acted on outcomes that the majority has replaced."""
         if self.attempt is not None:
             self._is_cut_off = True
             self.attempt.interrupt("moved")
         else:
-            self._journal.release(Released("its node lost the majority"))
+            self._journal.release(Released(MAJORITY_LOST))
 
-    def _on_lost(self, wrong: Exception | None) -> None:
-        """Another node owns the task, or it no longer exists."""
-        if wrong is not None and not isinstance(wrong, UnknownRecord | Closed):
-            self._bug = wrong
+    def _on_lost(self, error: Exception | None) -> None:
+        """End the run, since the journal takes no more writes. Without ``error``, another node owns the task."""
+        if error is not None and not isinstance(error, UnknownRecord | Closed):
+            self.bug = error
         if self.attempt is not None and not self.attempt.is_closed:
             self.attempt.interrupt("fenced")
         elif self._task is not None:
+            # The run may be waiting for a write, which now stays pending for ever.
             self._task.cancel()
 
 
+class _Arguments(NamedTuple):
+    """The arguments of a task, with the defaults that their types have made."""
+
+    encoded: bytes
+    has_new_defaults: bool  # the journal lacks some of them
+
+
+def _check_arguments(function: TaskFunction, recorded: bytes) -> _Arguments:
+    """Return the arguments for ``function``. Raises ``ArgumentsRefused`` and ``ValueUnfit``."""
+    parameters = function.parameters
+    if not parameters.has_structures:
+        parameters.read(values.decode(recorded), None)
+        return _Arguments(recorded, has_new_defaults=False)
+    if recorded == bytes(NOTHING):
+        recorded = EMPTY_DICT
+    filled = values.with_defaults(recorded, lambda raw: parameters.build(values.decode(raw)))
+    return _Arguments(filled, has_new_defaults=filled is not recorded)
+
+
+def _check_result(function: TaskFunction, result: Any) -> None:
+    """Warn of a result that does not fit the return annotation."""
+    if type(result) in SCALARS:
+        return
+    result_type = values.result_type(function.call)
+    if result_type is Any:
+        return
+    try:
+        values.encode(result, result_type)
+    except values.ValueUnfit as unfit:
+        # The task does not fail: its work is done, and a reader without the type gets the plain form.
+        _warn_of_result(function.name, str(unfit))
+
+
+def _error_of(attempt: Attempt, main: asyncio.Task[Any]) -> BaseException | None:
+    """Return why an attempt has failed, or None if ``main`` has its result."""
+    # A timeout counts even if the function has caught its cancel, and has returned or raised something else.
+    if attempt.too_long is not None:
+        return attempt.too_long
+    if attempt.error is not None:
+        return attempt.error
+    if main.cancelled():
+        return asyncio.CancelledError("it cancelled itself")
+    error = main.exception()
+    if error is not None:
+        return error
+    # A step without ``await`` has never run. The task must not complete as if it had.
+    return attempt.forgotten.error()
+
+
 def _cleanup_note(attempt: Attempt) -> str:
-    """What went wrong with the clean-up of an attempt, or ""."""
+    """Describe what went wrong with the clean-up of an attempt. Returns "" if nothing did."""
     if attempt.left_out:
-        return f"left out: {', '.join(map(repr, attempt.left_out[:NAMES_SHOWN]))[:1000]}"
-    if isinstance(attempt.error, Uncertain):  # its text recommends ``resolve``, which a canceled task refuses
+        names = ", ".join(repr(name) for name in attempt.left_out[:NAMES_SHOWN])
+        return f"left out: {names:.1000}"
+    if isinstance(attempt.error, Uncertain):
+        # The text of this error recommends ``resolve``, which a canceled task refuses.
         return f"its clean-up failed in {attempt.error.step!r:.200}"
     if attempt.error is not None:
         return f"its clean-up failed: {failures.describe(attempt.error).text}"
@@ -426,15 +564,22 @@ def _cleanup_note(attempt: Attempt) -> str:
         return f"its clean-up may not have run: a replay did not reach where it stood in {CATCH_UP_S:g} s"
     if attempt.is_out_of_time:
         return f"its clean-up did not end within {CLEANUP_S:g} s"
-    return f"its clean-up was cut short in {attempt.cut_short!r:.200}" if attempt.cut_short else ""
+    if attempt.cut_short:
+        return f"its clean-up was cut short in {attempt.cut_short!r:.200}"
+    return ""
 
 
-def _place(error: BaseException) -> str:
-    """The innermost line of the application that ``error`` passed; a library's if it passed none."""
-    frames = [
-        (frame.f_code.co_filename, line)
-        for frame, line in traceback.walk_tb(error.__traceback__)
-        if frame.f_globals.get("__name__", "").partition(".")[0] not in ("mesh", "sim", "asyncio")
-    ]
-    own = [each for each in frames if "site-packages" not in each[0]] or frames
-    return " at {}:{}".format(*own[-1]) if own else ""
+def _source_line(error: BaseException) -> str:
+    """Return " at FILE:LINE" for the innermost frame of the application, or else of a library, or else ""."""
+    in_application = ""
+    in_library = ""
+    for frame, line in traceback.walk_tb(error.__traceback__):
+        package, _, _ = frame.f_globals.get("__name__", "").partition(".")
+        if package in ("mesh", "sim", "asyncio"):
+            continue
+        file = frame.f_code.co_filename
+        if "site-packages" in file:
+            in_library = f" at {file}:{line}"
+        else:
+            in_application = f" at {file}:{line}"
+    return in_application or in_library

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -13,11 +13,12 @@ from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
 from mesh.messaging.content.received import Request
-from mesh.storage.records.wire import Row, decode_row
+from mesh.storage.records.wire import Header, decode_row
 from mesh.transport.base import Timer
 from mesh.transport.identity import NodeId
 from mesh.work.agents.runner import Runner
 from mesh.work.agents.task_function import TaskFunction, choose
+from mesh.work.tasks.execution.engine_access import EngineAccess
 from mesh.work.tasks.execution.ownership import Ownership
 from mesh.work.tasks.execution.run import Run
 from mesh.work.tasks.journal import failures
@@ -26,11 +27,9 @@ from mesh.work.tasks.journal.interface import Journal
 from mesh.work.tasks.journal.wire import FREE, HELD, OFFER, Free, Offer, Offers, Taken, Waiting
 from mesh.work.tasks.scheduling.slots import Slots
 
-if TYPE_CHECKING:
-    from mesh.work.tasks.engine import Engine
-
 GATHER_S = 0.002  # slots that become free within this time are one message
-ANSWER_S = 1.0
+ANSWER_S = 1.0  # how long a coordinator may take to confirm that message
+JUST_DOWN_S = 1.0  # the runs have already reacted to a member that has been down for longer
 OFFER_S = 0.05  # an offer comes within this time (guess: a round trip through the mesh)
 SETTLE_S = 0.02  # changes of members often come together
 RELEASE_S = 2.0  # a node that stops waits this long for the next of its releases to be written
@@ -38,44 +37,67 @@ RELEASE_S = 2.0  # a node that stops waits this long for the next of its release
 log = escaping_logger("gossamer.tasks")
 
 
-class Worker:
-    """The tasks that one node owns."""
+class _TaskName(NamedTuple):
+    namespace: str
+    agent: str
+    task: str
 
-    def __init__(self, node: CoreNode, context: Context, engine: Engine) -> None:
-        self._node, self._context, self._engine, self._store = node, context, engine, engine.store
+
+class _Version(NamedTuple):
+    """One version of the function of a task."""
+
+    function: TaskFunction
+    slots: Slots
+
+
+class Worker:
+    """Accepts the offers of coordinators, and holds a ``Run`` for each task that this node owns."""
+
+    def __init__(self, node: CoreNode, context: Context, engine: EngineAccess) -> None:
+        self._node = node
+        self._context = context
+        self._engine = engine
+        self._store = engine.store
         self._me = str(node.id)
-        self._functions: dict[tuple[str, str, str], dict[str | None, tuple[TaskFunction, Slots]]] = {}  # by version
-        self.runs: dict[str, Run] = {}
-        self._handles: dict[str, Any] = {}
+        self._functions: dict[_TaskName, dict[str | None, _Version]] = {}
+        self.runs: dict[str, Run] = {}  # by the key of the record
+        self._spawned: dict[str, Any] = {}  # the background work of each run, by the same key
         self._waiting: dict[NodeId, list[Waiting]] = {}  # tasks that found no slot, by their coordinator
-        self._is_announcing, self._offered, self._ended = False, asyncio.Event(), asyncio.Event()
+        self._offer_received = asyncio.Event()
+        self._run_ended = asyncio.Event()
+        self._is_announcing = False
         self._is_stopping = False
-        self._looking: Timer | None = None
-        self._end = context.on_members(self._on_members)
+        self._members_timer: Timer | None = None
+        self._unsubscribe = context.on_members(self._on_members)
         context.serve(OFFER, self._on_offer)
         context.serve(HELD, self._on_held)
 
     def add(self, runner: Runner) -> list[TaskFunction]:
         """Run the tasks of this agent too, and return those that are new here."""
-        agent, added, new = runner.agent, list[Slots](), list[TaskFunction]()
-        for each in agent.tasks:
-            versions = self._functions.setdefault((agent.namespace, agent.name, each.name), {})
-            if each.version not in versions:
-                self._engine.metrics.functions.of(agent.namespace, each.name)  # so that Prometheus sees its first run
-                versions[each.version] = each, Slots(runner, each.name, each.limit, self._on_slot)
-                new.append(each)
-            added.append(versions[each.version][1])
+        agent = runner.agent
+        agent_slots: list[Slots] = []
+        new_functions: list[TaskFunction] = []
+        for function in agent.tasks:
+            versions = self._functions.setdefault(_TaskName(agent.namespace, agent.name, function.name), {})
+            if function.version not in versions:
+                # Prometheus misses the first run unless it has seen the counters at zero.
+                self._engine.metrics.functions.of(agent.namespace, function.name)
+                slots = Slots(runner, function.name, function.limit, self._announce_soon)
+                versions[function.version] = _Version(function, slots)
+                new_functions.append(function)
+            agent_slots.append(versions[function.version].slots)
 
-        def offer() -> None:
-            for each in added:
-                each.offer()
+        def offer_slots() -> None:
+            # The functions of an agent share its limit, so the end of one may free a slot for any other.
+            for slots in agent_slots:
+                slots.offer()
 
-        runner.on_release = offer
-        return new
+        runner.on_release = offer_slots
+        return new_functions
 
     def remove(self, namespace: str) -> None:
         """Take no more tasks of that namespace, and release those that run here."""
-        self._functions = {key: each for key, each in self._functions.items() if key[0] != namespace}
+        self._functions = {name: versions for name, versions in self._functions.items() if name.namespace != namespace}
         for run in [*self.runs.values()]:
             if run.offer.namespace == namespace:
                 run.abort()
@@ -83,51 +105,60 @@ class Worker:
     # -- offers ------------------------------------------------------------------------------------------------------
 
     async def _on_offer(self, request: Request[Any]) -> Any:
-        """A coordinator has tasks for the agents here."""
-        asked = msgspec.convert(request.body, Offers)
+        """Take as many of a coordinator's tasks as there are slots for, and answer with ``Taken``."""
+        message = msgspec.convert(request.body, Offers)
         self._waiting.pop(request.sender, None)
-        if asked.waiting:
-            self._waiting[request.sender] = asked.waiting
-        self._offered.set()
+        if message.waiting:
+            self._waiting[request.sender] = message.waiting
+        self._offer_received.set()
         is_own = request.sender == self._node.id
-        taken = [each.id for each in asked.offers if each.id in self.runs or self._take(each, is_own=is_own)]
-        self._on_slot()
-        return msgspec.to_builtins(Taken(taken, self._free()))
+        taken = []
+        for offer in message.offers:
+            # An offer is repeated if its answer was lost, or by a new coordinator. That must not start a second run.
+            if offer.id in self.runs or self._take(offer, is_own=is_own):
+                taken.append(offer.id)
+        self._announce_soon()
+        return msgspec.to_builtins(Taken(taken, self._free_slots()))
 
     def _take(self, offer: Offer, *, is_own: bool) -> bool:
+        """Start a run if this node has the function and a slot for it. Returns whether the offer is accepted."""
         if not offer.row:  # from a member of 0.3, for a task that has no record yet
             self._store.importer.add(offer.id)
             return True
-        versions = self._functions.get((offer.namespace, offer.agent, offer.name), {})
-        functions = [function for function, _ in versions.values()]
+        versions = self._functions.get(_TaskName(offer.namespace, offer.agent, offer.name), {})
+        functions = [version.function for version in versions.values()]
+        # The version "" stands for a task that has started without one, and must stay with that function.
         function = choose(functions, offer.version or None, has_started=offer.version == "")
-        if function is None or self._is_stopping or (slots := versions[function.version][1]).free < 1:
+        if function is None or self._is_stopping:
+            return False
+        slots = versions[function.version].slots
+        if slots.free < 1:
             return False
         row = decode_row(offer.row)
-        journal = self._journal(row)
-        is_granted = journal.status.count > 0
-        slots.take()
-        own = Ownership(journal, slots, self._store.records.clock, self._context.now_ms)
-        run = self.runs[offer.id] = Run(self._node, self._context, self._engine, own, functions, offer, self._me)
-        self._handles[offer.id] = self._context.spawn(
-            self._run(run, offer, row, is_granted, is_own), f"task {offer.name}"
-        )
-        return True
-
-    def _journal(self, row: Row) -> Journal:
         journal = self._store.journal(row.header)
+        # After a freeze the offer may be hours old, and its task may have ended elsewhere. Then the keepers are asked.
         if row.lines and not self._store.records.repair.was_frozen:
             journal.begin(row)
-        return journal
+        is_granted = journal.status.count > 0
+        # The slot is taken before the run begins, or the next offer of the same message would count it as free.
+        slots.take()
+        own = Ownership(journal, slots, self._store.records.clock, self._context.now_ms)
+        run = Run(self._node, self._context, self._engine, own, functions, offer, self._me)
+        self.runs[offer.id] = run
+        work = self._run(run, row.header, is_granted=is_granted, is_own=is_own)
+        self._spawned[offer.id] = self._context.spawn(work, f"task {offer.name}")
+        return True
 
-    async def _run(self, run: Run, offer: Offer, row: Row, is_granted: bool, is_own: bool) -> None:
+    async def _run(self, run: Run, header: Header, *, is_granted: bool, is_own: bool) -> None:
         try:
-            await run.go(is_granted=is_granted, is_own_offer=is_own)
+            await run.execute(is_granted=is_granted, is_own_offer=is_own)
             if run.bug is not None:
-                await self._fail(self._journal(Row(row.header, [])), run, run.bug)
+                # The run has closed its journal, so the end needs a new one.
+                await self._fail(self._store.journal(header), run, run.bug)
         finally:
-            del self.runs[offer.id], self._handles[offer.id]
-            self._ended.set()
+            del self.runs[run.offer.id]
+            del self._spawned[run.offer.id]
+            self._run_ended.set()
 
     async def _fail(self, journal: Journal, run: Run, bug: Exception) -> None:
         """End a task with an internal error. Left to its coordinator, it would look like the death of this node."""
@@ -139,82 +170,92 @@ class Worker:
                 run.metrics.ends["failed"] += 1
 
     async def _on_held(self, request: Request[list[str]]) -> list[str]:
-        """Which of these tasks run here."""
-        return [each for each in request.body if each in self.runs]
+        """Return those of the given tasks that run here."""
+        return [key for key in request.body if key in self.runs]
 
     # -- slots -------------------------------------------------------------------------------------------------------
 
     def waiting_for_slots(self) -> int:
-        """How many tasks of this node could continue, and wait for a slot."""
-        return sum(slots.waiting for versions in self._functions.values() for _, slots in versions.values())
+        """Return how many tasks of this node could continue, and wait for a slot."""
+        return sum(version.slots.waiting for versions in self._functions.values() for version in versions.values())
 
-    def _free(self) -> list[Free]:
-        if self._is_stopping:
-            return [(*key, 0) for key in self._functions]
-        return [(*key, max([slots.free for _, slots in each.values()])) for key, each in self._functions.items()]
+    def _free_slots(self) -> list[Free]:
+        """Return for each function how many new tasks it can begin."""
+        free: list[Free] = []
+        for name, versions in self._functions.items():
+            count = 0 if self._is_stopping else max([version.slots.free for version in versions.values()])
+            free.append((name.namespace, name.agent, name.task, count))
+        return free
 
-    def _on_slot(self) -> None:
-        """There may be a slot for a task that waits."""
-        if not self._is_announcing and self._first_in_line() is not None:
+    def _announce_soon(self) -> None:
+        """Start to announce the free slots, if a task waits for one of them."""
+        if not self._is_announcing and self._next_coordinator() is not None:
             self._is_announcing = True
             self._context.spawn(self._announce(), "free slots")
 
-    def _first_in_line(self) -> NodeId | None:
-        """The coordinator of the task that is next, of those for which there is a slot."""
+    def _next_coordinator(self) -> NodeId | None:
+        """Return the coordinator of the first waiting task for which there is a slot."""
         if not self._waiting:
             return None
-        free = {
-            (namespace, name)
-            for namespace, agent, task, slots in self._free()
-            if slots > 0
-            for name in (task, f"{agent}/{task}")
-        }
-        firsts = [
-            (order, node)
-            for node, waiting in self._waiting.items()
+        startable = set()
+        for namespace, agent, task, count in self._free_slots():
+            if count > 0:
+                startable.add((namespace, task))
+                startable.add((namespace, f"{agent}/{task}"))
+        candidates = [
+            (order, coordinator)
+            for coordinator, waiting in self._waiting.items()
             for namespace, task, order in waiting
-            if (namespace, task) in free
+            if (namespace, task) in startable
         ]
-        return min(firsts)[1] if firsts else None
+        if not candidates:
+            return None
+        _, coordinator = min(candidates)
+        return coordinator
 
     async def _announce(self) -> None:
-        """Send the free slots to that coordinator. It answers with an offer, which also says what else waits there. If
-        its tasks went elsewhere meanwhile, none comes, and the next coordinator gets the slots."""
+        """Send the free slots to one coordinator after the other, while their tasks wait.
+
+        If all received them at once, the fastest would fill them, whatever the priority and the age of its tasks.
+        """
         try:
             while True:
                 await asyncio.sleep(GATHER_S)
-                if (node := self._first_in_line()) is None:
+                coordinator = self._next_coordinator()
+                if coordinator is None:
                     return
-                del self._waiting[node]
-                self._offered.clear()
+                # Its next offer lists what still waits there. If it is down, or its tasks went elsewhere, no offer
+                # comes, and it must not stay ahead of the others.
+                del self._waiting[coordinator]
+                self._offer_received.clear()
                 with suppress(MeshError, TimeoutError):
-                    await self._context.request(node, FREE, self._free(), timeout=ANSWER_S)
+                    await self._context.request(coordinator, FREE, self._free_slots(), timeout=ANSWER_S)
                     async with asyncio.timeout(OFFER_S):
-                        await self._offered.wait()
+                        await self._offer_received.wait()
         finally:
             self._is_announcing = False
 
-    # -- members, and the end ----------------------------------------------------------------------------------------
+    # -- members -----------------------------------------------------------------------------------------------------
 
     def _on_members(self) -> None:
-        if self._looking is None:
-            self._looking = self._context.call_later(SETTLE_S, self._look)
+        if self._members_timer is None:
+            self._members_timer = self._context.call_later(SETTLE_S, self._update_runs)
 
-    def _look(self) -> None:
-        self._looking = None
+    def _update_runs(self) -> None:
+        self._members_timer = None
         if not self.runs:
             return
-        peers = self._context.peers.values()
-        has_silent = any(
-            each.cause == "timeout" and each.state == "down" and self._is_recent(each.since) for each in peers
+        now = self._context.clock()
+        has_silent_member = any(
+            peer.state == "down" and peer.cause == "timeout" and now - peer.since < JUST_DOWN_S
+            for peer in self._context.peers.values()
         )
         for run in [*self.runs.values()]:
             run.update()
-            if has_silent:
+            if has_silent_member:
                 run.on_keeper_down()
 
-    def _is_recent(self, since: float) -> bool:
-        return self._context.clock() - since < ANSWER_S
+    # -- stopping ----------------------------------------------------------------------------------------------------
 
     def drain(self) -> None:
         """Let other nodes continue the tasks that run here, from their next safe point."""
@@ -232,18 +273,24 @@ class Worker:
         for run in [*self.runs.values()]:
             run.abort()
         with suppress(TimeoutError):
-            while any(each.attempt is not None or not each.own.journal.lacks_majority() for each in self.runs.values()):
-                self._ended.clear()
+            while self._expects_release():
+                self._run_ended.clear()
+                # The limit starts anew with each release, so that a node with many tasks can release them all.
                 async with asyncio.timeout(RELEASE_S):
-                    await self._ended.wait()
+                    await self._run_ended.wait()
+
+    def _expects_release(self) -> bool:
+        """Return whether a run is worth waiting for. An idle one without a majority cannot write its release."""
+        return any(not run.is_idle() or not run.own.journal.lacks_majority() for run in self.runs.values())
 
     def close(self) -> None:
-        """The node stops: others continue what still runs here."""
-        self._end()
-        if self._looking is not None:
-            self._looking.cancel()
+        """Cancel the remaining runs, and record nothing. Other nodes continue their tasks."""
+        self._unsubscribe()
+        if self._members_timer is not None:
+            self._members_timer.cancel()
         for run in self.runs.values():
             if run.attempt is not None:
+                # Otherwise the cancel could be taken for one by the function, and be recorded as an outcome.
                 run.attempt.why = "fenced"
-        for each in [*self._handles.values()]:
-            each.cancel()
+        for work in [*self._spawned.values()]:
+            work.cancel()
