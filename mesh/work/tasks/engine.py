@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec import Raw
 from msgspec.structs import replace
@@ -24,6 +24,7 @@ from mesh.work.tasks.journal import values
 from mesh.work.tasks.journal.audit_entries import caller_fields
 from mesh.work.tasks.journal.entries import Submitted
 from mesh.work.tasks.journal.errors import KeyTaken
+from mesh.work.tasks.journal.interface import Source
 from mesh.work.tasks.journal.status import Status
 from mesh.work.tasks.journal.submission import Plan, Submission, prepare
 from mesh.work.tasks.journal.wire import id_of
@@ -42,9 +43,20 @@ if TYPE_CHECKING:
 CLOCK_S = 0.5  # how long a task without `delay`, `at` or `ttl` waits for the shared clock; a guess, above a round trip
 
 
+class _Times(NamedTuple):
+    """The times of a new task, by the shared clock."""
+
+    at_ms: int  # when it was submitted
+    start_ms: int | None  # when it may start, if not at once
+    until_ms: int | None  # when it expires unless it has started
+
+
 class Engine(Reasons):
-    """Each private namespace has an engine of its own, to which this one passes its tasks: ``engine_of`` returns that
-    of a context."""
+    """Creates tasks, and connects the store, the assigner and the worker of a node.
+
+    Each private namespace has an engine of its own, to which the public one passes its tasks. ``engine_of`` returns
+    the engine of a context.
+    """
 
     def __init__(
         self,
@@ -56,12 +68,16 @@ class Engine(Reasons):
         engine_of: Callable[[Context], Engine],
     ) -> None:
         super().__init__(context.is_present, directory.records, context.now_ms)
-        self._node, self._context, self.metrics = node, context, metrics
+        self._node = node
+        self._context = context
+        self.metrics = metrics
         self.readers: dict[str, Any] = {}  # of clients: see ``client_requests``
-        self.spawn, self.name, self.now_ms = context.spawn, node.name, records.clock.now_ms
+        self.spawn = context.spawn
+        self.name = node.name
+        self.now_ms = records.clock.now_ms
         self.is_running = True
         self._rng = context.rng("tasks")
-        self.store = TaskStore(node, context, records, lambda each: engine_of(each).store)
+        self.store = TaskStore(node, context, records, lambda private: engine_of(private).store)
         self._engine_of = engine_of
         self.worker = Worker(node, context, self)
         self.assigner = Assigner(node, context, self.store, directory, self.cancel_children, metrics)
@@ -70,32 +86,37 @@ class Engine(Reasons):
             context, records.members, lambda namespace: self.assigner.delayed()[namespace], is_delayed=True
         )
         self._assigning = context.spawn(self.assigner.run(), "tasks")
-        self._schedules: dict[Any, str] = {}  # the namespace of each
+        self._schedules: dict[Any, str] = {}  # the background work of each schedule, and its namespace
         self._directory = directory
         self._registry: KeyRegistry | None = None
 
     def within(self, namespace: str) -> Engine:
-        """The engine for the tasks of that namespace. Raises ``AccessDenied``."""
+        """Return the engine for the tasks of that namespace. Raises ``AccessDenied``."""
         context = self._context.within(namespace)
         return self if context is self._context else self._engine_of(context)
 
     def serves(self, namespace: str) -> bool:
-        """Whether that is this one."""
-        return self._context.namespace == (namespace if self._context.is_private(namespace) else None)
+        """Return whether the tasks of that namespace belong to this engine."""
+        if self._context.is_private(namespace):
+            return self._context.namespace == namespace
+        return self._context.namespace is None
 
     def add(self, runner: Runner) -> None:
         """Run the tasks of an agent here, and submit those that have a schedule."""
-        for each in self.worker.add(runner):
-            if each.cron is not None:
-                schedule = Schedule(self._context, self.store.records.clock, runner.agent.namespace, each, self)
-                self._schedules[self.spawn(schedule.run(), f"schedule of {each.name}")] = runner.agent.namespace
+        namespace = runner.agent.namespace
+        for function in self.worker.add(runner):
+            if function.cron is not None:
+                schedule = Schedule(self._context, self.store.records.clock, namespace, function, self)
+                work = self.spawn(schedule.run(), f"schedule of {function.name}")
+                self._schedules[work] = namespace
 
     def remove(self, namespace: str) -> None:
         """Undo ``add`` for the agents of a namespace: it has become private, or this node is revoked."""
         self.worker.remove(namespace)
-        for each in [each for each, its in self._schedules.items() if its == namespace]:
-            each.cancel()
-            del self._schedules[each]
+        for work in [*self._schedules]:
+            if self._schedules[work] == namespace:
+                work.cancel()
+                del self._schedules[work]
 
     def drain(self) -> None:
         """Let other nodes continue the tasks that run here."""
@@ -103,15 +124,15 @@ class Engine(Reasons):
 
     async def stop(self, grace_s: float) -> None:
         """Begin nothing new, let running steps finish within ``grace_s``, and release the tasks that run here."""
-        for each in self._schedules:
-            each.cancel()
+        for work in self._schedules:
+            work.cancel()
         await self.worker.stop(grace_s)
 
     def close(self) -> None:
-        """The node stops."""
+        """Cancel all background work, since the node stops."""
         self.is_running = False
-        for each in (self._assigning, *self._schedules):
-            each.cancel()
+        for work in (self._assigning, *self._schedules):
+            work.cancel()
         self.assigner.close()
         self.worker.close()
         self.store.close()
@@ -121,19 +142,20 @@ class Engine(Reasons):
         self._context.within(namespace)
 
     def new_id(self) -> str:
-        """One that no other task or command has."""
+        """Return an id that no other task or command has."""
         return f"{self._rng.getrandbits(80):020x}"
 
     async def submit(self, name: str | Callable[..., Any], arguments: Any, **options: Any) -> TaskHandle:
-        """A task that a majority of its keepers has on disk. ``options``: those of ``submission.prepare``."""
+        """Create a task on a majority of its keepers. ``options`` are those of ``submission.prepare``."""
         return await self.create(*prepare(name, arguments, **options))
 
     @property
     def is_for_reader(self) -> bool:
         """Whether this node, or the caller for which it acts now, has no right to write records."""
-        if (guard := self._context.guard) is None:
+        guard = self._context.guard
+        if guard is None:
             return False
-        return not all(self._context.allows(each, WRITE_RECORDS) for each in (self._context.id, guard.actor))
+        return not all(self._context.allows(member, WRITE_RECORDS) for member in (self._context.id, guard.actor))
 
     def admit(self, submission: Submission, id: str) -> None:
         """Count a task that is about to be created. Raises ``TasksFull``."""
@@ -142,104 +164,137 @@ class Engine(Reasons):
         self.pending.check(submission.namespace, id)
 
     async def create(
-        self, submission: Submission, returns: Any = None, *, is_first: bool = False, is_admitted: bool = False,
-        keepers: tuple[bytes, ...] = (), unread: bool = False,
-    ) -> TaskHandle:  # fmt: skip
+        self,
+        submission: Submission,
+        returns: Any = None,
+        *,
+        is_first: bool = False,
+        is_admitted: bool = False,
+        keepers: tuple[bytes, ...] = (),
+        unread: bool = False,
+    ) -> TaskHandle:
         """Store a task on a majority of its keepers. With a key or a given id, this may be repeated on any node.
 
-        ``is_first``: the given id was never sent before, so no member that is down can have it. ``is_admitted``:
-        ``admit`` was called for it. ``keepers``: instead of the usual ones. ``unread``: the handle of a new task leaves
-        its journal to the caller. Raises ``KeyTaken``, ``TasksFull``, ``UnfitValue`` and ``KeepersUnreachable``.
+        - ``is_first``: the given id was never sent before, so no member that is down can have it.
+        - ``is_admitted``: the caller has already called ``admit``.
+        - ``keepers``: the members that store it, instead of the usual ones.
+        - ``unread``: the handle of a new task does not read its journal, but leaves that to the caller.
+
+        Raises ``KeyTaken``, ``TasksFull``, ``UnfitValue`` and ``KeepersUnreachable``.
         """
         if self._context.trust is not None:
-            await self._context.wait_for_mesh()  # the first member may bring the news that the namespace is private
-        if (engine := self.within(submission.namespace)) is not self:
+            # This node may not know yet that the namespace is private, and would store the task where all can read it.
+            await self._context.wait_for_mesh()
+        engine = self.within(submission.namespace)
+        if engine is not self:
             return await engine.create(submission, returns, is_first=is_first, unread=unread)
-        name, namespace, key = submission.name, submission.namespace, submission.key
-        if (guard := self._context.guard) is not None:
-            guard.require(Need("task", name, namespace))
+        guard = self._context.guard
+        if guard is not None:
+            guard.require(Need("task", submission.name, submission.namespace))
+            # Any write to a record could change all of it. So a writer creates the task of a reader, and first removes
+            # what could reach another task.
             if not self._context.allows(self._context.id, WRITE_RECORDS):
                 return await self._forward(submission, returns, is_first)
             if self.is_for_reader:
                 submission = forwarding.confined(submission, str(guard.actor))
-        id = (submission.id or self.new_id()) if key is None else id_of(namespace, name, key)
+        id = _given_id(submission) or self.new_id()
         if not is_admitted:
             self.admit(submission, id)
-        if (plan := submission.plan) is not None:
-            at_ms, start_ms, until_ms = plan.at_ms, plan.start_ms, plan.until_ms
-        else:
-            at_ms, start_ms, until_ms = await self._times(submission)
-        entry = Submitted(
-            name=name,
-            namespace=namespace,
+        key = submission.key
+        plan = submission.plan
+        times = await self._times(submission) if plan is None else plan
+        entry = self._first_entry(submission, times)
+        # A repeat must find the task of the first try. With a plan it needs no search, since it makes the same record.
+        may_exist = key is not None or (submission.id is not None and plan is None)
+        # A member that is down may hold the task, which normally stops the creation. It cannot hold a run that has only
+        # now become due, or an id that was never sent.
+        is_due_now = submission.at_ms is not None and not submission.is_made_up
+        has_unused_id = is_first and key is None
+        source, copies, is_new = await self.store.create(
+            id,
+            entry,
+            is_unique=may_exist,
+            place=None if plan is None else plan.place,
+            is_scheduled=is_due_now or has_unused_id,
+            registry=self._registry_for(submission),
+            keepers=keepers,
+        )
+        if is_new:
+            self._report_submitted(id, entry)
+        handle: TaskHandle = TaskHandle(self, id, source, copies, returns)
+        if not (unread and is_new):
+            await handle.read_on()
+        if key is not None and not is_new:
+            # The caller would otherwise take the result of different work for its own.
+            existing = handle.known.task
+            both_name_an_agent = submission.agent is not None and existing.agent is not None
+            if both_name_an_agent and submission.agent != existing.agent:
+                raise KeyTaken(key, id, "another agent")
+            if not await _has_same_arguments(submission, existing, source):
+                raise KeyTaken(key, id)
+        return handle
+
+    def _first_entry(self, submission: Submission, times: _Times | Plan) -> Submitted:
+        guard = self._context.guard
+        return Submitted(
+            name=submission.name,
+            namespace=submission.namespace,
             stored=Raw(submission.stored),
-            at_ms=at_ms,
+            at_ms=times.at_ms,
             by=submission.by or self.name,
             priority=submission.priority,
             version=submission.version,
-            until_ms=until_ms,
+            until_ms=times.until_ms,
             stored_about=Raw(submission.stored_about),
             ttl_ms=submission.ttl_ms,
             fingerprint=submission.fingerprint,
-            start_ms=start_ms,
+            start_ms=times.start_ms,
             agent=submission.agent,
             parent=submission.parent,
             trace=submission.trace,
             caller=None if guard is None else guard.caller,
         )
-        source, copies, is_new = await self.store.create(
-            id,
-            entry,
-            is_unique=key is not None or (submission.id is not None and plan is None),
-            place=None if plan is None else plan.place,
-            is_scheduled=(submission.at_ms is not None and not submission.is_made_up) or (is_first and key is None),
-            registry=self._registry_for(submission),
-            keepers=keepers,
+
+    def _report_submitted(self, id: str, entry: Submitted) -> None:
+        self.metrics.submitted.add()
+        audit = self.store.audit
+        audit.record(
+            "task.submitted", task=id, name=entry.name, namespace=entry.namespace, by=entry.by, **caller_fields(audit)
         )
-        if is_new:
-            self.metrics.submitted.add()
-            self.store.audit.record(
-                "task.submitted",
-                task=id,
-                name=name,
-                namespace=namespace,
-                by=entry.by,
-                **caller_fields(self.store.audit),
-            )
-        handle: TaskHandle = TaskHandle(self, id, source, copies, returns)
-        if not (unread and is_new):
-            await handle.read_on()
-        if key is not None and not is_new:
-            found = handle.known.task
-            if None not in (submission.agent, found.agent) and submission.agent != found.agent:
-                raise KeyTaken(key, id, "another agent")
-            if submission.fingerprint != found.fingerprint and (
-                found.fingerprint
-                or values.fingerprint(values.decode(submission.stored))
-                != values.fingerprint(values.decode(await source.load(found.stored)))
-            ):
-                raise KeyTaken(key, id)
-        return handle
 
     async def _forward(self, submission: Submission, returns: Any, is_first: bool) -> TaskHandle:
-        named = replace(submission, id=submission.id or self.new_id(), by=submission.by or self.name)
-        id, copies = await forwarding.forward(self._context, forwarding.Submit(named, is_first or not submission.id))
-        handle: TaskHandle = TaskHandle(self, id, await self.store.find(id), copies, returns)
+        """Let a member with the role writer create the task."""
+        # The id is chosen here, so that a second writer finds the task if the answer of the first one is lost.
+        identified = replace(submission, id=submission.id or self.new_id(), by=submission.by or self.name)
+        request = forwarding.Submit(identified, is_first or not submission.id)
+        id, copies = await forwarding.forward(self._context, request)
+        source = await self.store.find(id)
+        handle: TaskHandle = TaskHandle(self, id, source, copies, returns)
         await handle.read_on()
         return handle
 
     def agents_for(self, namespace: str, name: str) -> set[str]:
-        """The names of the agents that offer a task."""
-        agents = (each for each in self._directory.records() if each.namespace == namespace)
-        return {each.name for each in agents if any(offer.name == name for offer in each.tasks)}
+        """Return the names of the agents that offer a task."""
+        agents = (agent for agent in self._directory.records() if agent.namespace == namespace)
+        return {agent.name for agent in agents if any(offer.name == name for offer in agent.tasks)}
+
+    def _may_be_exclusive(self, submission: Submission) -> bool:
+        agents = (agent for agent in self._directory.records() if agent.namespace == submission.namespace)
+        declared = {offer.exclusive for agent in agents for offer in agent.tasks if offer.name == submission.name}
+        known = {*declared, submission.is_exclusive} - {None}
+        # If nothing is known, the agent that comes later may declare the task exclusive.
+        return not known or True in known
 
     def _registry_for(self, submission: Submission) -> KeyRegistry | None:
-        """Where its key is registered: in a mesh with consensus, unless the task is known not to be exclusive."""
-        if submission.key is None or not ((door := ConsensusExtension.of(self._node)).url or door.is_founded):
+        """Return the registry for the key of an exclusive task, in a mesh with consensus.
+
+        Without it, one key that is submitted on both sides of a cut gives two tasks.
+        """
+        if submission.key is None:
             return None
-        agents = (each for each in self._directory.records() if each.namespace == submission.namespace)
-        known = {offer.exclusive for each in agents for offer in each.tasks if offer.name == submission.name}
-        if {*known, submission.is_exclusive} - {None} == {False}:
+        consensus = ConsensusExtension.of(self._node)
+        has_consensus = consensus.url or consensus.is_founded
+        if not has_consensus or not self._may_be_exclusive(submission):
             return None
         if self._registry is None:
             from mesh.consensus.coordination import CoordinationExtension
@@ -250,25 +305,31 @@ class Engine(Reasons):
         return self._registry
 
     async def plan(self, submission: Submission) -> Plan:
-        """Decide where and when, without creating anything. The submission has a key or an id."""
-        name, namespace, key = submission.name, submission.namespace, submission.key
-        at_ms, start_ms, until_ms = await self._times(submission)
-        id = submission.id or "" if key is None else id_of(namespace, name, key)
-        return Plan(self.store.records.place(id), at_ms, start_ms, until_ms)
+        """Choose the keepers and the times of a task, without creating it. The submission has a key or an id."""
+        times = await self._times(submission)
+        place = self.store.records.place(_given_id(submission))
+        return Plan(place, times.at_ms, times.start_ms, times.until_ms)
 
-    async def _times(self, submission: Submission) -> tuple[int, int | None, int | None]:
-        """When it was submitted, when it may start, and when it expires, by the shared clock."""
+    async def _times(self, submission: Submission) -> _Times:
+        # Until this node has met the other members, the shared clock is only its own.
         await self._context.wait_for_mesh()
         is_timed = submission.ttl_ms or submission.delay_ms or submission.start_ms is not None
-        now_ms = await (self.now_ms() if is_timed else self._rough_now_ms())
+        if is_timed:
+            # Another node acts on these times. A wrong clock here would start or expire the task at the wrong moment.
+            now_ms = await self.now_ms()
+        else:
+            now_ms = await self._rough_now_ms()
         start_ms = max(now_ms + submission.delay_ms, submission.start_ms or 0)
-        at_ms = now_ms if submission.at_ms is None else submission.at_ms
-        until_ms = start_ms + submission.ttl_ms if submission.ttl_ms else None
-        return at_ms, start_ms if start_ms > now_ms else None, until_ms
+        return _Times(
+            at_ms=now_ms if submission.at_ms is None else submission.at_ms,
+            start_ms=start_ms if start_ms > now_ms else None,
+            until_ms=start_ms + submission.ttl_ms if submission.ttl_ms else None,
+        )
 
     async def _rough_now_ms(self) -> int:
-        """For a time that only lists and the order of the queue use: this node's own, if the others are slow."""
+        """Return the shared time, or this node's own if the others are slow. That suffices for lists and the queue."""
         if self.store.records.clock.is_fresh:
+            # This does not wait, so most submissions save the cost of a timer.
             return await self.now_ms()
         try:
             async with asyncio.timeout(CLOCK_S):
@@ -277,7 +338,7 @@ class Engine(Reasons):
             return self._context.now_ms()
 
     def task(self, id: str, returns: Any = None) -> TaskHandle:
-        """The task of that id, wherever it is."""
+        """Return a handle for the task of that id, without looking for it yet."""
         return TaskHandle(self, id, returns=returns)
 
     async def cancel_children(self, parent: Status) -> None:
@@ -285,11 +346,35 @@ class Engine(Reasons):
         await cancel_children(self, parent)
 
     def are_cut_off(self, keepers: tuple[bytes, ...]) -> bool:
-        """Whether a majority of these members may hold a record behind a cut."""
+        """Return whether a majority of these members may hold a record behind a cut."""
         members = self.store.records.members
-        missing = [members.peer(each) for each in members.missing(Config(keepers)) if not members.is_retired(each)]
-        return any(each is not None and not each.is_present and each.cause == "timeout" for each in missing)
+        for keeper in members.missing(Config(keepers)):
+            if members.is_retired(keeper):
+                continue
+            peer = members.peer(keeper)
+            # A member that fell silent may still be running, unlike one whose process was seen to end.
+            if peer is not None and not peer.is_present and peer.cause == "timeout":
+                return True
+        return False
 
     async def list(self, **filters: Any) -> TaskList:
-        """The tasks that match, the newest first."""
+        """Return the tasks that match, the newest first."""
         return await list_tasks(self.store, self._node.members, self._state, **filters)
+
+
+def _given_id(submission: Submission) -> str:
+    """Return the id that follows from the key or was given, or "" if there is neither."""
+    if submission.key is not None:
+        return id_of(submission.namespace, submission.name, submission.key)
+    return submission.id or ""
+
+
+async def _has_same_arguments(submission: Submission, existing: Submitted, source: Source) -> bool:
+    if submission.fingerprint == existing.fingerprint:
+        return True
+    if existing.fingerprint:
+        return False
+    # A task of an earlier release may have no fingerprint.
+    submitted = values.decode(submission.stored)
+    stored = values.decode(await source.load(existing.stored))
+    return values.fingerprint(submitted) == values.fingerprint(stored)

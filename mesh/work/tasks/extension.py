@@ -22,7 +22,10 @@ IMPORT_STORE = "mesh.records"
 
 
 class TasksExtension(Extension):
-    """Creates the engine when this node first submits, runs or keeps a task."""
+    """Creates the engine when this node first submits, runs or keeps a task.
+
+    Each private namespace has an instance of its own. The public one holds the metrics and the agents of all.
+    """
 
     control = ("mesh.work.tasks.control", "mesh.work.tasks.client_requests")
 
@@ -47,6 +50,7 @@ class TasksExtension(Extension):
             context.serve(FORWARD, self._on_forward)
 
     def start(self) -> None:
+        # Tasks of an earlier release must continue even if this program never uses tasks itself.
         if not self.context.store(IMPORT_STORE).is_empty:
             _ = self.engine.store.importer
 
@@ -64,62 +68,76 @@ class TasksExtension(Extension):
         return await answer(self.context, self.engine, request.sender, request.body)
 
     def _engines(self) -> list[Engine]:
-        private = self._context.private.values() if self._context else ()
-        extensions = self, *(each.extension(TasksExtension) for each in private)
-        return [each._engine for each in extensions if each._engine is not None]
+        """Return the engines that exist: the public one, and those of private namespaces."""
+        private_contexts = self._context.private.values() if self._context else ()
+        extensions = [self, *(context.extension(TasksExtension) for context in private_contexts)]
+        return [extension._engine for extension in extensions if extension._engine is not None]
 
     def add(self, runner: Runner) -> None:
-        """See ``TaskRunner``."""
-        context, namespace = self.context, runner.agent.namespace
+        """Run the tasks of an agent in the engine of its namespace, as far as this node has the right to."""
+        context = self.context
+        namespace = runner.agent.namespace
         if runner.agent.tasks:
             self._runners[runner] = None
-        if context.guard is not None and context.guard.is_out:  # the members continue its tasks
-            for each in self._engines():
-                each.remove(namespace)
+        if context.guard is not None and context.guard.is_out:
+            # The members continue the tasks of a revoked node. It would run further steps beside the next owner.
+            for engine in self._engines():
+                engine.remove(namespace)
             return
         if not context.is_private(namespace):
             self.engine.add(runner)
             return
+        # The namespace may have been public until now. Its tasks must write no more to records that all can read.
         self.engine.remove(namespace)
-        if (inside := context.private.get(namespace)) is not None and inside.may_write(context.id):
-            _engine_of(inside).add(runner)
+        private = context.private.get(namespace)
+        if private is not None and private.may_write(context.id):
+            _engine_of(private).add(runner)
 
     def release(self) -> None:
-        """See ``TaskRunner``."""
-        for each in self._engines():
-            each.drain()
+        """Let other nodes continue the tasks that run here."""
+        for engine in self._engines():
+            engine.drain()
 
     def _on_rights(self) -> None:
-        for each in [*self._runners]:
-            self.add(each)
+        """Decide anew for each agent whether its tasks run here, and in which engine."""
+        for runner in [*self._runners]:
+            self.add(runner)
 
     @property
     def engine(self) -> Engine:
-        """Raises ``Closed``."""
+        """The engine, which is imported and created at first use. Raises ``Closed``."""
         if self._engine is None:
             from mesh.work.tasks.engine import Engine
 
-            context, node = self.context, self.context.node
-            directory, records = AgentsExtension.of(node).host.directory, context.extension(RecordsExtension).records
+            context = self.context
+            node = context.node
+            directory = AgentsExtension.of(node).host.directory
+            records = context.extension(RecordsExtension).records
             metrics = TasksExtension.of(node)._metrics
             self._engine = Engine(node, context, records, directory, metrics, _engine_of)
         return self._engine
 
     def _on_task(self, key: str) -> None:
-        """This node keeps a task: it may have to find an agent for it."""
+        """Start the engine on a node that keeps a task. It may be the coordinator, which has to find an agent."""
         if self._engine is None:
             with suppress(Closed):
                 _ = self.engine
 
     async def drain(self, grace_s: float) -> None:
-        if self._engine is not None:
-            self.context.announce("stopping")
-            until = self.context.clock() + grace_s
-            await self._engine.stop(grace_s)
-            await AgentsExtension.of(self.context.node).host.calls.finish(until - self.context.clock())
+        if self._engine is None:
+            return
+        # This comes first, so that the other members choose other nodes for new work during the grace period.
+        self.context.announce("stopping")
+        deadline = self.context.clock() + grace_s
+        await self._engine.stop(grace_s)
+        # Running calls get the rest of that period. If they were cut off, their callers would get ``AnswerLost``.
+        calls = AgentsExtension.of(self.context.node).host.calls
+        await calls.finish(deadline - self.context.clock())
 
     def close(self) -> None:
-        engine, self._engine, self._runners = self._engine, None, {}
+        engine = self._engine
+        self._engine = None
+        self._runners = {}
         if engine is not None:
             engine.close()
         super().close()
