@@ -8,9 +8,11 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Collection, Coroutine, Iterable
 from dataclasses import dataclass, field
+from random import Random
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias
 
 from mesh.base import error_texts
+from mesh.transport.backoff import pause_after
 from mesh.work.tasks.journal import failures
 from mesh.work.tasks.journal.entries import NAMED, TIMER, AttemptFailed, Ended, StepFailed, TimerStarted
 from mesh.work.tasks.journal.errors import Fatal, NameInUse
@@ -446,12 +448,11 @@ class Errors:
         return list(dict.fromkeys(unused))
 
     def judge(
-        self, error: BaseException, status: Status, *, retries: int, now_ms: int, jitter: float, trace: str = ""
+        self, error: BaseException, status: Status, *, retries: int, now_ms: int, rng: Random, trace: str = ""
     ) -> AttemptFailed | Ended:
         """Return the entry for an attempt whose function raised ``error``, with the traceback ``trace``.
 
         The entry names the outcomes to clear: for the next attempt, or for a retry by a person if the task ends.
-        ``jitter`` is from 0 to 1.
         """
         chain = _chain_ids(error)
         causes = self._involved_in(error, chain)
@@ -476,7 +477,7 @@ class Errors:
             cleared.extend(self.unseen)
             return Ended("failed", now_ms, error=text, clears=bounded_names(cleared), step=step, traceback=trace)
 
-        pause_s = min(RETRY_S * 2 ** min(status.tries, 30), RETRY_MAX_S) * (0.75 + jitter / 2)
+        pause_s = pause_after(status.tries + 1, RETRY_S, RETRY_MAX_S, rng)
         # The timeout of a question stays. Otherwise each attempt would ask again, and accept a late answer.
         cleared = [cause.operation for cause in causes if cause.kind != "question" and self._is_unused(cause, chain)]
         return AttemptFailed(text, now_ms, now_ms + int(pause_s * 1000), bounded_names(cleared), step, trace)
