@@ -18,7 +18,7 @@ from mesh.trust.policy import WRITE_RECORDS, Need
 from mesh.work.agents.directory import Directory
 from mesh.work.agents.runner import Runner
 from mesh.work.tasks.api.handle import TaskHandle
-from mesh.work.tasks.execution.children import cancel_children
+from mesh.work.tasks.execution.children import BACKOFF_STREAM, cancel_children
 from mesh.work.tasks.execution.worker import Worker
 from mesh.work.tasks.journal import values
 from mesh.work.tasks.journal.audit_entries import caller_fields
@@ -343,7 +343,7 @@ class Engine(Reasons):
 
     async def cancel_children(self, parent: Status) -> None:
         """Cancel the open children of a task that is about to end, unless they are detached."""
-        await cancel_children(self, parent)
+        await cancel_children(self, parent, self._context.rng(BACKOFF_STREAM))
 
     def are_cut_off(self, keepers: tuple[bytes, ...]) -> bool:
         """Return whether a majority of these members may hold a record behind a cut."""

@@ -13,6 +13,7 @@ import contextvars
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from functools import partial
+from random import Random
 from typing import Any, TypeVar
 
 from msgspec import Raw
@@ -25,6 +26,7 @@ from mesh.core.extension import Context
 from mesh.storage.errors import KeepersUnreachable
 from mesh.storage.records.log import is_majority
 from mesh.storage.records.wire import Config
+from mesh.transport.backoff import Backoff
 from mesh.transport.tasks import start_later
 from mesh.work.agents.errors import UnexpectedResult
 from mesh.work.agents.results import as_type
@@ -43,6 +45,7 @@ from mesh.work.tasks.journal.submission import Submission
 
 AGAIN_S = 0.5  # the first pause while keepers are unreachable, or too many tasks are pending
 AGAIN_MAX_S = 8.0
+BACKOFF_STREAM = "task backoff"  # for ``Context.rng``
 CANCELS_AT_ONCE = 32
 ERROR_CHARS_MAX = 500  # of a child's error, where an explanation is added to it
 TOO_LATE = (
@@ -62,6 +65,7 @@ class Children:
         self.engine = engine
         self._context = context
         self._own = own
+        self._rng = context.rng(BACKOFF_STREAM)
         self._members = engine.store.records.members
         self._watching: dict[str, asyncio.Task[None]] = {}  # by id
         self._creating: set[asyncio.Task[Any]] = set()
@@ -101,7 +105,7 @@ class Children:
             await self._create(attempt, operation, name, submission, detached)
         elif self._status.is_stale(child) and not is_canceled:
             with attempt.waiting(operation):
-                found = await _until_reachable(lambda: self._settled_status(child.started.id))
+                found = await _until_reachable(lambda: self._settled_status(child.started.id), self._rng)
             if found is not None and (not found.is_over or found.state == "completed"):
                 await self._adopt(attempt, operation, name)
         await attempt.deliver(operation, outcome)
@@ -115,7 +119,7 @@ class Children:
         # An earlier try may have succeeded unnoticed. With a new id there would be two children.
         id = self.engine.new_id() if earlier is None else earlier.id
         submission = replace(submission, id=id, parent=self._status.id)
-        pause = AGAIN_S
+        backoff = Backoff(AGAIN_S, AGAIN_MAX_S, self._rng)
         while True:
             if self._may_create(submission, id, earlier):
                 started = ChildStarted(
@@ -146,9 +150,8 @@ class Children:
                     return
                 earlier = started
             # Unlike a sleep, this frees the slot, which the pending tasks may need.
-            await attempt.wait(operation, lambda: False, pause)
+            await attempt.wait(operation, lambda: False, backoff.next_s())
             await attempt.safe_point(operation)
-            pause = min(2 * pause, AGAIN_MAX_S)
 
     def _choose_keepers(self, id: str, earlier: tuple[bytes, ...]) -> tuple[bytes, ...]:
         """Return the keepers of the earlier try while most of them are usable, and new ones otherwise."""
@@ -236,12 +239,12 @@ class Children:
         child = self._status.child_records[name]
         if child.is_created:
             with attempt.waiting(operation):
-                found = await _until_reachable(lambda: self._settled_status(child.started.id))
+                found = await _until_reachable(lambda: self._settled_status(child.started.id), self._rng)
                 if found is not None and _can_be_retried(found) and not child.is_given_up:
                     # A retry keeps the child's journal. A replacement would repeat its ``once`` steps.
                     by = f"its parent {self._status.id}"
                     with suppress(TaskOver, UnknownTask):
-                        await _until_reachable(lambda: self.engine.task(found.id).retry(by))
+                        await _until_reachable(lambda: self.engine.task(found.id).retry(by), self._rng)
             if child.is_given_up or not self._needs_replacement(found):
                 await self._adopt(attempt, operation, name)
                 return
@@ -296,7 +299,7 @@ class Children:
         id = handle.id
         try:
             # A provisional end could still be replaced, while its copy in the parent would stay.
-            stored = await _until_reachable(lambda: handle.stored_result(is_firm=True))
+            stored = await _until_reachable(lambda: handle.stored_result(is_firm=True), self._rng)
             return ChildEnded(name, id, "completed", handle.known.ended_ms or 0, Raw(stored))
         except TaskFailed as failed:
             is_too_late = failed.state == "failed" and handle.known.is_final and self._status.retries > 0
@@ -383,7 +386,7 @@ class Children:
             creation.cancel()
 
 
-async def cancel_children(engine: EngineAccess, parent: Status) -> None:
+async def cancel_children(engine: EngineAccess, parent: Status, rng: Random) -> None:
     """Cancel each attached child. Returns when a majority of its keepers has the cancel, however long that takes."""
     remaining = iter([*parent.attached.values()])
 
@@ -402,7 +405,7 @@ async def cancel_children(engine: EngineAccess, parent: Status) -> None:
 
     async def cancel_remaining() -> None:
         for child in remaining:
-            await _until_reachable(partial(cancel, child))
+            await _until_reachable(partial(cancel, child), rng)
 
     concurrency = min(CANCELS_AT_ONCE, len(parent.attached))
     await asyncio.gather(*(cancel_remaining() for _ in range(concurrency)))
@@ -438,16 +441,15 @@ def _start_in_background(work: Coroutine[Any, Any, T], name: str) -> asyncio.Tas
     return start_later(work, name, context=contextvars.Context())
 
 
-async def _until_reachable(work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+async def _until_reachable(work: Callable[[], Coroutine[Any, Any, T]], rng: Random) -> T:
     """Return the result of ``work``, which is repeated while keepers are unreachable."""
-    pause = AGAIN_S
+    backoff = Backoff(AGAIN_S, AGAIN_MAX_S, rng)
     while True:
         try:
             return await work()
         except KeepersUnreachable as unreachable:
             log.info("a task waits for the keepers of its child: %s", unreachable)
-        await asyncio.sleep(pause)
-        pause = min(2 * pause, AGAIN_MAX_S)
+        await asyncio.sleep(backoff.next_s())
 
 
 async def _result(attempt: Attempt, operation: Operation, end: ChildEnded, returns: Any) -> Any:

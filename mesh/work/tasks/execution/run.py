@@ -24,10 +24,11 @@ from mesh.core.function_threads import HERE
 from mesh.core.node import CoreNode
 from mesh.messaging.content.part import is_parts
 from mesh.storage.errors import KeepersUnreachable, UnknownRecord
+from mesh.transport.backoff import pause_after
 from mesh.work.agents.parameters import ArgumentsRefused
 from mesh.work.agents.task_function import TaskFunction, choose
 from mesh.work.tasks.execution.attempt import CATCH_UP_S, CLEANUP_S, SLOW_WRITE_S, Attempt
-from mesh.work.tasks.execution.children import Children
+from mesh.work.tasks.execution.children import BACKOFF_STREAM, Children
 from mesh.work.tasks.execution.context import TaskContext
 from mesh.work.tasks.execution.engine_access import EngineAccess
 from mesh.work.tasks.execution.ownership import Ownership
@@ -55,8 +56,8 @@ from mesh.work.tasks.journal.wire import Offer
 from mesh.work.tasks.scheduling.decisions import canceled
 
 WATCH_AFTER_S = 0.05  # a task that runs longer listens for commands; a shorter one saves those messages
-OTHER_CODE_MS = 30_000  # until a task is offered again if the code does not fit it; doubled with each release
-OTHER_CODE_MAX_MS = 3_600_000
+OTHER_CODE_S = 30.0  # until a task is offered again if the code does not fit it; doubled with each release
+OTHER_CODE_MAX_S = 3600.0
 REOPEN_S = 1.0  # between tries to read a journal whose keepers are unreachable
 NAMES_SHOWN = 5  # steps that the error of a task lists
 REASON_CHARS_MAX = 3000  # of the reason for a release, which may quote the application's data
@@ -437,7 +438,9 @@ class Run:
 
     def _release_for_other_code(self, reason: str) -> Released:
         # All nodes may have this code. Without a delay they would pass the task around, and fill its journal.
-        delay_ms = min(OTHER_CODE_MS << min(self.status.releases, 10), OTHER_CODE_MAX_MS)
+        rng = self._context.rng(BACKOFF_STREAM)
+        delay_s = pause_after(self.status.releases + 1, OTHER_CODE_S, OTHER_CODE_MAX_S, rng)
+        delay_ms = round(delay_s * 1000)
         # A lone surrogate in the application's text could not be stored.
         reason = reason.encode(errors="replace").decode()[:REASON_CHARS_MAX]
         log.warning("the task %s waits for a node with other code: %s", self.status.id, reason)
