@@ -383,10 +383,9 @@ class Run:
         self, function: TaskFunction, attempt: Attempt, error: BaseException, now_ms: int
     ) -> AttemptFailed | Ended:
         """Decide whether ``error`` ends the task or only this attempt, and log it."""
-        jitter = self._context.rng("tasks").random()
         trace = traceback_of(error)
         verdict = attempt.errors.judge(
-            error, self.status, retries=function.retries, now_ms=now_ms, jitter=jitter, trace=trace
+            error, self.status, retries=function.retries, now_ms=now_ms, rng=self._context.rng("tasks"), trace=trace
         )
         if not verdict.step and attempt.too_long is not None:
             verdict = replace(verdict, step=attempt.running_step[:STEP_CHARS_MAX])
