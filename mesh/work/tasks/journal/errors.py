@@ -24,11 +24,13 @@ class Uncertain(MayHaveHappened, Fatal):
     """
 
     def __init__(self, step: str, note: str = "") -> None:
-        super().__init__(
+        text = (
             f"the step {step!r} was begun before and did not end; it may have had its effect, and is not repeated. "
             "Check that, then `gossamer task resolve ID STEP --result VALUE` or `--run-again`; or catch `Uncertain`"
-            + (note and f". {note}")
         )
+        if note:
+            text += f". {note}"
+        super().__init__(text)
         self.step = step
 
 
@@ -67,7 +69,9 @@ class NotUncertain(UsageError):
     def __init__(self, task: str, step: str, steps: Sequence[str]) -> None:
         others = f"these are: {', '.join(map(repr, steps))}" if steps else "it has none; `retry` sends it again"
         super().__init__(f"{step!r} of the task {task} is no `once` without a result; {others}. Nothing changed")
-        self.task, self.step, self.steps = task, step, tuple(steps)
+        self.task = task
+        self.step = step
+        self.steps = tuple(steps)
 
 
 class TooFewCopies(MayHaveHappened):
@@ -77,7 +81,9 @@ class TooFewCopies(MayHaveHappened):
         super().__init__(
             f"the checkpoint of the task {task} is on {copies} members, not on {wanted}: more have to be reached"
         )
-        self.task, self.copies, self.wanted = task, copies, wanted
+        self.task = task
+        self.copies = copies
+        self.wanted = wanted
 
 
 class UnknownTask(MeshError):
@@ -98,15 +104,19 @@ class TaskFailed(MeshError):
     def __init__(
         self, task: str, name: str, state: str, error: str, once: str | None = None, *, can_retry: bool = True
     ) -> None:
-        """``once``: the name of the one whose failure has ended it. ``can_retry``: the caller can send it again."""
-        again = "; `await task.retry()` sends it again"
+        """``once`` names the step of that kind that failed the task. ``can_retry`` is whether the caller may retry."""
+        remedy = "; `await task.retry()` sends it again"
         if once is not None:
-            again = f"; a `once` runs again only after `await task.resolve({once!r:.200}, run_again=True)`"
-        has_remedy = any(each in error for each in ("task resolve", NO_RETRY, NOW_PRIVATE, again))
+            remedy = f"; a `once` runs again only after `await task.resolve({once!r:.200}, run_again=True)`"
+        # A second remedy would repeat or contradict one that the error names already.
+        has_remedy = any(phrase in error for phrase in ("task resolve", NO_RETRY, NOW_PRIVATE, remedy))
         if not can_retry or state != "failed" or has_remedy:
-            again = ""
-        super().__init__(f"the task {task} ({name}) was {state}: {error}{again}".replace("was failed", "has failed"))
-        self.task, self.name, self.state, self.error = task, name, state, error
+            remedy = ""
+        super().__init__(f"the task {task} ({name}) was {state}: {error}{remedy}".replace("was failed", "has failed"))
+        self.task = task
+        self.name = name
+        self.state = state
+        self.error = error
 
 
 class TaskCanceled(TaskFailed):
@@ -125,7 +135,9 @@ class TaskOver(MeshError):
                 "StateConfig.failed_tasks_max or finished_tasks_bytes_max"
             )
         super().__init__(text)
-        self.task, self.state, self.do = task, state, do
+        self.task = task
+        self.state = state
+        self.do = do
 
 
 class KeyTaken(UsageError):
@@ -133,7 +145,8 @@ class KeyTaken(UsageError):
 
     def __init__(self, key: str, task: str, other: str = "other arguments") -> None:
         super().__init__(f"the key {key!r} belongs to the task {task}, with {other}; nothing was submitted")
-        self.key, self.task = key, task
+        self.key = key
+        self.task = task
 
 
 class TasksFull(TryAgain):
@@ -141,23 +154,28 @@ class TasksFull(TryAgain):
     Nothing was submitted."""
 
     def __init__(self, namespace: str, pending: int, *, is_delayed: bool = False) -> None:
-        what, remedy = "an agent", "Submit when some have ended, or start more agents"
         if is_delayed:
-            what, remedy = "their start time", "Cancel some, or let a schedule submit them nearer to their time"
+            what = "their start time"
+            remedy = "Cancel some, or let a schedule submit them nearer to their time"
+        else:
+            what = "an agent"
+            remedy = "Submit when some have ended, or start more agents"
         super().__init__(
             f"{pending} tasks of the namespace {namespace!r} wait for {what} already; nothing was submitted. {remedy}"
         )
-        self.namespace, self.pending = namespace, pending
+        self.namespace = namespace
+        self.pending = pending
 
 
 class AlreadyAnswered(MeshError):
     """``question`` of ``task`` was already answered by ``by``. The earlier answer stands."""
 
     def __init__(self, task: str, question: str, by: str) -> None:
-        super().__init__(
-            f"{question!r} of the task {task} was answered{f' by {by}' if by else ''} already; that counts"
-        )
-        self.task, self.question, self.by = task, question, by
+        by_whom = f" by {by}" if by else ""
+        super().__init__(f"{question!r} of the task {task} was answered{by_whom} already; that counts")
+        self.task = task
+        self.question = question
+        self.by = by
 
 
 class NotAsked(MeshError):
@@ -168,7 +186,8 @@ class NotAsked(MeshError):
 
     def __init__(self, task: str, why: str = "it asks nothing now") -> None:
         super().__init__(f"the task {task} takes no such answer: {why}; nothing changed")
-        self.task, self.why = task, why
+        self.task = task
+        self.why = why
 
 
 __all__: list[str] = [

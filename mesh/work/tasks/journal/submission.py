@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from datetime import datetime, timedelta
 from functools import cache
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -20,6 +20,8 @@ from mesh.work.agents.records import check_word
 from mesh.work.tasks.journal import values
 from mesh.work.tasks.journal.entries import NOTHING, PRIORITIES, Priority
 from mesh.work.tasks.journal.errors import UnfitValue
+
+VERSION_CHARS_MAX = 64
 
 log = escaping_logger("gossamer.tasks")
 
@@ -37,8 +39,10 @@ class Submission(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """A task that is not stored yet. ``stored`` and ``stored_about`` are encoded values.
 
     Its id follows from ``key``, or else is ``id``, or else is new. It starts after ``delay_ms``, or at the wall-clock
-    time ``start_ms``. ``at_ms``: when a schedule has submitted it; ``is_made_up``: for a time that this node has
-    missed. ``parent``: the id of a task. ``is_exclusive``: None unless it has a key, and its function was given.
+    time ``start_ms``. ``parent`` is the id of a task.
+
+    A schedule sets ``at_ms`` to the time of submission, and ``is_made_up`` if the run makes up for a time that this
+    node has missed. ``is_exclusive`` is None unless the task has a key, and was given as a function.
     """
 
     name: str
@@ -63,6 +67,13 @@ class Submission(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     is_made_up: bool = False
 
 
+class Prepared(NamedTuple):
+    """A submission, and the type of its result. ``returns`` is None if that is not known."""
+
+    submission: Submission
+    returns: Any
+
+
 def prepare(
     task: str | Callable[..., Any],
     arguments: Any = None,
@@ -82,40 +93,50 @@ def prepare(
     by: str = "",
     id: str | None = None,
     is_checked_later: bool = False,
-) -> tuple[Submission, Any]:
-    """The submission, and the type of its result or None. Raises ``ValueError``, ``TypeError`` and ``UnfitValue``.
+) -> Prepared:
+    """Check and encode the arguments of ``submit``. Raises ``ValueError``, ``TypeError`` and ``UnfitValue``.
 
     A function with ``@agent.task`` gives its name. Its namespace, version and return annotation are the defaults.
-    ``is_checked_later``: the caller uses ``check_arguments`` itself.
+    With ``is_checked_later``, the caller uses ``check_arguments`` itself.
     """
     stored = encoded(arguments, "the arguments")
     if key == "":
+        # An empty key is usually a missing value. 0.2 accepted it from a node that submits by name, so that case
+        # only gets a warning.
         if callable(task) or id is not None:
             raise ValueError("the key is empty, so all such submissions would be one task: pass `key=None` for no key")
         _warn_of_empty_key()
-    version, given = None if version is None else str(version) or None, task
+    if version is not None:
+        version = str(version) or None
     is_exclusive = None
     if callable(task):
         owner, function = getattr(task, "task", (None, None))
         if owner is None or function is None:
             raise TypeError(f"{task!r:.200} is no task: give a function that has the decorator @agent.task, or a name")
-        task, namespace = function.name, owner.namespace if namespace == "default" else namespace
+        name = function.name
+        if namespace == "default":
+            namespace = owner.namespace
         version = version or function.version or ""
-        is_exclusive = None if key is None else function.exclusive
-        if returns is None and (annotated := values.result_type(function.call)) is not Unresolved:
-            returns = annotated
-    name = check_word("task", task)
+        if key is not None:
+            is_exclusive = function.exclusive
+        if returns is None:
+            annotated = values.result_type(function.call)
+            returns = None if annotated is Unresolved else annotated
+    else:
+        name = task
+    name = check_word("task", name)
     check_word("namespace", namespace)
     if priority not in PRIORITIES:
         raise ValueError(f"a priority is one of {', '.join(PRIORITIES)}, not {priority!r}")
     if key is not None and not isinstance(key, str):
         raise TypeError(f"a key is a str, not {key!r:.80}")
-    if version is not None and len(str(version)) > 64:
-        raise ValueError(f"a version has at most 64 characters, not {version!r:.80}")
+    if version is not None and len(str(version)) > VERSION_CHARS_MAX:
+        raise ValueError(f"a version has at most {VERSION_CHARS_MAX} characters, not {version!r:.80}")
     if delay is not None and at is not None:
         raise ValueError("give `delay` or `at`, not both")
-    for each in arguments.values() if isinstance(arguments, dict) else (arguments,):
-        check_faithful(each, "the arguments")
+    argument_values = arguments.values() if isinstance(arguments, dict) else (arguments,)
+    for value in argument_values:
+        check_faithful(value, "the arguments")
     submission = Submission(
         name=name,
         namespace=namespace,
@@ -126,7 +147,7 @@ def prepare(
         priority=PRIORITIES[priority],
         version=version,
         agent=None if agent is None else check_word("agent", agent),
-        ttl_ms=0 if ttl is None else max(1, round(positive_seconds("ttl", ttl) * 1000)),
+        ttl_ms=0 if ttl is None else _ttl_ms(ttl),
         delay_ms=0 if delay is None else round(seconds("a delay", delay) * 1000),
         start_ms=None if at is None else _wall_ms(at),
         at_ms=at_ms,
@@ -137,13 +158,14 @@ def prepare(
         is_exclusive=is_exclusive,
     )
     if not is_checked_later:
-        check_arguments(given, arguments, submission)
-    return submission, returns
+        check_arguments(task, arguments, submission)
+    return Prepared(submission, returns)
 
 
 def check_arguments(task: str | Callable[..., Any], arguments: Any, submission: Submission) -> None:
     """Raise ``UnfitValue`` if ``task`` is the function that will run, and would not receive ``arguments``."""
     _, function = getattr(task, "task", (None, None))
+    # Another version of the function may have other parameters.
     if function is not None and (function.version or "") == submission.version:
         try:
             values.check_arguments(arguments, submission.stored, function.parameters)
@@ -160,17 +182,24 @@ def check_faithful(value: Any, what: str) -> None:
     """Raise ``UnfitValue`` for a model that leaves out a field, or changes it again when it is read."""
     if has_fields(type(value)):
         try:
-            values.encode_result(value, type(value))  # a loose field does no harm: the reader's annotation decides
+            # Unlike ``encode``, this accepts a field that misses its annotation. That of the receiver decides.
+            values.encode_result(value, type(value))
         except values.ValueUnfit as wrong:
             raise UnfitValue(what, str(wrong)) from None
 
 
 def encoded(value: Any, what: str, wanted: Any = Any) -> bytes:
-    """``value`` as it is recorded. Raises ``UnfitValue``, which names it as ``what``."""
+    """Return ``value`` as it is recorded. Raises ``UnfitValue``, which names it as ``what``."""
     try:
         return values.encode(value, wanted)
     except values.ValueUnfit as wrong:
         raise UnfitValue(what, str(wrong)) from None
+
+
+def _ttl_ms(ttl: float | timedelta) -> int:
+    ttl_s = positive_seconds("ttl", ttl)
+    # A very short one must not be rounded to 0, which means that the task never expires.
+    return max(1, round(ttl_s * 1000))
 
 
 def _wall_ms(at: datetime) -> int:
