@@ -19,10 +19,10 @@ from mesh.trust.policy import READ_TASKS, WRITE_RECORDS, Need
 from mesh.trust.statements import Access
 from mesh.work.tasks.api.handle import TaskHandle
 from mesh.work.tasks.extension import TasksExtension
-from mesh.work.tasks.journal.entries import StepFailed
+from mesh.work.tasks.journal.entries import Asked, StepFailed
 from mesh.work.tasks.journal.errors import UnknownTask
 from mesh.work.tasks.journal.head import State
-from mesh.work.tasks.journal.status import TaskEvent
+from mesh.work.tasks.journal.status import Status, TaskEvent
 
 TaskId: TypeAlias = Annotated[str, Meta(min_length=1, max_length=256)]
 
@@ -63,7 +63,7 @@ class TaskChange(ControlRequest, frozen=True):
 
 
 class TaskSubmit(TaskChange, frozen=True, tag="task-submit"):
-    """Submit a task; answered once it is on disk."""
+    """Submit a task. The answer comes once the task is on disk."""
 
     name: Name
     arguments: Any = None
@@ -81,17 +81,25 @@ class TaskSubmit(TaskChange, frozen=True, tag="task-submit"):
 
     async def apply(self, tasks: Tasks, node: Members) -> Any:
         task = await tasks.submit(
-            self.name, self.arguments, key=self.key, namespace=self.namespace, priority=self.priority, ttl=self.ttl,
-            version=self.version, delay=self.delay, at=_time(self.at_ms), agent=self.agent,
-        )  # fmt: skip
+            self.name,
+            self.arguments,
+            key=self.key,
+            namespace=self.namespace,
+            priority=self.priority,
+            ttl=self.ttl,
+            version=self.version,
+            delay=self.delay,
+            at=_datetime_of(self.at_ms),
+            agent=self.agent,
+        )
         return {**task_fields(node, task), "copies": task.copies}
 
 
 class TaskList(ControlQuery, frozen=True, tag="task-list"):
-    """The newest ``limit`` tasks that match, whether there are more, and the members that did not answer.
+    """List the newest ``limit`` tasks that match, whether there are more, and the members that did not answer.
 
-    ``since_ms`` is the earliest time of submission, in milliseconds since 1970. ``is_open``: only those that have
-    not ended. ``is_asking``: only those with an open question.
+    ``since_ms`` is the earliest time of submission, in milliseconds since 1970. ``is_open`` selects the tasks that
+    have not ended, and ``is_asking`` those with an open question.
     """
 
     state: State | None = None
@@ -107,17 +115,17 @@ class TaskList(ControlQuery, frozen=True, tag="task-list"):
             state=self.state,
             name=self.name,
             namespace=self.namespace,
-            since=_time(self.since_ms),
+            since=_datetime_of(self.since_ms),
             limit=self.limit,
             is_open=self.is_open,
             is_asking=self.is_asking,
         )
-        rows = [{**each.as_dict(), "node": _name(node, each.node)} for each in tasks]
-        return {"tasks": rows, "silent": [each.name for each in tasks.silent], "has_more": tasks.has_more}
+        rows = [{**task.as_dict(), "node": _node_name(node, task.node)} for task in tasks]
+        return {"tasks": rows, "silent": [member.name for member in tasks.silent], "has_more": tasks.has_more}
 
 
 class TaskShow(ControlQuery, frozen=True, tag="task-show"):
-    """All that is known of one task. ``history``: also its timeline, and the tree of its children."""
+    """Show all that is known of one task. ``history`` adds its timeline, and the tree of its children."""
 
     id: TaskId
     history: bool = False
@@ -126,10 +134,10 @@ class TaskShow(ControlQuery, frozen=True, tag="task-show"):
         return await task_need(node, self.id, "read")
 
     async def answer(self, node: CoreNode) -> Any:
-        task = await _found(TasksExtension.of(node).engine, self.id)
+        task = await _find_task(TasksExtension.of(node).engine, self.id)
         if not self.history:
             return task_fields(node, task)
-        timeline = [{**each.as_dict(), "node": _name(node, each.node)} for each in task.known.timeline]
+        timeline = [{**row.as_dict(), "node": _node_name(node, row.node)} for row in task.known.timeline]
         return {**task_fields(node, task), "timeline": timeline, "children": await _tree(node, task)}
 
 
@@ -144,7 +152,7 @@ class TaskCommand(TaskChange, frozen=True, tag="task-wish"):
         return await task_need(node, self.id, "write")
 
     async def apply(self, tasks: Tasks, node: Members) -> Any:
-        task = await _found(tasks, self.id)
+        task = await _find_task(tasks, self.id)
         await getattr(task, self.want)(self.by)
         return task_fields(node, task)
 
@@ -161,7 +169,7 @@ class TaskAnswer(TaskChange, frozen=True, tag="task-answer"):
         return await task_need(node, self.id, "write")
 
     async def apply(self, tasks: Tasks, node: Members) -> Any:
-        task = await _found(tasks, self.id)
+        task = await _find_task(tasks, self.id)
         question = task.question if self.question is None else self.question
         await task.answer(self.value, self.by, question=question, strict=True)
         return {**task_fields(node, task), "answered": question}
@@ -180,13 +188,13 @@ class TaskResolve(TaskChange, frozen=True, tag="task-resolve"):
         return await task_need(node, self.id, "write")
 
     async def apply(self, tasks: Tasks, node: Members) -> Any:
-        task = await _found(tasks, self.id)
+        task = await _find_task(tasks, self.id)
         await task.resolve(self.step, self.result, run_again=self.run_again, by=self.by)
         return task_fields(node, task)
 
 
 class TaskWatch(ControlQuery, ControlStream, frozen=True, tag="task-watch"):
-    """The events of a task after number ``after``, until it ends: a stream.
+    """Stream the events of a task after number ``after``, until it ends.
 
     With ``reasons``, items ``{"reason": TEXT}`` between them explain why it waits.
     """
@@ -199,25 +207,33 @@ class TaskWatch(ControlQuery, ControlStream, frozen=True, tag="task-watch"):
         return await task_need(node, self.id, "read")
 
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
-        task = await _found(TasksExtension.of(node).engine, self.id)
+        task = await _find_task(TasksExtension.of(node).engine, self.id)
         async with aclosing(task.events(self.after)) as events:
             while True:
-                coming, last_reason = asyncio.ensure_future(anext(events, None)), ""
+                # A timeout around ``anext`` would cancel the generator, so the read runs as a task of its own.
+                next_event = asyncio.ensure_future(anext(events, None))
+                last_reason = ""
                 try:
-                    while self.reasons and not (await asyncio.wait([coming], timeout=REASON_S))[0]:
-                        if task.reason not in ("", last_reason):
-                            yield {"reason": (last_reason := task.reason)}
-                    event = await coming
+                    while self.reasons:
+                        done, _ = await asyncio.wait([next_event], timeout=REASON_S)
+                        if done:
+                            break
+                        reason = task.reason
+                        if reason and reason != last_reason:
+                            last_reason = reason
+                            yield {"reason": reason}
+                    event = await next_event
                 finally:
-                    coming.cancel()
-                    await asyncio.gather(coming, return_exceptions=True)
+                    # The generator cannot be closed while that task still runs in it.
+                    next_event.cancel()
+                    await asyncio.gather(next_event, return_exceptions=True)
                 if event is None:
                     return
                 yield _event_fields(node, task, event)
 
 
 def _event_fields(node: CoreNode, task: TaskHandle, event: TaskEvent) -> dict[str, Any]:
-    """An event as ``task watch --json`` prints it."""
+    """Return an event as ``task watch --json`` prints it."""
     return {
         "id": task.id,
         "seq": event.seq,
@@ -226,7 +242,7 @@ def _event_fields(node: CoreNode, task: TaskHandle, event: TaskEvent) -> dict[st
         "text": event.text,
         "question": event.question,
         "epoch": event.epoch,
-        "node": _name(node, event.node),
+        "node": _node_name(node, event.node),
         "value": event.value,
         "is_parts": event.is_parts,
         "provisional": task.known.is_provisional and event.seq >= task.known.seq,
@@ -234,84 +250,129 @@ def _event_fields(node: CoreNode, task: TaskHandle, event: TaskEvent) -> dict[st
 
 
 async def _tree(node: CoreNode, root: TaskHandle) -> list[dict[str, Any]]:
-    """The children of a task, each with its own. Beyond ``TREE_MAX`` tasks, and for one that cannot be read, ``state``
-    is what its parent has recorded, and ``children`` is None."""
-    engine, left = TasksExtension.of(node).engine, TREE_MAX
+    """Return the children of a task, each with its own, read level by level.
+
+    Beyond ``TREE_MAX`` tasks, and for one that cannot be read, ``state`` is what its parent has recorded, and
+    ``children`` is None.
+    """
+    engine = TasksExtension.of(node).engine
 
     def rows_of(task: TaskHandle) -> list[dict[str, Any]]:
-        return [{**asdict(each), "children": None} for each in task.known.children]
+        return [{**asdict(child), "children": None} for child in task.known.children]
 
     async def read(row: dict[str, Any]) -> None:
         with suppress(MeshError):
-            status = await (task := engine.task(row["id"])).refresh()
+            task = engine.task(row["id"])
+            status = await task.refresh()
             row.update(state=engine.state_of(status), children=rows_of(task))
 
-    level = found = rows_of(root)
-    while level := level[:left]:
-        left -= len(level)
+    tree = rows_of(root)
+    reads_left = TREE_MAX
+    level = tree[:reads_left]
+    while level:
         await asyncio.gather(*map(read, level))
-        level = [child for row in level for child in row["children"] or ()]
-    return found
+        reads_left -= len(level)
+        children = [child for row in level for child in row["children"] or ()]
+        level = children[:reads_left]
+    return tree
 
 
-def _time(ms: int | None) -> datetime | None:
+def _datetime_of(ms: int | None) -> datetime | None:
     return None if ms is None else datetime.fromtimestamp(ms / 1000, UTC)
 
 
-async def _found(tasks: Tasks, id: str) -> TaskHandle:
-    """Return the task with this id or prefix. Raises ``UnknownTask``."""
+async def _find_task(tasks: Tasks, id: str) -> TaskHandle:
+    """Return the task with this id or prefix. Raises ``UnknownTask``, or ``ValueError`` if several match."""
     if len(id) < ID_CHARS:
-        ids = [each.id for each in await tasks.list(prefix=id)]
-        if len(ids) != 1:
-            raise UnknownTask(id) if not ids else ValueError(f"the ids of {len(ids)} tasks begin with {id!r}")
-        id = ids[0]
+        matches = await tasks.list(prefix=id)
+        if not matches:
+            raise UnknownTask(id)
+        if len(matches) > 1:
+            raise ValueError(f"the ids of {len(matches)} tasks begin with {id!r}")
+        id = matches[0].id
     task = tasks.task(id)
     await task.refresh()
     return task
 
 
 async def task_need(node: CoreNode, id: str, access: Access, *, is_prefix: bool = True) -> Need:
-    """The right to the task with this id. The task is read only if its name or namespace can matter."""
+    """Return the right that ``access`` to this task needs. With ``is_prefix``, ``id`` may be the start of an id."""
     tasks = TasksExtension.of(node)
-    trust, guard = tasks.context.trust, tasks.context.guard
+    trust = tasks.context.trust
+    guard = tasks.context.guard
     assert trust is not None
     assert guard is not None
-    if not trust.private and guard.allows(guard.actor, by_role := READ_TASKS if access == "read" else WRITE_RECORDS):
+    by_role = READ_TASKS if access == "read" else WRITE_RECORDS
+    # The role alone does not open a private namespace. If there is none, the task need not be read.
+    if not trust.private and guard.allows(guard.actor, by_role):
         return by_role
-    status = (await _found(tasks.engine, id)).known if is_prefix else await tasks.engine.task(id).refresh()
+    if is_prefix:
+        task = await _find_task(tasks.engine, id)
+        status = task.known
+    else:
+        status = await tasks.engine.task(id).refresh()
     return Need("task", status.task.name, status.task.namespace, access)
 
 
 def task_fields(node: Members, task: TaskHandle) -> dict[str, Any]:
-    """A task as ``task show --json`` prints it."""
+    """Return a task as ``task show --json`` prints it."""
     status = task.known
-    steps, can_resolve = list(status.steps), status.state == "failed" and not status.is_final
+    epoch, owner = status.epoch
+    steps = list(status.steps)
+    can_resolve = status.state == "failed" and not status.is_final
     unresolved = sorted(status.begun.difference(steps)) if can_resolve else []
-    ends = (status.outcomes[each].entry for each in unresolved if each in status.outcomes)
     return {
-        "id": task.id, "name": status.task.name, "namespace": status.task.namespace, "state": task.state,
-        "progress": status.progress, "text": status.text, "question": task.question,
-        "data": status.question and status.question.data, "reason": task.reason, "result": status.result,
-        "error": status.error, "parent": status.parent, "agent": status.task.agent,
+        "id": task.id,
+        "name": status.task.name,
+        "namespace": status.task.namespace,
+        "state": task.state,
+        "progress": status.progress,
+        "text": status.text,
+        "question": task.question,
+        "data": status.question and status.question.data,
+        "reason": task.reason,
+        "result": status.result,
+        "error": status.error,
+        "parent": status.parent,
+        "agent": status.task.agent,
         "attempts": [
-            {"error": each.error, "at_ms": each.at_ms, "step": each.step, "traceback": each.traceback}
-            for each in status.attempts
+            {"error": attempt.error, "at_ms": attempt.at_ms, "step": attempt.step, "traceback": attempt.traceback}
+            for attempt in status.attempts
         ],
-        "steps": steps, "arguments": status.task.arguments, "version": status.version,
-        "by": status.task.by, "submitted_ms": status.task.at_ms, "began_ms": status.began_ms,
-        "ended_ms": status.ended_ms, "events": status.seq, "epoch": status.epoch[0],
-        "node": _name(node, status.epoch[1]), "provisional": status.is_provisional,
-        "questions": [
-            {"name": each.name, "text": each.text or each.name, "data": each.data, "schema": each.returns,
-             "is_parts": each.is_parts}
-            for each in status.open_questions
-        ],
+        "steps": steps,
+        "arguments": status.task.arguments,
+        "version": status.version,
+        "by": status.task.by,
+        "submitted_ms": status.task.at_ms,
+        "began_ms": status.began_ms,
+        "ended_ms": status.ended_ms,
+        "events": status.seq,
+        "epoch": epoch,
+        "node": _node_name(node, owner),
+        "provisional": status.is_provisional,
+        "questions": [_question_fields(asked) for asked in status.open_questions],
         "pause_requested": status.request.do == "pause" and not status.is_over,
         "unresolved": unresolved,
-        "result_schemas": {each.name: each.returns for each in ends if isinstance(each, StepFailed) and each.returns},
-    }  # fmt: skip
+        "result_schemas": _result_schemas(status, unresolved),
+    }
 
 
-def _name(node: Members, id: str) -> str:
+def _question_fields(asked: Asked) -> dict[str, Any]:
+    return {
+        "name": asked.name,
+        "text": asked.text or asked.name,
+        "data": asked.data,
+        "schema": asked.returns,
+        "is_parts": asked.is_parts,
+    }
+
+
+def _result_schemas(status: Status, steps: list[str]) -> dict[str, Any]:
+    """Return the recorded result types of failed steps. ``task resolve`` needs them to read 123 as text or number."""
+    entries = (status.outcomes[step].entry for step in steps if step in status.outcomes)
+    return {entry.name: entry.returns for entry in entries if isinstance(entry, StepFailed) and entry.returns}
+
+
+def _node_name(node: Members, id: str) -> str:
     """Return the name of the node with this id, or the start of the id."""
-    return next((each.name for each in node.members() if str(each.id) == id), id[:8])
+    return next((member.name for member in node.members() if str(member.id) == id), id[:8])

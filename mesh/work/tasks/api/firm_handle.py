@@ -4,8 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator
 
-from mesh.work.tasks.api.handle import TaskHandle, _loaded, _Patience
-from mesh.work.tasks.journal.history import History
+from mesh.work.tasks.api.handle import TaskHandle, _OutageRetry, _take_events
 from mesh.work.tasks.journal.status import TaskEvent
 
 
@@ -16,6 +15,7 @@ class FirmHandle(TaskHandle):
     async def of(cls, task: TaskHandle) -> FirmHandle:
         """Take over what ``task`` has read. It must not be used afterwards."""
         firm = cls(task._tasks, task.id)
+        # A history cannot undo an end that it has applied, so after a provisional one the journal is read again.
         if not task.known.is_provisional:
             firm._history = task._history
         firm._history.is_firm = True
@@ -25,23 +25,27 @@ class FirmHandle(TaskHandle):
 
     async def events(self, after: int = 0) -> AsyncGenerator[TaskEvent, None]:
         """As in ``TaskHandle``, but the events begin again at number 1 if a majority has replaced some."""
-        found, patience, has_more = list[TaskEvent](), _Patience(), True
-        history = History(self._tasks.store, self.id, self._history.source and self._history.source.again(), found)
+        pending: list[TaskEvent] = []
+        history = self._new_history(pending)
         history.is_firm = True
-        while has_more or found or not history.status.is_over:
-            events = list[TaskEvent]()
-            with self._errors(), patience:
-                if not has_more and not found:
+        retry = _OutageRetry()
+        has_more = True
+        while has_more or pending or not history.status.is_over:
+            events: list[TaskEvent] = []
+            with self._errors(), retry:
+                if not has_more and not pending:
                     await history.wait()
-                before = history.status
+                status_before = history.status
                 has_more = await history.advance()
-                if history.status is not before:
+                was_replaced = history.status is not status_before
+                if was_replaced:
+                    # A gateway computes what it shows from the events, so it needs all those of the new history.
                     after = 0
-                    found.clear()
+                    pending.clear()
                 assert history.source is not None
+                # A caller that reacts to an event must not find an older status on the handle.
                 await self._history.follow(history.source)
-                events = [await _loaded(each, history.source) for each in found if each.seq > after]
-                found.clear()
+                events = await _take_events(pending, after, history.source)
             for event in events:
                 yield event
-            await patience.pause()
+            await retry.pause()

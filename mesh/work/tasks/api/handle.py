@@ -37,14 +37,15 @@ else:
 
 T = TypeVar("T")
 
-PATIENCE_S, AGAIN_S = 30.0, 0.5  # a caller that waits for the end waits this long while no keeper is in reach
-LOOK_S = 1.0  # guess: time for one look at the keepers, which ``result`` takes also with a shorter timeout
+PATIENCE_S = 30.0  # how long a caller that waits for a task keeps trying while its keepers are unreachable
+RETRY_S = 0.5  # the pause between those tries
+POLL_S = 1.0  # guess: the time to ask the keepers once, which ``result`` takes also with a shorter timeout
 LOADED_BYTES_MAX = 16 << 20  # ``status`` shows larger arguments, results and data of questions by their size
 BY_CHARS_MAX = 200
 
 
 class TaskAccess(Protocol):
-    """What a handle uses: the engine of a node, or a client's way to that of its member."""
+    """What a handle needs from the engine of a node, or from its counterpart in a client."""
 
     name: str
 
@@ -78,31 +79,40 @@ class TaskHandle(Generic[Result]):
     def __init__(
         self, tasks: TaskAccess, id: str, source: Source | None = None, copies: int = 0, returns: Any = None
     ) -> None:
-        self.id, self.copies = id, copies
+        self.id = id
+        self.copies = copies
         self._returns = returns
-        self._tasks, self._history = tasks, History(tasks.store, id, source)
-        self._following: Any = None
+        self._tasks = tasks
+        self._history = History(tasks.store, id, source)
+        self._following: Any = None  # the background task that runs ``_follow``
         self._followed_on: asyncio.AbstractEventLoop | None = None
 
     # -- what is known -----------------------------------------------------------------------------------------------
 
     @property
     def known(self) -> Status:
-        """As last heard, without asking for more."""
+        """The last known status. Unlike ``status``, reading it starts no updates in the background."""
         return self._history.status
 
     @property
     def status(self) -> Status:
         """Everything that is known about the task, including its attempts, steps and times."""
         loop = asyncio._get_running_loop()
-        if loop is not None and self._followed_on not in (None, loop):  # a client, after a fork or in another loop
+        if loop is not None and self._followed_on not in (None, loop):
+            # A client may be used after a fork, or in a new event loop. The old follower does not run there.
             self._following = None
-        if self._following is None and (not self.known.is_over or self.known.is_provisional):
-            twin: TaskHandle = TaskHandle(self._tasks, self.id)
-            twin._history = self._history
-            self._following = self._tasks.spawn(twin._follow(weakref.ref(self)), "task handle")
+        if self._following is None and not self._has_firm_end():
+            # The background task keeps its own handle alive. If that were this one, a handle that the program has
+            # dropped would be followed until the task ends.
+            follower: TaskHandle = TaskHandle(self._tasks, self.id)
+            follower._history = self._history
+            self._following = self._tasks.spawn(follower._follow(weakref.ref(self)), "task handle")
             self._followed_on = loop
         return self.known
+
+    def _has_firm_end(self) -> bool:
+        """Whether the task has an end that is not provisional. A majority may still replace a provisional one."""
+        return self.known.is_over and not self.known.is_provisional
 
     @property
     def state(self) -> State:
@@ -128,7 +138,7 @@ class TaskHandle(Generic[Result]):
     @property
     def questions(self) -> list[str]:
         """The names of all unanswered questions."""
-        return [each.name for each in self.status.open_questions]
+        return [asked.name for asked in self.status.open_questions]
 
     @property
     def name(self) -> str:
@@ -159,7 +169,7 @@ class TaskHandle(Generic[Result]):
         return self._tasks.reason_of(status, self.missing_keepers())
 
     def missing_keepers(self) -> list[str]:
-        """Those that it needs for a majority, as last heard, each with the reason why it does not vote."""
+        """Return the keepers that were last missing for a majority, each with the reason why it does not vote."""
         source = self._history.source
         return [] if source is None else source.missing()
 
@@ -168,66 +178,80 @@ class TaskHandle(Generic[Result]):
         return await self._refresh()
 
     async def _refresh(self) -> Status:
+        """The refresh that commands use. The handle of a child allows ``refresh`` only inside a step."""
         with self._errors():
-            await self._load(await self._history.refresh())
+            source = await self._history.refresh()
+            await self._load_large_values(source)
         return self.known
 
     async def read_on(self) -> None:
-        """Read what is known to be there, without asking for more."""
+        """Read the entries that are known to exist, without asking the keepers for newer ones."""
         with self._errors():
             while await self._history.advance():
                 pass
 
-    async def _load(self, source: Source) -> None:
-        """Put the large values that people look at into the status."""
+    async def _load_large_values(self, source: Source) -> None:
+        """Put the arguments, the result and the data of open questions into the status, if they are stored apart."""
         status = self.known
         for entry in [status.task, status.end, *status.open_questions]:
-            large = None if entry is None else large_of(entry.stored)
-            if entry is not None and large is not None and large.size <= LOADED_BYTES_MAX:
-                with suppress(KeepersUnreachable, UnknownBlob):
-                    status.show(entry, with_stored(entry, Raw(await source.load(entry.stored))))
+            if entry is None:
+                continue
+            large = large_of(entry.stored)
+            if large is None or large.size > LOADED_BYTES_MAX:
+                continue
+            # The rest of the status is valid without this value, which is then shown by its size.
+            with suppress(KeepersUnreachable, UnknownBlob):
+                stored = Raw(await source.load(entry.stored))
+                status.show(entry, with_stored(entry, stored))
 
-    async def _follow(self, user: weakref.ref[TaskHandle]) -> None:
-        """Keep the history of that handle up to date, until the task has ended or the handle was dropped."""
+    async def _follow(self, followed: weakref.ref[TaskHandle]) -> None:
+        """Keep the history of ``followed`` up to date, until the task has ended or that handle was dropped."""
 
         def is_done() -> bool:
-            return user() is None or (self.known.is_over and not self.known.is_provisional)
+            return followed() is None or self._has_firm_end()
 
+        # No caller awaits this. After an error, the next read of ``status`` starts a new follower.
         with suppress(MeshError):
-            await self._until(is_done, for_end=False)
-        if (handle := user()) is not None:
+            await self._read_until(is_done, for_end=False)
+        handle = followed()
+        if handle is not None:
             handle._following = None
 
-    async def _until(self, holds: Callable[[], bool], *, for_end: bool) -> Source:
-        """Read on until ``holds``."""
-        history, patience = self._history, _Patience()
+    async def _read_until(self, is_done: Callable[[], bool], *, for_end: bool) -> Source:
+        """Read new entries until ``is_done()``. With ``for_end``, only the end of the task has to wake this up."""
+        history = self._history
+        retry = _OutageRetry()
         while True:
-            with self._errors(), patience:
+            with self._errors(), retry:
                 while await history.advance():
                     pass
                 assert history.source is not None
                 if not for_end:
-                    await self._load(history.source)
-                if holds():
+                    await self._load_large_values(history.source)
+                if is_done():
                     return history.source
                 await history.wait(for_end=for_end)
-            await patience.pause()
+            await retry.pause()
 
     @contextmanager
     def _errors(self) -> Iterator[None]:
+        """Translate errors about a record into errors about this task."""
         try:
             yield
         except UnknownRecord:
             raise UnknownTask(self.id) from None
         except Closed:
-            if private := getattr(self._history.source, "namespace", None):  # only the source of a record has one
-                self._tasks.require_right(private)  # raises unless the node runs, and has the right again
+            # Only the source of a record in a private namespace names one. It also closes when the right is withdrawn.
+            private = getattr(self._history.source, "namespace", None)
+            if private:
+                # This raises unless the node still runs, and has been given the right again.
+                self._tasks.require_right(private)
                 why = f"the right to the namespace {private!r} was withdrawn meanwhile"
                 raise Closed("this handle of a task", f"{why}; node.task({self.id!r}) gives a new one") from None
             where = f"node.task({self.id!r}) finds it on any node"
             raise Closed("waiting for a task", f"the node stopped. It goes on; {where}") from None
 
-    # -- how it goes on ----------------------------------------------------------------------------------------------
+    # -- result and events -------------------------------------------------------------------------------------------
 
     def __await__(self) -> Generator[Any, None, Result]:
         return self.result().__await__()
@@ -255,22 +279,26 @@ class TaskHandle(Generic[Result]):
         return await self._result(limit, self._returns if returns is None else returns)
 
     async def _result(self, timeout: float | None, returns: Any) -> Any:
+        # A task that kept its slot here could wait for ever for a task that needs that slot.
         stored = await without_slot(self._stored_within(timeout))
         return as_type(values.decode(stored), returns, f"the task {self.id}")
 
     async def _stored_within(self, timeout: float | None) -> bytes:
-        if timeout is None or timeout >= LOOK_S:
+        if timeout is None or timeout >= POLL_S:
             return await self._within(self.stored_result, timeout)
-        began = asyncio.get_running_loop().time()
+        # A timeout that is shorter than a round trip would expire even for a task that ended long ago.
+        loop = asyncio.get_running_loop()
+        began = loop.time()
         with suppress(TimeoutError, KeepersUnreachable), self._errors():
-            async with asyncio.timeout(LOOK_S):
+            async with asyncio.timeout(POLL_S):
                 if not self.known.is_over:
                     await self._history.refresh()
                 if self.known.is_over:
                     return await self.stored_result()
-        return await self._within(self.stored_result, timeout, asyncio.get_running_loop().time() - began)
+        return await self._within(self.stored_result, timeout, spent=loop.time() - began)
 
     async def _within(self, work: Callable[[], Awaitable[T]], timeout: float | None, spent: float = 0.0) -> T:
+        """Run ``work`` in what is left of ``timeout``. The ``TimeoutError`` explains what the task waits for."""
         if timeout is None:
             return await work()
         try:
@@ -284,48 +312,66 @@ class TaskHandle(Generic[Result]):
             raise TimeoutError(f"the task {self.id} has not ended after {timeout:g} s, and goes on: {why}") from error
 
     async def stored_result(self, *, is_firm: bool = False) -> bytes:
-        """The encoded result. ``is_firm``: wait for an end that is not provisional."""
-        if self.known.is_over and (self.known.is_provisional or not self.known.is_final) and self._tasks.is_running:
+        """Wait for the end, and return the encoded result. With ``is_firm``, a provisional end does not count."""
+        end_may_change = self.known.is_provisional or not self.known.is_final
+        if self.known.is_over and end_may_change and self._tasks.is_running:
+            # The task may have been retried since, or a majority may hold another end.
             with suppress(KeepersUnreachable, UnknownTask):
-                await self._refresh()  # it may have been sent again, or a majority may hold another end
-        source = await self._until(
-            lambda: self.known.is_over and not (is_firm and self.known.is_provisional), for_end=True
-        )
+                await self._refresh()
+
+        def has_ended() -> bool:
+            return self._has_firm_end() if is_firm else self.known.is_over
+
+        source = await self._read_until(has_ended, for_end=True)
         status = self.known
         assert status.end is not None
         if status.state == "completed":
             with self._errors():
                 return await source.load(status.end.stored)
         kind = TaskCanceled if status.state == "canceled" else TaskFailed
-        once = next((each for each in status.end.clears if each in status.begun and status.has_failed(each)), None)
+        failed_onces = (step for step in status.end.clears if step in status.begun and status.has_failed(step))
+        once = next(failed_onces, None)
         raise kind(self.id, status.task.name, status.state, status.error, once, can_retry=not status.is_final)
 
     async def events(self, after: int = 0) -> AsyncGenerator[TaskEvent, None]:
         """Iterate over the task's events with a number above ``after``, until it ends. Raises ``UnknownTask``."""
         if not isinstance(after, int | float):
             raise TypeError(f"`after` is the number of an event, not {after!r:.80}; convert text with `int(…)`")
-        found, patience = list[TaskEvent](), _Patience()
-        history = History(self._tasks.store, self.id, self._history.source and self._history.source.again(), found)
-        first, has_more = after, True
-        while has_more or found or not history.status.is_over:
-            events = list[TaskEvent]()
-            with self._errors(), patience:
-                if not has_more and not found:
+        pending: list[TaskEvent] = []
+        history = self._new_history(pending)
+        retry = _OutageRetry()
+        last_seq = after
+        has_more = True
+        while has_more or pending or not history.status.is_over:
+            events: list[TaskEvent] = []
+            with self._errors(), retry:
+                if not has_more and not pending:
                     await without_slot(history.wait())
                 has_more = await history.advance()
-                source, status = history.source, history.status
+                source = history.source
+                status = history.status
                 assert source is not None
-                if not has_more and status.is_over and found and first < after >= found[-1].seq:
-                    found[-1] = replace(found[-1], seq=after + 1)  # a shorter history has replaced the one it has seen
-                events = [await _loaded(each, source) for each in found if each.seq > after]
-                found.clear()
+                is_at_end = not has_more and status.is_over
+                has_yielded = last_seq > after
+                if is_at_end and has_yielded and pending and pending[-1].seq <= last_seq:
+                    # A shorter history has replaced the one that the caller has seen. Under its own number the end
+                    # would be skipped as a repeat.
+                    pending[-1] = replace(pending[-1], seq=last_seq + 1)
+                events = await _take_events(pending, last_seq, source)
                 if status.seq > self.known.seq:
+                    # A caller that reacts to an event must not find an older status on the handle.
                     await self._history.follow(source)
             for event in events:
-                if event.seq > after:
-                    after = event.seq
+                if event.seq > last_seq:
+                    last_seq = event.seq
                     yield event
-            await patience.pause()
+            await retry.pause()
+
+    def _new_history(self, events: list[TaskEvent]) -> History:
+        """Return a history that reads from the beginning into ``events``. That of the handle keeps no events."""
+        source = self._history.source
+        unread = None if source is None else source.again()
+        return History(self._tasks.store, self.id, unread, events)
 
     # -- commands ----------------------------------------------------------------------------------------------------
 
@@ -353,8 +399,11 @@ class TaskHandle(Generic[Result]):
 
     async def _request(self, do: Literal["pause", "resume", "cancel", "retry"], by: str) -> None:
         status = await self._refresh()
-        if do != "retry" or not status.was_resolved:  # ``resolve`` has sent it again already
-            await self._command(Requested(do, self._by(by), self._tasks.new_id()), f"to {do} a task")
+        if do == "retry" and status.was_resolved:
+            # ``resolve`` has restarted the task already, so this command would be refused.
+            return
+        command = Requested(do, self._by(by), self._tasks.new_id())
+        await self._command(command, f"to {do} a task")
 
     async def resolve(self, step: str, result: Any = None, *, run_again: bool = False, by: str = "") -> None:
         """Decide the outcome of the ``once`` step named ``step`` in a failed task.
@@ -366,10 +415,12 @@ class TaskHandle(Generic[Result]):
         """
         if run_again and result is not None:
             raise ValueError("give the step's result, or run_again=True, not both")
-        stored = Raw(encoded(result, what := f"the result of the step {step!r}"))
+        what = f"the result of the step {step!r}"
+        stored = Raw(encoded(result, what))
         check_faithful(result, what)
         await self.refresh()
-        await self._command(Resolved(step, stored, run_again, self._by(by), self._tasks.new_id()), "to resolve a step")
+        command = Resolved(step, stored, run_again, self._by(by), self._tasks.new_id())
+        await self._command(command, "to resolve a step")
 
     async def answer(self, value: Any, by: str = "", *, question: str | None = None, strict: bool = False) -> None:
         """Answer ``question``, or by default the first unanswered one. When this returns, the answer is accepted.
@@ -380,42 +431,45 @@ class TaskHandle(Generic[Result]):
         and a question that has timed out.
         """
         check_faithful(value, "the answer")
-        raw, status = encoded(value, "the answer"), await self.refresh()
-        question = next((each.name for each in status.open_questions if each.text == question), question)
-        if question is None:
-            unanswered = (
-                each for each in status.questions if each not in status.outcomes and each not in status.cancelled
-            )
-            question = (
-                status.question.name if status.question else next(unanswered, next(reversed(status.questions), None))
-            )
+        raw = encoded(value, "the answer")
+        status = await self.refresh()
+        question = _question_name(status, question)
         if question is None:
             raise NotAsked(self.id)
         answer = Answered(question, Raw(raw), self._by(by), self._tasks.new_id(), is_parts(value))
-        if (asked := status.questions.get(question)) is None:
+        asked = status.questions.get(question)
+        if asked is None:
             raise NotAsked(self.id, f"it has not asked {question!r:.200}")
+        # The type is checked before the answer is written, because the first answer counts.
         try:
             given = values.decode(raw)
+            # 0.2 accepted any items in a plain list or dict, so checking them has to be asked for.
             if strict or not values.is_loose_answer(asked.returns, given):
                 values.check_answer(asked.returns, given)
         except values.ValueUnfit as wrong:
             unfit = NotAsked(self.id, f"{question!r:.200} wants another type: {wrong}")
+            # If the question is closed, another type would not help.
             raise status.refusal(answer) or unfit from None
-        if status.refusal(answer) is None and (until_ms := asked.until_ms) is not None:
-            now_ms = await self._tasks.now_ms(until_ms - asked.timeout_ms)
-            if now_ms >= until_ms:
+        if status.refusal(answer) is None and asked.until_ms is not None:
+            # The journal shows a timeout only once a node has recorded it, which may be long after the deadline.
+            asked_ms = asked.until_ms - asked.timeout_ms
+            now_ms = await self._tasks.now_ms(asked_ms)
+            if now_ms >= asked.until_ms:
                 raise NotAsked(self.id, f"the time for {question!r:.200} is over")
         await self._command(answer, "an answer")
 
     def _by(self, by: str) -> str:
-        return str(by or self._tasks.name).encode(errors="replace").decode()[:BY_CHARS_MAX]
+        """Return who gives a command, as a text that can be stored: short, and without lone surrogates."""
+        name = str(by or self._tasks.name)
+        return name.encode(errors="replace").decode()[:BY_CHARS_MAX]
 
     async def _command(self, command: Command, what: str) -> None:
         source = self._history.source
         assert source is not None
         with self._errors():
             await self._tasks.store.command(source, self.known, command, what)
-        with suppress(KeepersUnreachable, UnknownTask):  # the command counts, whatever can be read now
+        # The command has taken effect. An error of this read would make the caller believe that it has not.
+        with suppress(KeepersUnreachable, UnknownTask):
             await self._refresh()
 
     async def note(self, name: str, value: Any) -> Any:
@@ -424,44 +478,77 @@ class TaskHandle(Generic[Result]):
         This also works after the task has ended.
         """
         with self._errors():
-            return await (await self._history.refresh()).note(name, value)
+            source = await self._history.refresh()
+            return await source.note(name, value)
 
     def __repr__(self) -> str:
         return f"<TaskHandle {self.id}, {self.known.task.name or 'not heard of yet'}, {self.known.state}>"
 
 
 def new_source(task: TaskHandle) -> Source:
-    """A reader at the beginning of the journal of a task that was just submitted. An unread one needs no keeper."""
+    """Return a reader at the beginning of the journal of a task that was just submitted."""
     source = task._history.source
     assert source is not None
+    # The unread source of a new task has its entries already. A new one would ask the keepers, which can fail.
     return source if source.is_behind else source.again()
 
 
-async def _loaded(event: TaskEvent, source: Source) -> TaskEvent:
+def _question_name(status: Status, question: str | None) -> str | None:
+    """Return the name of the question that an answer is for. ``question`` is a name, a text, or None for the first."""
+    for asked in status.open_questions:
+        if asked.text == question:
+            return asked.name
+    if question is not None:
+        return question
+    if status.question is not None:
+        return status.question.name
+    # A question can be answered although the function does not wait for it at this moment.
+    for name in status.questions:
+        if name not in status.outcomes and name not in status.cancelled:
+            return name
+    # All are closed. With the last one, the refusal reports who has answered it, or that its time is over.
+    return next(reversed(status.questions), None)
+
+
+async def _take_events(pending: list[TaskEvent], after: int, source: Source) -> list[TaskEvent]:
+    """Empty ``pending``, and return its events with a number above ``after``, with their values decoded."""
+    events = [await _with_value(event, source) for event in pending if event.seq > after]
+    # Only now: if a value cannot be loaded, the next try needs these events again.
+    pending.clear()
+    return events
+
+
+async def _with_value(event: TaskEvent, source: Source) -> TaskEvent:
     try:
-        return replace(event, value=values.decode(await source.load(event.value)))
-    except UnknownBlob:  # of an imported task, and expired
+        stored = await source.load(event.value)
+    except UnknownBlob:
+        # The large value of an imported task may have expired. The events after it must still be delivered.
         return replace(event, value=shown(event.value))
+    return replace(event, value=values.decode(stored))
 
 
-class _Patience:
-    """Swallows ``KeepersUnreachable`` until it has been raised for ``PATIENCE_S`` in a row."""
+class _OutageRetry:
+    """Suppresses ``KeepersUnreachable`` until every try has raised it for ``PATIENCE_S``.
+
+    A task outlasts a restart of its keepers, and so should a caller that waits for it.
+    """
 
     def __init__(self) -> None:
-        self._since: float | None = None
+        self._failing_since: float | None = None
 
     def __enter__(self) -> None:
         pass
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
         if not isinstance(error, KeepersUnreachable):
-            self._since = None
+            self._failing_since = None
             return False
         now = asyncio.get_running_loop().time()
-        self._since = now if self._since is None else self._since
-        return now - self._since <= PATIENCE_S
+        if self._failing_since is None:
+            self._failing_since = now
+        return now - self._failing_since <= PATIENCE_S
 
     async def pause(self) -> None:
-        """Wait a moment if the last try failed."""
-        if self._since is not None:
-            await asyncio.sleep(AGAIN_S)
+        """Wait for ``RETRY_S`` if the last try failed."""
+        if self._failing_since is not None:
+            await asyncio.sleep(RETRY_S)
