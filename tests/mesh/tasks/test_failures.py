@@ -298,3 +298,9 @@ def test_the_context_of_an_error_is_recorded_unless_it_is_hidden(is_hidden: bool
     error = ValueError("no")
     error.__context__, error.__suppress_context__ = KeyError("token"), is_hidden
     assert repr(again(error).__context__) == ("None" if is_hidden else "KeyError('token')")
+
+
+@pytest.mark.parametrize(("state", "outcome"), [("failed", "has failed"), ("rejected", "was rejected")])
+def test_a_failed_task_quotes_its_error_unchanged(state: str, outcome: str) -> None:
+    error = TaskFailed("1", "pay", state, "the database was failed over", can_retry=False)
+    assert str(error) == f"the task 1 (pay) {outcome}: the database was failed over"

@@ -112,7 +112,8 @@ class TaskFailed(MeshError):
         has_remedy = any(phrase in error for phrase in ("task resolve", NO_RETRY, NOW_PRIVATE, remedy))
         if not can_retry or state != "failed" or has_remedy:
             remedy = ""
-        super().__init__(f"the task {task} ({name}) was {state}: {error}{remedy}".replace("was failed", "has failed"))
+        outcome = "has failed" if state == "failed" else f"was {state}"
+        super().__init__(f"the task {task} ({name}) {outcome}: {error}{remedy}")
         self.task = task
         self.name = name
         self.state = state
