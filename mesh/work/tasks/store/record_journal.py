@@ -22,7 +22,6 @@ from mesh.storage.records.log import rank
 from mesh.storage.records.reader import Entry, Reader
 from mesh.storage.records.records import Records
 from mesh.storage.records.wire import CREATED, LINE_BYTES_MAX, Config, Header, Kind, Row, Term, Watch
-from mesh.work.tasks.importer.duplicates import find_all, is_dropped
 from mesh.work.tasks.journal import values
 from mesh.work.tasks.journal.entries import (
     Answered,
@@ -44,6 +43,7 @@ from mesh.work.tasks.journal.entries import (
 from mesh.work.tasks.journal.head import decode_head
 from mesh.work.tasks.journal.interface import Journal, Source, Write
 from mesh.work.tasks.journal.status import Status
+from mesh.work.tasks.store.duplicates import find_all, is_dropped
 
 AGAIN_S, AGAIN_MAX_S, CUT_AGAIN_MAX_S = 0.02, 1.0, 10.0  # pauses between tries, doubled; changes of members end them
 REPLACE_S = 1.0  # a new owner tries this long to replace dead keepers before it starts
