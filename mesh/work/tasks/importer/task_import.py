@@ -32,7 +32,6 @@ from mesh.transport.errors import WrongVersion
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import WRITE_RECORDS
 from mesh.work.tasks.importer import format_2
-from mesh.work.tasks.importer.duplicates import Record, dropped, find_all, is_dropped
 from mesh.work.tasks.importer.format_2 import Claim, Question, expiry_of, is_tombstone, submitted_ms
 from mesh.work.tasks.importer.format_2_store import Format2Store
 from mesh.work.tasks.journal import values
@@ -41,6 +40,7 @@ from mesh.work.tasks.journal.head import decode_head
 from mesh.work.tasks.journal.interface import prepare
 from mesh.work.tasks.journal.status import Status
 from mesh.work.tasks.journal.wire import HELD
+from mesh.work.tasks.store.duplicates import Record, dropped, find_all, is_dropped
 from mesh.work.tasks.store.record_journal import Bodies, add_lines
 
 if TYPE_CHECKING:
