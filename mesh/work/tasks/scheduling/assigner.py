@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
 from math import inf
-from typing import Any
+from typing import Any, NamedTuple
 from zlib import crc32
 
 import msgspec
@@ -30,71 +30,104 @@ from mesh.transport.identity import NodeId
 from mesh.work.agents.directory import Directory
 from mesh.work.tasks.journal.audit_entries import audit_end
 from mesh.work.tasks.journal.end_log import log_end
-from mesh.work.tasks.journal.entries import StateChanged
+from mesh.work.tasks.journal.entries import Ended, StateChanged
 from mesh.work.tasks.journal.head import ENDED, Head, decode_head
 from mesh.work.tasks.journal.history import History
 from mesh.work.tasks.journal.spans import task_span
 from mesh.work.tasks.journal.status import Status
 from mesh.work.tasks.journal.wire import FREE, HELD, HELD_MAX, OFFER, OFFERS_MAX, Free, Offer, Offers, Order, Taken
-from mesh.work.tasks.scheduling.decisions import Assign, Decision, Finish, Owner, Situation, decide
+from mesh.work.tasks.scheduling.decisions import Assign, Decision, Finish, Owner, Situation, Wait, decide
 from mesh.work.tasks.scheduling.metrics import TaskMetrics
 from mesh.work.tasks.scheduling.queue import Kind, Queue
 from mesh.work.tasks.scheduling.slots import AT_ONCE
 from mesh.work.tasks.store.store import TaskStore
 
-MEMBERS_FEW = 32  # above this, changes of members are looked at only while there is a task
-LOOK_EVERY_S = 1.0  # at agents, and at tasks whose time may have come
-LOOK_GAP_S = 0.05  # start times that are closer together are looked at together
-ASK_EVERY_S = 5.0  # owners, whether they still run what they own
+MEMBERS_FEW = 32  # above this, changes of members are handled only while this node keeps an open record
+CHECK_EVERY_S = 1.0  # how often the timers of tasks are checked
+CHECK_GAP_S = 0.05  # start times that are closer together are checked together
+ASK_EVERY_S = 5.0  # how often owners are asked whether they still run their tasks
 ANSWER_S = 5.0
 GRANT_S = 0.5  # a node that got a task from the former coordinator writes its start within this time
-ORPHAN_S = 3.0  # a node that has just come may add its agents within this time
+ORPHAN_S = 3.0  # a node that has just joined may add its agents within this time
 
 log = escaping_logger("gossamer.tasks")
-
-Agent = tuple[NodeId, str, str, str]  # node, namespace, agent and task
 
 node_id = lru_cache(4096)(NodeId.parse)
 
 
+class Agent(NamedTuple):
+    """One task function of one agent on one node. Slots are counted for each of these."""
+
+    node: NodeId
+    namespace: str
+    name: str
+    task: str
+
+
+class Assignment(NamedTuple):
+    """What the coordinator knew of a task when it asked the owner about it."""
+
+    head: Head
+    assignee: NodeId | None
+
+
 @dataclass(slots=True)
-class Open:
-    """A task that this node coordinates. ``given``: the node that has accepted it, and
-    has not written that yet. ``died``: what became of such a node, if it began without a claim. ``lost``: the epoch of
-    an owner that does not run it. ``released``: since when it waits after a release. ``not_before``: until when a node
-    may have begun it unknown to this one. ``look``: when to judge it again, by the shared clock in ms, or in seconds of
-    the monotonic one. ``is_due``: the shared clock has reached its start time. ``agent``: where it was last offered."""
+class OpenTask:
+    """A task that this node coordinates. Times in ms are by the shared clock, the others by the monotonic one."""
 
     id: str
     head: Head
     header: Header
-    given: NodeId | None = None
-    is_granted: bool = False
-    is_busy: bool = False  # this node is writing to it
-    died: Owner = "none"
-    lost: int = -1
-    cause: str = ""
-    released: float = 0.0
-    not_before: float = 0.0
-    look_ms: int | None = None
-    look_s: float | None = None
-    is_due: bool = False
-    agent: Agent | None = None
+    agent: Agent | None = None  # to which it was last offered
+    assignee: NodeId | None = None  # the node to which it was offered, until that refuses or writes its start
+    is_granted: bool = False  # the assignee got the first ballot, so it may begin before its start is written
+    assignee_fate: Owner = "none"  # what became of such an assignee, if it never wrote its start
+    lost_epoch: int = -1  # of an owner that has answered that it does not run the task
+    cause: str = ""  # what became of its last owner, for the next offer
+    is_writing: bool = False  # this node is writing to its record
+    released_at: float = 0.0  # the delay after a release counts from here
+    not_before: float = 0.0  # until then it may have an assignee that this node does not know of
+    recheck_ms: int | None = None  # when to evaluate it again
+    recheck_s: float | None = None
+    is_due: bool = False  # the shared clock has reached its start time
 
     @property
     def kind(self) -> Kind:
-        """What it needs. The version "" is the function without one, which a task keeps once it has begun."""
+        """What an agent must offer to run it."""
         head = self.head
+        # A task that has begun in the function without a version stays with it: another may not fit its journal.
         version = "" if head.version is None and head.starts else head.version
-        return head.namespace, head.name, version, head.agent
+        return Kind(head.namespace, head.name, version, head.agent)
 
     @property
     def is_early(self) -> bool:
+        """Whether it has a start time that is not known to have come."""
         return self.head.start_ms is not None and not self.is_due
+
+    @property
+    def is_committed(self) -> bool:
+        """Whether all of its record is known to be final."""
+        return self.header.committed >= self.header.seq
+
+    def expected_node(self) -> NodeId | None:
+        """Return the node that should be running it, or committing its end."""
+        if self.assignee is not None:
+            return self.assignee
+        head = self.head
+        is_settled = head.state in ENDED and self.is_committed
+        if not head.owner or head.left or is_settled:
+            return None
+        return node_id(head.owner)
+
+    def lose_assignee(self, fate: Owner) -> None:
+        """Note that the assignee will not write its start."""
+        self.assignee = None
+        # Without a grant a node writes its start before it calls the function, so the task cannot have crashed it.
+        self.assignee_fate = fate if self.is_granted else "none"
 
 
 class Assigner:
-    """The tasks that one node coordinates, by the key of their record."""
+    """Assigns the tasks that one node coordinates. It knows them by the keys of their records."""
 
     def __init__(
         self,
@@ -105,261 +138,338 @@ class Assigner:
         cancel_children: Callable[[Status], Coroutine[Any, Any, None]],
         metrics: TaskMetrics,
     ) -> None:
-        self._cancel_children, self._metrics = cancel_children, metrics
-        self._node, self._context, self._store, self._directory = node, context, store, directory
-        self._records, self._members = store.records, store.records.members
-        self._open: dict[str, Open] = {}
+        self._node = node
+        self._context = context
+        self._store = store
+        self._directory = directory
+        self._cancel_children = cancel_children
+        self._metrics = metrics
+        self._records = store.records
+        self._members = store.records.members
+        self._open: dict[str, OpenTask] = {}
         self.queue = Queue()
-        self._free: dict[Agent, int] = {}  # slots, as last heard
-        self._freed = Counter[Agent]()  # slots of tasks that have ended since; other coordinators may have taken them
-        self._announced: dict[NodeId, dict[Kind, Order]] = {}  # which tasks they know to be first in line here
-        self._offers: dict[Kind, list[Agent]] | None = None
-        self._incarnations: dict[NodeId, int] = {}
+
+        self._agents_by_kind: dict[Kind, list[Agent]] | None = None  # None after agents or members have changed
         self._limits: dict[Agent, int] = {}
-        self._looked_at = 0.0
-        self._due_at = inf  # the next start time, if that comes before the next look
-        self._arrived = 0.0  # when a member last came
+        self._free: dict[Agent, int] = {}  # slots as last reported, less the offers since
+        self._freed = Counter[Agent]()  # slots of tasks that have ended since; other coordinators may have taken them
+        self._announced: dict[NodeId, dict[Kind, Order]] = {}  # the first waiting tasks, as each node knows them
+
+        self._incarnations: dict[NodeId, int] = {}  # of the members that are present
+        self._have_members_changed = True
+        self._arrived_at = 0.0  # when a member last arrived, or the agents changed
+        self._asked_at = 0.0
+        self._checked_at = 0.0
+        self._due_at = inf  # the next start time, if it is near
         self._wake = asyncio.Event()
         self._wake.set()
-        self._has_other_members, self._asked_at = True, 0.0
-        self._ends = [self._records.on_change.add(self._on_copy), context.on_members(self._on_members)]
-        self._ends.append(directory.watchers.add(self._on_agents))
+        self._unsubscribes = [
+            self._records.on_change.add(self._on_copy),
+            context.on_members(self._on_members),
+            directory.watchers.add(self._on_agents),
+        ]
         context.serve(FREE, self._on_free)
 
     def close(self) -> None:
-        """The node stops."""
-        for end in self._ends:
-            end()
+        """Stop following records, members and agents."""
+        for unsubscribe in self._unsubscribes:
+            unsubscribe()
 
     def delayed(self) -> Counter[str]:
-        """How many of its tasks wait for their start time, by namespace."""
-        heads = (each.head for each in self._open.values() if each.is_early)
-        return Counter(each.namespace for each in heads if each.state not in ENDED)
+        """Return how many of its tasks wait for their start time, by namespace."""
+        heads = (task.head for task in self._open.values() if task.is_early)
+        return Counter(head.namespace for head in heads if head.state not in ENDED)
 
     async def run(self) -> None:
-        """Go on until this is cancelled."""
+        """Assign tasks until this is cancelled."""
         while True:
             with suppress(TimeoutError):
-                wait_s = min(LOOK_EVERY_S, self._due_at - self._context.clock())
+                wait_s = min(CHECK_EVERY_S, self._due_at - self._context.clock())
                 async with asyncio.timeout(wait_s if self._open else None):
                     await self._wake.wait()
             self._wake.clear()
+            # Each change of members costs a pass over all of them, which an idle node of a large mesh saves.
             if len(self._incarnations) > MEMBERS_FEW and not self._records.keeper.store.open:
                 continue
-            if self._has_other_members:
-                self._has_other_members = False
-                self._look_at_all()
+            if self._have_members_changed:
+                self._have_members_changed = False
+                self._update_members()
             now = self._context.clock()
-            if now - self._looked_at >= LOOK_EVERY_S or now >= self._due_at:
-                self._looked_at, self._due_at = now, inf
-                await self._look_at_times()
+            if now - self._checked_at >= CHECK_EVERY_S or now >= self._due_at:
+                self._checked_at = now
+                self._due_at = inf
+                await self._check_timers()
             if now - self._asked_at >= ASK_EVERY_S:
                 self._asked_at = now
                 self._ask_owners()
-            self._hand_out()
+            self._send_offers()
 
-    # -- what happens ------------------------------------------------------------------------------------------------
+    # -- changes of records, members and agents ----------------------------------------------------------------------
 
     def _on_copy(self, key: str) -> None:
-        """The copy of a record on this node has changed."""
+        """Follow a change of this node's copy of a record."""
         row = self._records.keeper.store.open.get(key)
+        # A record without a head is still being created, so its task must not start.
         if row is None or not row.header.head or self._members.coordinator(row.header.config) != self._members.me:
             self._drop(key)
             return
         task = self._open.get(key)
-        is_same = task is not None and task.header.head == row.header.head
-        self._track(key, task.head if task and is_same else decode_head(row.header.head), row.header)
-
-    def _track(self, key: str, head: Head, header: Header) -> None:
-        task = self._open.get(key)
         if task is None:
-            task = self._open[key] = Open(header.id, head, header, released=self._context.clock())
-            self._wake.set()
-            if head.owner:
-                self._asked_at = -ASK_EVERY_S
-            elif header.config.keepers[0] != self._members.me or header.term != CREATED:
-                task.not_before = task.released + GRANT_S  # another node may have been its coordinator
-        elif head is not task.head:
-            if head.epoch > task.head.epoch or (head.count != task.head.count and (head.left or head.state in ENDED)):
-                task.given, task.died = None, "none"  # the node that accepted it has written
-            if head.next_ms != task.head.next_ms:
-                task.released = self._context.clock()
-        task.head, task.header = head, header
-        self._judge(key, task)
+            task = self._add(key, row.header)
+        elif row.header.head != task.header.head:
+            self._update_head(task, decode_head(row.header.head))
+        task.header = row.header
+        self._evaluate(key, task)
+
+    def _add(self, key: str, header: Header) -> OpenTask:
+        now = self._context.clock()
+        task = OpenTask(header.id, decode_head(header.head), header, released_at=now)
+        self._open[key] = task
+        self._wake.set()
+        if task.head.owner:
+            self._ask_owners_soon()
+        elif header.config.keepers[0] != self._members.me or header.term != CREATED:
+            # A former coordinator may have granted it to a node whose start is not written yet. A second offer would
+            # run the first step twice, although no owner has failed.
+            task.not_before = now + GRANT_S
+        return task
+
+    def _update_head(self, task: OpenTask, head: Head) -> None:
+        # Commands change the head too, so not every change shows that the assignee has written.
+        has_started = head.epoch > task.head.epoch
+        has_stopped = head.count != task.head.count and (head.left or head.state in ENDED)
+        if has_started or has_stopped:
+            task.assignee = None
+            task.assignee_fate = "none"
+        if head.next_ms != task.head.next_ms:
+            task.released_at = self._context.clock()
+        task.head = head
 
     def _drop(self, key: str) -> None:
-        if (task := self._open.pop(key, None)) is not None:
-            self.queue.discard(key)
-            if task.agent is not None and task.agent in self._free:
-                self._freed[task.agent] += 1
+        task = self._open.pop(key, None)
+        if task is None:
+            return
+        self.queue.discard(key)
+        if task.agent is not None and task.agent in self._free:
+            self._freed[task.agent] += 1
 
     def _on_members(self) -> None:
-        self._has_other_members, self._offers = True, None
+        self._have_members_changed = True
+        self._agents_by_kind = None
         self._wake.set()
 
     def _on_agents(self) -> None:
-        self._offers, self._arrived = None, self._context.clock()
+        self._agents_by_kind = None
+        self._arrived_at = self._context.clock()
         self._wake.set()
 
-    def _look_at_all(self) -> None:
+    def _update_members(self) -> None:
         before = self._incarnations
-        self._incarnations = {id: each.incarnation for id, each in self._context.peers.items() if each.is_present}
-        for node in [id for id, incarnation in before.items() if self._incarnations.get(id) != incarnation]:
-            self._forget(node)
-        if not self._incarnations.items() <= before.items():  # it may have restarted, and know nothing of its tasks
-            self._asked_at, self._arrived = -ASK_EVERY_S, self._context.clock()
-        for key in [*self._records.keeper.store.open]:
+        self._incarnations = {node: peer.incarnation for node, peer in self._context.peers.items() if peer.is_present}
+        for node, incarnation in before.items():
+            if self._incarnations.get(node) != incarnation:
+                self._forget_slots(node)
+        has_new_incarnation = not self._incarnations.items() <= before.items()
+        if has_new_incarnation:
+            # That member may have restarted. It is then alive, but no longer runs its tasks.
+            self._ask_owners_soon()
+            self._arrived_at = self._context.clock()
+        # Any record may have another coordinator now, so the tasks in ``_open`` are not enough.
+        for key in list(self._records.keeper.store.open):
             self._on_copy(key)
 
-    def _forget(self, node: NodeId) -> None:
+    def _forget_slots(self, node: NodeId) -> None:
+        """Take the agents of ``node`` for idle again. It may not know that tasks wait here, and never send ``FREE``."""
         self._announced.pop(node, None)
-        self._free = {agent: free for agent, free in self._free.items() if agent[0] != node}
-        self._freed = Counter({agent: freed for agent, freed in self._freed.items() if agent[0] != node})
+        self._free = {agent: free for agent, free in self._free.items() if agent.node != node}
+        self._freed = Counter({agent: freed for agent, freed in self._freed.items() if agent.node != node})
 
     async def _on_free(self, request: Request[Any]) -> bool:
-        """An agent that was full has slots."""
-        self._hear(request.sender, msgspec.convert(request.body, list[Free]))
+        """Note that an agent that was full has slots again."""
+        self._note_slots(request.sender, msgspec.convert(request.body, list[Free]))
+        # A node sends one report for each announcement, so tasks that still wait must be announced again.
         self._announced.pop(request.sender, None)
         self._wake.set()
         return True
 
-    def _hear(self, node: NodeId, slots: list[Free]) -> None:
-        for namespace, agent, task, free in slots:
-            self._free[node, namespace, agent, task], self._freed[node, namespace, agent, task] = free, 0
+    def _note_slots(self, node: NodeId, slots: list[Free]) -> None:
+        for namespace, name, task, free in slots:
+            agent = Agent(node, namespace, name, task)
+            self._free[agent] = free
+            self._freed[agent] = 0
 
-    # -- one task ----------------------------------------------------------------------------------------------------
+    # -- timers ------------------------------------------------------------------------------------------------------
 
-    async def _look_at_times(self) -> None:
-        """Judge the tasks whose time has come."""
+    async def _check_timers(self) -> None:
+        """Evaluate the tasks whose time has come."""
         now_s = self._context.clock()
-        for key, task in [(key, each) for key, each in self._open.items() if each.look_s is not None]:
-            if task.look_s is not None and task.look_s <= now_s:
-                self._judge(key, task)
-        timed = [(key, each) for key, each in self._open.items() if each.look_ms is not None]
-        if early := [(key, each) for key, each in timed if each.is_early]:
-            now_ms = await self._records.clock.now_ms()
-            for key, task in early:
-                if task.look_ms is not None and now_ms < task.look_ms:
-                    self._look_in(task.look_ms - now_ms)
-                elif self._open.get(key) is task:
-                    self._judge(key, task, now_ms)
-        for key, task in timed:
-            if task.look_ms is not None and not task.is_early and self._open.get(key) is task:
-                since = task.look_ms - task.head.ttl_ms if task.head.ttl_ms else task.head.ended_ms
-                until_ms, now_ms = task.look_ms, await self._records.clock.now_ms(since)
-                if (now_ms >= until_ms or (task.head.ttl_ms and key not in self.queue)) and self._open.get(key) is task:
-                    self._judge(key, task, now_ms)
+        due = {key: task for key, task in self._open.items() if task.recheck_s is not None and task.recheck_s <= now_s}
+        for key, task in due.items():
+            self._evaluate(key, task)
+        timed = {key: task for key, task in self._open.items() if task.recheck_ms is not None}
+        await self._check_start_times(timed)
+        await self._check_deadlines(timed)
 
-    def _look_in(self, left_ms: int) -> None:
-        """A task may start after this time."""
-        if left_ms < 2000 * LOOK_EVERY_S:
-            self._due_at = min(self._due_at, self._context.clock() + max(left_ms / 1000, LOOK_GAP_S))
+    async def _check_start_times(self, timed: dict[str, OpenTask]) -> None:
+        early = {key: task for key, task in timed.items() if task.is_early}
+        if not early:
+            return
+        # Reading the shared clock may take a round trip, during which tasks are changed and dropped.
+        now_ms = await self._records.clock.now_ms()
+        for key, task in early.items():
+            if task.recheck_ms is not None and now_ms < task.recheck_ms:
+                self._wake_for_start(task.recheck_ms - now_ms)
+            elif self._open.get(key) is task:
+                self._evaluate(key, task, now_ms)
+
+    async def _check_deadlines(self, timed: dict[str, OpenTask]) -> None:
+        """Check the ttl of tasks that have not begun, and the retention of those that have ended."""
+        for key, task in timed.items():
+            deadline_ms = task.recheck_ms
+            if deadline_ms is None or task.is_early or self._open.get(key) is not task:
+                continue
+            began_ms = deadline_ms - task.head.ttl_ms if task.head.ttl_ms else task.head.ended_ms
+            now_ms = await self._records.clock.now_ms(began_ms)
+            # If this node's clock is ahead, ``_enqueue`` holds back a task that has not expired.
+            may_be_held_back = task.head.ttl_ms and key not in self.queue
+            if (now_ms >= deadline_ms or may_be_held_back) and self._open.get(key) is task:
+                self._evaluate(key, task, now_ms)
+
+    def _wake_for_start(self, left_ms: int) -> None:
+        """Plan a check for a start time that is near. The periodic one would be up to ``CHECK_EVERY_S`` late."""
+        left_s = left_ms / 1000
+        if left_s < 2 * CHECK_EVERY_S:
+            self._due_at = min(self._due_at, self._context.clock() + max(left_s, CHECK_GAP_S))
             self._wake.set()
 
-    def _judge(self, key: str, task: Open, now_ms: int | None = None) -> None:
-        """Do what has to be done about it. ``now_ms``: the shared clock; without it no deadline has passed."""
-        head, header, now_s = task.head, task.header, self._context.clock()
-        task.look_ms = task.look_s = None
+    # -- deciding about one task -------------------------------------------------------------------------------------
+
+    def _evaluate(self, key: str, task: OpenTask, now_ms: int | None = None) -> None:
+        """Queue the task, end it, or let it wait.
+
+        ``now_ms`` is the time of the shared clock. Without it no deadline counts as passed, since one wrong clock must
+        not start or end a task.
+        """
+        head = task.head
+        now_s = self._context.clock()
+        task.recheck_ms = None
+        task.recheck_s = None
         if head.start_ms is not None and now_ms is not None and now_ms >= head.start_ms:
             task.is_due = True
-        if task.is_busy:
+        if task.is_writing:
             return
-        if task.given is not None:
-            if (became := self._owner(task.given)) == "alive":
+        if task.assignee is not None:
+            fate = self._fate_of(task.assignee)
+            # The head does not show its start yet. A decision by the head would give the task to a second node.
+            if fate == "alive":
                 return
-            task.given, task.died = None, became if task.is_granted else "none"
-        owner = self._owner(node_id(head.owner)) if head.owner else task.died
-        if owner == "alive" and task.lost == head.epoch:
+            task.lose_assignee(fate)
+        owner = self._fate_of(node_id(head.owner)) if head.owner else task.assignee_fate
+        if owner == "alive" and task.lost_epoch == head.epoch:
             owner = "lost"
-        if owner == "alive" and head.state not in ENDED and not head.left:
+        is_running = owner == "alive" and head.state not in ENDED and not head.left
+        if is_running:
             self.queue.discard(key)
             return
         if self._must_wait(key, task):
-            task.look_s = now_s
+            task.recheck_s = now_s
             self.queue.discard(key)
             return
-        is_delayed = now_s < task.released + head.delay_ms / 1000 and self._arrived <= task.released
-        known = Situation(
-            owner=owner,
-            now_ms=now_ms or 0,
-            is_committed=header.committed >= header.seq,
-            still_silent=sum(self._owner(node_id(each)) != "alive" for each in {*head.silent} - {head.owner}),
-            is_delayed=is_delayed,
-            can_run=head.request != "cancel" or task.kind in self._agents() or self._is_stopping(),
-            is_early=task.is_early,
-            is_exposed=self._context.namespace is None and self._context.is_private(head.namespace),
-        )
-        decision = decide(head, known)
-        if is_delayed or head.request == "cancel" or self._is_orphaned(task, owner, decision):
-            task.look_s = now_s
-        if self._is_orphaned(task, owner, decision) and now_s - self._arrived > ORPHAN_S:
-            self._write(key, task, self._mark_orphaned(header, head))
-        elif isinstance(decision, Assign):
-            if (
-                now_ms is None
-                and head.until_ms is not None
-                and not head.starts
-                and self._context.now_ms() >= head.until_ms
-            ):
-                task.look_ms = head.until_ms  # it seems to have expired: the shared clock decides
+
+        situation = self._situation(task, owner, now_s, now_ms)
+        decision = decide(head, situation)
+        is_orphaned = self._is_orphaned(task, owner, decision)
+        # These depend on the time or on the agents, so the decision can change although the record does not.
+        if situation.is_delayed or head.request == "cancel" or is_orphaned:
+            task.recheck_s = now_s
+        if is_orphaned and now_s - self._arrived_at > ORPHAN_S:
+            self._start_write(key, task, self._mark_orphaned(task.header, head))
+            return
+        match decision:
+            case Assign():
+                self._enqueue(key, task, decision.cause, is_ttl_checked=now_ms is not None)
+            case Finish():
+                self._start_write(key, task, self._finish(task, decision.entry))
+            case Wait():
+                task.recheck_ms = decision.until_ms
+                if task.is_early and decision.until_ms is not None:
+                    self._wake_for_start(decision.until_ms - self._context.now_ms())
                 self.queue.discard(key)
-                return
-            task.cause, task.look_ms = decision.cause, head.until_ms if not head.starts else None
-            self.queue.add(task.kind, (head.priority, head.start_ms or head.at_ms, key))
-            self._wake.set()
-        elif isinstance(decision, Finish):
-            self._write(key, task, self._finish(task, decision))
-        else:
-            task.look_ms = decision.until_ms
-            if task.is_early and decision.until_ms is not None:
-                self._look_in(decision.until_ms - self._context.now_ms())
-            self.queue.discard(key)
 
-    def _is_orphaned(self, task: Open, owner: Owner, decision: Decision) -> bool:
-        """Whether it seems to run, since its owner is present, while no node will continue it soon."""
-        if owner != "lost" or task.head.state != "processing" or isinstance(decision, Finish):
-            return False
-        return not isinstance(decision, Assign) or task.kind not in self._agents()
-
-    async def _mark_orphaned(self, header: Header, head: Head) -> None:
-        journal = self._store.journal(header)
-        await journal.finish(StateChanged("recovering"), lambda: journal.status.count == head.count)
-
-    def _is_stopping(self) -> bool:
-        """The agents may all be stopping with this node, and will return."""
-        return self._records.members.is_stopping(self._records.members.me)
-
-    def _must_wait(self, key: str, task: Open) -> bool:
-        """Whether other nodes may be continuing the task, unknown to this one, or may have better clocks."""
-        members, header = self._members, task.header
-        is_new = self._context.clock() - self._context.began < UNKNOWN_S
-        if not task.head.owner and self._context.clock() < task.not_before:
-            return True
-        if task.head.owner and is_new and members.peer(node_id(task.head.owner)) is None:
-            return True
-        if not self._records.keeper.may_continue(key):
-            return True
-        if not members.missing(header.config):
-            return False
-        seems_expired = (until_ms := task.head.until_ms) is not None and self._context.now_ms() >= until_ms
-        return task.head.state in ENDED or seems_expired or members.minority_wait_s(header.config) > 0
-
-    def _owner(self, node: NodeId) -> Owner:
+    def _fate_of(self, node: NodeId) -> Owner:
         peer = self._context.peers.get(node)
         if peer is None:
             return "timeout"
-        return (
-            "alive"
-            if peer.is_present
-            else "left"
-            if peer.state == "left"
-            else "closed"
-            if peer.cause == "closed"
-            else "timeout"
+        if peer.is_present:
+            return "alive"
+        if peer.state == "left":
+            return "left"
+        return "closed" if peer.cause == "closed" else "timeout"
+
+    def _must_wait(self, key: str, task: OpenTask) -> bool:
+        """Whether other nodes may be continuing the task, unknown to this one, or may have better clocks."""
+        head = task.head
+        config = task.header.config
+        now = self._context.clock()
+        if not head.owner and now < task.not_before:
+            return True
+        # A node that has just started has not heard of all members, and would take a healthy owner for dead.
+        has_just_started = now - self._context.began < UNKNOWN_S
+        if head.owner and has_just_started and self._members.peer(node_id(head.owner)) is None:
+            return True
+        if not self._records.keeper.may_continue(key):
+            return True
+        if not self._members.missing(config):
+            return False
+        # A minority cannot commit an end. Nor may it let a task expire, since all of its clocks may be wrong.
+        if head.state in ENDED or self._seems_expired(head):
+            return True
+        return self._members.minority_wait_s(config) > 0
+
+    def _seems_expired(self, head: Head) -> bool:
+        """Whether its ttl has passed by this node's own clock."""
+        return head.until_ms is not None and self._context.now_ms() >= head.until_ms
+
+    def _situation(self, task: OpenTask, owner: Owner, now_s: float, now_ms: int | None) -> Situation:
+        head = task.head
+        former_owners = set(head.silent) - {head.owner}
+        # A new member or agent ends the delay, since it may be able to run what the last owner has released.
+        is_delayed = now_s < task.released_at + head.delay_ms / 1000 and self._arrived_at <= task.released_at
+        # While this node stops, the agents may all be stopping with it. The clean-up can run when they return.
+        can_run = head.request != "cancel" or task.kind in self._agents() or self._members.is_stopping(self._members.me)
+        return Situation(
+            owner=owner,
+            now_ms=now_ms or 0,
+            is_committed=task.is_committed,
+            still_silent=sum(self._fate_of(node_id(former)) != "alive" for former in former_owners),
+            is_delayed=is_delayed,
+            can_run=can_run,
+            is_early=task.is_early,
+            is_exposed=self._context.namespace is None and self._context.is_private(head.namespace),
         )
 
-    def _write(self, key: str, task: Open, work: Coroutine[Any, Any, None]) -> None:
-        """Write to the record of a task that has no owner, and judge it again."""
+    def _is_orphaned(self, task: OpenTask, owner: Owner, decision: Decision) -> bool:
+        """Whether it seems to run, since its owner is present, while no node will continue it soon."""
+        if owner != "lost" or task.head.state != "processing" or isinstance(decision, Finish):
+            return False
+        return isinstance(decision, Wait) or task.kind not in self._agents()
+
+    def _enqueue(self, key: str, task: OpenTask, cause: str, *, is_ttl_checked: bool) -> None:
+        head = task.head
+        if not head.starts:
+            task.recheck_ms = head.until_ms
+            # An expired task must not begin, and only the shared clock may end it. So it waits for the next check.
+            if not is_ttl_checked and self._seems_expired(head):
+                self.queue.discard(key)
+                return
+        task.cause = cause
+        self.queue.add(task.kind, (head.priority, head.start_ms or head.at_ms, key))
+        self._wake.set()
+
+    # -- writing in place of an owner --------------------------------------------------------------------------------
+
+    def _start_write(self, key: str, task: OpenTask, work: Coroutine[Any, Any, None]) -> None:
+        """Run ``work``, which writes to the record of a task that no node runs."""
 
         async def write() -> None:
             try:
@@ -367,162 +477,236 @@ class Assigner:
             except MeshError as failed:
                 log.info("writing to the task %s failed, and is tried again: %s", task.id, failed)
             finally:
-                task.is_busy, task.look_s = False, self._context.clock() + LOOK_EVERY_S
+                # Changes were not evaluated during the write, and no further one may follow.
+                task.is_writing = False
+                task.recheck_s = self._context.clock() + CHECK_EVERY_S
 
-        task.is_busy = True
+        task.is_writing = True
         self.queue.discard(key)
         self._context.spawn(write(), "end of a task")
 
-    async def _finish(self, task: Open, decision: Finish) -> None:
-        head, entry = task.head, decision.entry
+    async def _mark_orphaned(self, header: Header, head: Head) -> None:
+        journal = self._store.journal(header)
+        await journal.finish(StateChanged("recovering"), lambda: journal.status.count == head.count)
+
+    async def _finish(self, task: OpenTask, end: Ended | None) -> None:
+        """Write ``end``, or with None commit the end that the record has."""
+        head = task.head
         journal = self._store.journal(task.header)
-        if entry is not None:
-            agents = [each for each in self._directory.records() if each.namespace == head.namespace]
-            offered = [offer.keep_ms for each in agents for offer in each.tasks if offer.name == head.name]
-            keep_ms = head.keep_ms or max(offered, default=0)
-            entry = replace(entry, at_ms=await self._records.clock.now_ms(), keep_ms=keep_ms)
 
-        def is_as_judged() -> bool:
-            return journal.status.head().count == head.count
+        def is_unchanged() -> bool:
+            # The decision was made on this node's copy. A start or a retry that the copy lacks makes it void.
+            return journal.status.count == head.count
 
-        if entry is not None and head.has_attached and head.state not in ENDED:
+        if end is not None:
+            keep_ms = head.keep_ms or self._offered_keep_ms(head)
+            end = replace(end, at_ms=await self._records.clock.now_ms(), keep_ms=keep_ms)
+        if end is None or head.state in ENDED:
+            # The task has ended before, so it must not be counted and logged a second time.
+            await journal.finish(end, is_unchanged)
+            return
+
+        # The children come first: after the end of their parent, no node would cancel them if this one crashed.
+        if head.has_attached:
+            # The end of a minority may be replaced, and a cancel cannot be undone.
             if self._members.missing(task.header.config):
-                return  # the end of a minority must not cancel anything
+                return
             parent = History(self._store, task.id)
             await parent.refresh()
-            if parent.status.count == head.count:
-                await self._cancel_children(parent.status)
-            else:  # it has changed since, or its head lags behind
+            if parent.status.count != head.count:
+                # The task has changed, or its head lags behind. This writes no entry, and repairs such a head.
                 await journal.finish(None, lambda: False)
                 return
-        if await journal.finish(entry, is_as_judged) and entry is not None and head.state not in ENDED:
-            self._metrics.other_ends[entry.state] += 1
-            audit_end(self._store.audit, journal.status, entry)
-        if entry is not None and head.state not in ENDED and journal.status.end == entry:
+            await self._cancel_children(parent.status)
+
+        if await journal.finish(end, is_unchanged):
+            self._metrics.other_ends[end.state] += 1
+            audit_end(self._store.audit, journal.status, end)
+        if journal.status.end == end:
             with task_span(self._context.spans, journal):
-                log_end(journal.status, entry)
+                log_end(journal.status, end)
 
-    # -- agents ------------------------------------------------------------------------------------------------------
+    def _offered_keep_ms(self, head: Head) -> int:
+        """Return the longest ``keep=`` that an agent has for this task. A journal has it only from its first start."""
+        agents = [agent for agent in self._directory.records() if agent.namespace == head.namespace]
+        return max((offer.keep_ms for agent in agents for offer in agent.tasks if offer.name == head.name), default=0)
 
-    def _hand_out(self) -> None:
-        """Offer tasks to agents with slots, the first in line first, each to the agent that has most."""
-        if not len(self.queue):
+    # -- offers ------------------------------------------------------------------------------------------------------
+
+    def _send_offers(self) -> None:
+        """Offer waiting tasks to agents with slots, and announce the remaining ones to agents that are full."""
+        if not self.queue:
             return
-        agents, keeper = self._agents(), self._records.keeper
-        may_grant = not self._records.repair.was_frozen
-        batches: dict[NodeId, list[Offer]] = defaultdict(list)
-        while found := self.queue.pop(lambda kind: any(self._slots(each) > 0 for each in agents.get(kind, ()))):
-            (_, _, key), kind = found
-            agent = self._choose(agents[kind], key)
-            task = self._open[key]
-            task.agent = agent
-            (self._free if self._slots(agent) > 0 else self._freed)[agent] -= 1
-            row = keeper.store.open.get(key) if may_grant and key in keeper.fresh else None
-            keeper.fresh.discard(key)
-            if row is None or not row.lines:
-                row = Row(replace(task.header, head=b"", notes={}), [])
-            task.given = agent[0]
-            task.is_granted = bool(row.lines)
-            batches[agent[0]].append(
-                Offer(key, kind[0], agent[2], kind[1], kind[2], task.head.epoch + 1, task.cause, b"", encode(row))
-            )
+        agents = self._agents()
+        batches = self._fill_slots(agents)
         waiting: dict[NodeId, dict[Kind, Order]] = defaultdict(dict)
-        for order, kind in self.queue.kinds():
-            for each in agents.get(kind, ()):
-                waiting[each[0]][kind] = order
+        for order, kind in self.queue.firsts():
+            for agent in agents.get(kind, ()):
+                waiting[agent.node][kind] = order
         for node, firsts in waiting.items():
+            # A full node reports its next slot to the coordinator whose task is first in line. So it must learn of a
+            # new first task, even by a message without offers.
             announced = self._announced.get(node, {})
             if any(kind not in announced or order < announced[kind] for kind, order in firsts.items()):
-                batches[node] += []
+                batches.setdefault(node, [])
         for node, offers in batches.items():
             self._announced[node] = waiting[node]
-            for at in range(0, max(1, len(offers)), OFFERS_MAX):
-                self._context.spawn(self._offer(node, offers[at : at + OFFERS_MAX]), "offer of tasks")
+            for start in range(0, max(1, len(offers)), OFFERS_MAX):
+                self._context.spawn(self._offer(node, offers[start : start + OFFERS_MAX]), "offer of tasks")
+
+    def _fill_slots(self, agents: dict[Kind, list[Agent]]) -> dict[NodeId, list[Offer]]:
+        """Take tasks from the queue while there are slots for them, and return their offers by node."""
+
+        def has_slot(kind: Kind) -> bool:
+            return any(self._slots(agent) > 0 for agent in agents.get(kind, ()))
+
+        # Other nodes may have run a task while this one was frozen. With a grant it would begin again, unchecked.
+        may_grant = not self._records.repair.was_frozen
+        batches: dict[NodeId, list[Offer]] = defaultdict(list)
+        while first := self.queue.pop(has_slot):
+            key = first.key
+            agent = self._choose(agents[first.kind], key)
+            if self._slots(agent) > 0:
+                self._free[agent] -= 1
+            else:
+                self._freed[agent] -= 1
+            batches[agent.node].append(self._assign(key, first.kind, agent, may_grant=may_grant))
+        return batches
+
+    def _assign(self, key: str, kind: Kind, agent: Agent, *, may_grant: bool) -> Offer:
+        """Make the node of ``agent`` the assignee. If the offer has the record's lines, it grants the first ballot."""
+        task = self._open[key]
+        keeper = self._records.keeper
+        row = keeper.store.open.get(key) if may_grant and key in keeper.fresh else None
+        # Two writers with the first ballot could store different lines under one number and term.
+        keeper.fresh.discard(key)
+        if row is None or not row.lines:
+            # The assignee will read the record from its keepers. Heads and notes could make the message too large.
+            row = Row(replace(task.header, head=b"", notes={}), [])
+        task.agent = agent
+        task.assignee = agent.node
+        task.is_granted = bool(row.lines)
+        return Offer(
+            id=key,
+            namespace=kind.namespace,
+            agent=agent.name,
+            name=kind.name,
+            version=kind.version,
+            epoch=task.head.epoch + 1,
+            cause=task.cause,
+            row=encode(row),
+        )
 
     def _slots(self, agent: Agent) -> int:
         return self._free.get(agent, 0)
 
     def _choose(self, agents: list[Agent], key: str) -> Agent:
-        """One of those that have most slots, for each task another one. On another node, if there is a slot: it can
-        begin before its start is written, since this node would know if the task ended its process. An agent tells of
-        its slots only when it is offered tasks, so one that has ended a task since is tried too."""
+        """Return one of the agents that have most slots. The key breaks ties, so that tasks are spread."""
         me = self._node.id
-        others = [each for each in agents if each[0] != me and self._slots(each) > 0]
-        others = others or [each for each in agents if each[0] != me and self._freed[each] > 0] or agents
-        most = max(map(self._slots, others))
-        best = [each for each in others if self._slots(each) == most]
+        # Another node saves a write. It can begin before its start is written, since this node would know if the task
+        # ended its process.
+        candidates = [agent for agent in agents if agent.node != me and self._slots(agent) > 0]
+        if not candidates:
+            # While no task waits, an agent reports its slots only in answer to an offer. After a burst all others
+            # would seem full for ever.
+            candidates = [agent for agent in agents if agent.node != me and self._freed[agent] > 0]
+        if not candidates:
+            candidates = agents
+        most = max(map(self._slots, candidates))
+        best = [agent for agent in candidates if self._slots(agent) == most]
         return best[crc32(key.encode()) % len(best)]
 
     def _agents(self) -> dict[Kind, list[Agent]]:
-        """Which agents can run what, by kind of task."""
-        if self._offers is None:
-            found: dict[Kind, list[Agent]] = defaultdict(list)
-            self._limits = {}
-            for record in self._directory.records():
-                peer = self._context.peers.get(record.node.id)
-                if peer is None or not peer.is_present or peer.status == "stopping" or not record.is_callable:
-                    continue
-                for name, version in dict.fromkeys(
-                    (each.name, v) for each in record.tasks for v in (None, each.version)
-                ):
-                    agent = record.node.id, record.namespace, record.name, name
-                    self._limits[agent] = record.limit or AT_ONCE
-                    for wanted in (None, record.name):
-                        found[record.namespace, name, version, wanted].append(agent)
-            self._offers = dict(found)
+        """Return the agents that take tasks now, by the kinds that they can run."""
+        if self._agents_by_kind is None:
+            self._agents_by_kind = self._read_directory()
+        # An agent counts as idle until it has reported its slots, or it would never get a first offer.
         for agent, limit in self._limits.items():
             self._free.setdefault(agent, limit)
-        return self._offers
+        return self._agents_by_kind
+
+    def _read_directory(self) -> dict[Kind, list[Agent]]:
+        """Return the agents by kind, and note their limits."""
+        by_kind: dict[Kind, list[Agent]] = defaultdict(list)
+        self._limits = {}
+        for record in self._directory.records():
+            peer = self._context.peers.get(record.node.id)
+            if peer is None or not peer.is_present or peer.status == "stopping" or not record.is_callable:
+                continue
+            # A task may leave the version or the agent open, so each function is also listed under None for these.
+            functions = [(offer.name, version) for offer in record.tasks for version in (None, offer.version)]
+            for name, version in dict.fromkeys(functions):
+                agent = Agent(record.node.id, record.namespace, record.name, name)
+                self._limits[agent] = record.limit or AT_ONCE
+                for agent_name in (None, record.name):
+                    by_kind[Kind(record.namespace, name, version, agent_name)].append(agent)
+        return dict(by_kind)
 
     async def _offer(self, node: NodeId, offers: list[Offer]) -> None:
-        """Let a node take them, or some, or none."""
-        firsts = self._announced.get(node, {}).items()
-        waiting = [(kind[0], f"{kind[3]}/{kind[1]}" if kind[3] else kind[1], order) for kind, order in firsts]
+        """Send the offers, and evaluate again the tasks that ``node`` refuses."""
+        firsts = self._announced.get(node, {})
+        waiting = [(kind.namespace, kind.qualified_name, order) for kind, order in firsts.items()]
         body = msgspec.to_builtins(Offers(offers, waiting), builtin_types=(bytes,))
         try:
-            taken = msgspec.convert(await self._context.request(node, OFFER, body, timeout=ANSWER_S), Taken)
+            answer = await self._context.request(node, OFFER, body, timeout=ANSWER_S)
         except MeshError as failed:
             log.info("%s did not answer to an offer of %d tasks: %s", node.short, len(offers), failed)
-            self._forget(node)
-            self._asked_at = -ASK_EVERY_S  # it may run them
+            self._forget_slots(node)
+            # Perhaps only the answer was lost. The node stays the assignee until it is down or denies running them.
+            self._ask_owners_soon()
             return
-        self._hear(node, taken.free)
-        for each in offers:
-            task = self._open.get(each.id)
-            if task is not None and each.id not in taken.ids and task.given == node:
-                if task.is_granted and not task.header.promised:
-                    self._records.keeper.fresh.add(each.id)  # the ballot was not used
-                task.given = None
-                self._judge(each.id, task)
+        taken = msgspec.convert(answer, Taken)
+        self._note_slots(node, taken.free)
+        for offer in offers:
+            task = self._open.get(offer.id)
+            if task is None or offer.id in taken.ids or task.assignee != node:
+                continue
+            # A node that refuses has not used the first ballot. It can be granted again, unless a claim has fenced it.
+            if task.is_granted and not task.header.promised:
+                self._records.keeper.fresh.add(offer.id)
+            task.assignee = None
+            self._evaluate(offer.id, task)
+
+    # -- owners ------------------------------------------------------------------------------------------------------
+
+    def _ask_owners_soon(self) -> None:
+        self._asked_at = -ASK_EVERY_S
 
     def _ask_owners(self) -> None:
-        """Ask each owner whether it still runs its tasks."""
+        """Ask each owner whether it still runs its tasks. A node can lose them without ever being reported down."""
         owned: dict[NodeId, list[str]] = defaultdict(list)
         for key, task in self._open.items():
-            head, header = task.head, task.header
-            is_settled = head.state in ENDED and header.committed >= header.seq
-            owner = task.given or (node_id(head.owner) if head.owner and not head.left and not is_settled else None)
-            if owner is not None and self._owner(owner) == "alive":
+            owner = task.expected_node()
+            if owner is not None and self._fate_of(owner) == "alive":
                 owned[owner].append(key)
         for owner, keys in owned.items():
-            for at in range(0, len(keys), HELD_MAX):
-                before = {key: (self._open[key].head, self._open[key].given) for key in keys[at : at + HELD_MAX]}
+            for start in range(0, len(keys), HELD_MAX):
+                # This cannot be left to ``_ask``: by the time that runs, a task may have been offered to another node.
+                before = {key: self._assignment(key) for key in keys[start : start + HELD_MAX]}
                 self._context.spawn(self._ask(owner, before), "question to an owner of tasks")
 
-    async def _ask(self, owner: NodeId, before: dict[str, tuple[Head, NodeId | None]]) -> None:
-        """The answer counts only for tasks that are still as they were when ``owner`` was chosen."""
+    def _assignment(self, key: str) -> Assignment:
+        task = self._open[key]
+        return Assignment(task.head, task.assignee)
+
+    async def _ask(self, owner: NodeId, before: dict[str, Assignment]) -> None:
         try:
-            held = set(await self._context.request(owner, HELD, [*before], timeout=ANSWER_S))
+            held = set(await self._context.request(owner, HELD, list(before), timeout=ANSWER_S))
         except NoHandler:
-            held = set()  # it has restarted without agents
+            # It has restarted without agents.
+            held = set()
         except MeshError:
+            # It may still run them. It is asked again, unless it is reported down first.
             return
-        for key, asked_about in before.items():
+        for key, assignment in before.items():
             task = self._open.get(key)
-            if task is None or key in held or (task.head, task.given) != asked_about:
+            if task is None or key in held:
                 continue
-            if task.given is None:
-                task.lost = task.head.epoch
+            # The task may have moved meanwhile, and a former owner must not answer for the new one.
+            if self._assignment(key) != assignment:
+                continue
+            if task.assignee is None:
+                task.lost_epoch = task.head.epoch
             else:
-                task.given, task.died = None, "lost" if task.is_granted else "none"
-            self._judge(key, task)
+                task.lose_assignee("lost")
+            self._evaluate(key, task)

@@ -3,18 +3,48 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Mapping, Sequence
+from typing import TYPE_CHECKING, Protocol
 
 from mesh.core.metrics import EMPTY, Fill, Histogram, Labels, Metrics, Series
 
 if TYPE_CHECKING:
-    from mesh.work.tasks.engine import Engine
-
+    from mesh.work.tasks.journal.interface import Journal
+    from mesh.work.tasks.scheduling.assigner import Assigner
+    from mesh.work.tasks.scheduling.pending_count import PendingCount
 
 TASK = ("namespace", "task")
 ENDS = ("completed", "failed", "canceled", "rejected")
 PROCESSING_S = (0.001, 0.005, 0.01, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300, 900, 3600, 21_600, 86_400)
+
+
+class MeasuredEngine(Protocol):
+    """What the gauges read of an ``Engine``. The next three protocols do the same for its parts."""
+
+    assigner: Assigner
+    pending: PendingCount
+    delayed: PendingCount
+
+    @property
+    def worker(self) -> MeasuredWorker: ...
+
+
+class MeasuredWorker(Protocol):
+    @property
+    def runs(self) -> Mapping[str, MeasuredRun]: ...
+    def waiting_for_slots(self) -> int: ...
+
+
+class MeasuredRun(Protocol):
+    @property
+    def own(self) -> MeasuredOwnership: ...
+
+
+class MeasuredOwnership(Protocol):
+    @property
+    def has_slot(self) -> bool: ...
+    @property
+    def journal(self) -> Journal: ...
 
 
 class RunMetrics:
@@ -27,33 +57,35 @@ class RunMetrics:
 
 
 class TaskMetrics:
-    """``engines`` returns none until this node first submits, runs or keeps a task."""
+    """Declares the metrics. ``engines`` returns no engine until this node first submits, runs or keeps a task."""
 
-    def __init__(self, metrics: Metrics, engines: Callable[[], list[Engine]]) -> None:
-        def total(read: Callable[[Engine], int]) -> Callable[[], int]:
+    def __init__(self, metrics: Metrics, engines: Callable[[], Sequence[MeasuredEngine]]) -> None:
+        def total(read: Callable[[MeasuredEngine], int]) -> Callable[[], int]:
             return lambda: sum(map(read, engines()))
 
-        def fullest(read: Callable[[Engine], Fill]) -> Callable[[], Fill]:
+        def fullest(read: Callable[[MeasuredEngine], Fill]) -> Callable[[], Fill]:
             return lambda: max(map(read, engines()), default=EMPTY)
 
         self.submitted = metrics.counter(
             "tasks_submitted_total", "Tasks that were created on this node. A repeated key creates none."
         )
         self.functions = Series(RunMetrics)
-        self.other_ends = Counter[str]()  # written by the coordinator, for which the name is another member's text
+        # The ends that this node writes as a coordinator have no labels. Their names come from other members, so the
+        # number of series would have no bound.
+        self.other_ends = Counter[str]()
         metrics.computed(
             "histogram",
             "task_processing_time_seconds",
             "How long an attempt of a task ran on this node, including its sleeps and waits.",
             TASK,
-            self.functions.reader(lambda each: each.processing_time),
+            self.functions.reader(lambda function: function.processing_time),
         )
         metrics.computed(
             "counter",
             "task_retries_total",
             "Attempts that failed, and are repeated.",
             TASK,
-            self.functions.reader(lambda each: each.retries),
+            self.functions.reader(lambda function: function.retries),
         )
         metrics.computed(
             "counter",
@@ -67,39 +99,46 @@ class TaskMetrics:
             "task_queue_length",
             "Tasks that wait for an agent, of those that this node coordinates, and its own tasks that wait for a slot "
             "to continue. Scale by the sum over all nodes.",
-            total(lambda it: len(it.assigner.queue) + it.worker.waiting_for_slots()),
+            total(lambda engine: len(engine.assigner.queue) + engine.worker.waiting_for_slots()),
         )
         metrics.gauge(
             "tasks_delayed",
             "Tasks that wait for their start time, of those that this node coordinates.",
-            total(lambda it: it.assigner.delayed().total()),
+            total(lambda engine: engine.assigner.delayed().total()),
         )
-        metrics.gauge("tasks_owned", "Tasks that run or wait on this node.", total(lambda it: len(it.worker.runs)))
+        metrics.gauge(
+            "tasks_owned", "Tasks that run or wait on this node.", total(lambda engine: len(engine.worker.runs))
+        )
         metrics.gauge(
             "tasks_running",
             "Tasks that use a slot of an agent on this node.",
-            total(lambda it: sum(each.own.has_slot for each in it.worker.runs.values())),
+            total(lambda engine: sum(run.own.has_slot for run in engine.worker.runs.values())),
         )
         full = "against this node's part of the limit of the mesh. At that limit `submit` raises `TasksFull`."
         metrics.queue(
             "tasks_pending",
             "items",
             f"Tasks of one namespace that wait for an agent, {full}",
-            fullest(lambda it: it.pending.fill(it.assigner.queue.by_namespace)),
+            fullest(lambda engine: engine.pending.fill(engine.assigner.queue.by_namespace)),
         )
         metrics.queue(
             "tasks_delayed",
             "items",
             f"Tasks of one namespace that wait for their start time, {full}",
-            fullest(lambda it: it.delayed.fill(it.assigner.delayed())),
+            fullest(lambda engine: engine.delayed.fill(engine.assigner.delayed())),
         )
         metrics.queue(
             "task_journal",
             "bytes",
             "Entries of one task that no majority has yet. At the limit the task waits for its keepers.",
-            fullest(lambda it: max((each.own.journal.fill() for each in it.worker.runs.values()), default=EMPTY)),
+            fullest(_fullest_journal),
         )
 
     def _finished(self) -> dict[Labels, int]:
-        ends = {labels: each.ends for labels, each in self.functions.by_labels.items()} | {("", ""): self.other_ends}
+        ends = {labels: function.ends for labels, function in self.functions.by_labels.items()}
+        ends["", ""] = self.other_ends
         return {(*labels, state): counts[state] for labels, counts in ends.items() for state in ENDS}
+
+
+def _fullest_journal(engine: MeasuredEngine) -> Fill:
+    return max((run.own.journal.fill() for run in engine.worker.runs.values()), default=EMPTY)

@@ -5,62 +5,100 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterator
 from heapq import heapify, heappop, heappush
+from typing import NamedTuple
 
 from mesh.work.tasks.journal.wire import Order
 
-STALE_MAX = 256
+STALE_MAX = 256  # up to this number of removed tasks, rebuilding the heaps is not worth its cost
 
-# Namespace, name, version, and the agent that it is for.
-Kind = tuple[str, str, str | None, str | None]
+
+class Kind(NamedTuple):
+    """What a task needs of an agent. Tasks of one kind can run on the same agents."""
+
+    namespace: str
+    name: str
+    version: str | None  # None for any, and "" for the function without a version
+    agent: str | None  # None for any
+
+    @property
+    def qualified_name(self) -> str:
+        """The name as ``wire.Waiting`` has it."""
+        return f"{self.agent}/{self.name}" if self.agent else self.name
+
+
+class QueuedTask(NamedTuple):
+    order: Order
+    kind: Kind
+
+    @property
+    def key(self) -> str:
+        """The key of its record."""
+        return _key_of(self.order)
+
+
+def _key_of(order: Order) -> str:
+    _priority, _at_ms, key = order
+    return key
 
 
 class Queue:
-    """Priority first, then age. Adding and removing cost O(log n)."""
+    """Orders tasks by priority, and then by age. Adding and removing cost O(log n).
+
+    Each kind has a heap of its own, so that a task without an agent does not block the others.
+    """
 
     def __init__(self) -> None:
+        self._tasks: dict[str, QueuedTask] = {}  # by key
+        # Removing from the middle of a heap costs O(n), so a removed task stays there until it comes to the top.
         self._heaps: dict[Kind, list[Order]] = {}
-        self._kinds: dict[str, tuple[Kind, Order]] = {}  # by id: what is really there
-        self._stale = 0  # removed ones that are still in a heap, at most
+        self._stale = 0  # an upper bound on the number of those
         self.by_namespace: Counter[str] = Counter()
 
     def __len__(self) -> int:
-        return len(self._kinds)
+        return len(self._tasks)
 
-    def __contains__(self, id: str) -> bool:
-        return id in self._kinds
+    def __contains__(self, key: str) -> bool:
+        return key in self._tasks
 
     def add(self, kind: Kind, order: Order) -> None:
-        """Let a task wait; ``order`` ends with its id."""
-        if order[2] not in self._kinds:
-            self._kinds[order[2]] = kind, order
-            self.by_namespace[kind[0]] += 1
+        """Add the task whose key is in ``order``, unless it waits already."""
+        key = _key_of(order)
+        if key not in self._tasks:
+            self._tasks[key] = QueuedTask(order, kind)
+            self.by_namespace[kind.namespace] += 1
             heappush(self._heaps.setdefault(kind, []), order)
 
-    def discard(self, id: str) -> None:
-        """It waits no more."""
-        if (found := self._kinds.pop(id, None)) is None:
+    def discard(self, key: str) -> None:
+        """Remove a task, if it waits."""
+        task = self._tasks.pop(key, None)
+        if task is None:
             return
-        self.by_namespace[found[0][0]] -= 1
+        self.by_namespace[task.kind.namespace] -= 1
         self._stale += 1
-        if self._stale > STALE_MAX and self._stale > len(self._kinds):
+        # Behind a task that never finds an agent, removed ones would pile up without a bound.
+        if self._stale > STALE_MAX and self._stale > len(self._tasks):
             self._stale = 0
             for heap in self._heaps.values():
-                heap[:] = [each for each in heap if each[2] in self._kinds]
+                heap[:] = [order for order in heap if _key_of(order) in self._tasks]
                 heapify(heap)
 
-    def kinds(self) -> Iterator[tuple[Order, Kind]]:
-        """The first of each kind."""
+    def firsts(self) -> Iterator[QueuedTask]:
+        """Yield the first task of each kind."""
         for kind, heap in list(self._heaps.items()):
-            while heap and self._kinds.get(heap[0][2]) != (kind, heap[0]):
+            while heap:
+                task = self._tasks.get(_key_of(heap[0]))
+                # The key alone is not enough: a removed task may have been added again, as another kind.
+                if task is not None and task.kind == kind and task.order == heap[0]:
+                    yield task
+                    break
                 heappop(heap)
-            if heap:
-                yield heap[0], kind
-            else:
+            if not heap:
                 del self._heaps[kind]
 
-    def pop(self, fits: Callable[[Kind], bool]) -> tuple[Order, Kind] | None:
-        """Take out the first one of a kind that ``fits``."""
-        found = min((each for each in self.kinds() if fits(each[1])), default=None, key=lambda each: each[0])
-        if found is not None:
-            self.discard(found[0][2])
-        return found
+    def pop(self, fits: Callable[[Kind], bool]) -> QueuedTask | None:
+        """Remove and return the first task whose kind ``fits``."""
+        candidates = (task for task in self.firsts() if fits(task.kind))
+        first = min(candidates, key=lambda task: task.order, default=None)
+        if first is not None:
+            self.discard(first.key)
+        return first

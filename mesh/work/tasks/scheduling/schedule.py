@@ -1,15 +1,14 @@
 """Scheduled tasks (``cron=``). Each node that offers one submits it under the same key, so it runs once.
 
-A space that all members hold has two times for each schedule: the last one that was dealt with, so that a missed one
-can be made up for, and that of the last run, which is left to finish. It also has a digest of the
-schedule and since when that applies, so that no time from before a deploy is made up for.
+The progress of each schedule is stored in a space that all members hold, so it needs no member that is down. A time
+that was missed is made up for, and a time is skipped while the run before it has not ended.
 """
 
 from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import Any, Protocol
 from zlib import crc32
 
 from mesh.base.errors import MeshError, StorageFault
@@ -19,102 +18,153 @@ from mesh.storage.errors import KeepersUnreachable
 from mesh.storage.records.clock import SharedClock
 from mesh.work.agents.cron import when
 from mesh.work.agents.task_function import TaskFunction
+from mesh.work.tasks.api.handle import TaskHandle
 from mesh.work.tasks.journal.errors import KeyTaken, UnknownTask
 from mesh.work.tasks.journal.wire import id_of
 
-if TYPE_CHECKING:
-    from mesh.work.tasks.engine import Engine
-
 SPACE = "mesh.schedules"
 SETTLE_S = 5.0  # a node that starts, or is late, hears from the others before it makes up for anything
-LOOK_EVERY_S = 30.0  # clocks are set, and machines sleep
-LATE_MS = 10_000
+CHECK_EVERY_S = 30.0  # no sleep is longer, since clocks are set and machines are suspended
+LATE_MS = 10_000  # a time that is further in the past counts as missed
 AHEAD_MS = 5000  # a stored time that is further in the future comes from a wrong clock
+STORED_LIMIT = 1 << 47  # above every digest, and every time before the year 6000
 
 log = escaping_logger("gossamer.tasks")
+
+
+class Submitter(Protocol):
+    """What a schedule uses of the ``Engine``."""
+
+    async def submit(self, name: str, arguments: Any, **options: Any) -> TaskHandle: ...
+    def task(self, id: str) -> TaskHandle: ...
+    def agents_for(self, namespace: str, name: str) -> set[str]: ...
 
 
 class Schedule:
     """The schedule of one task function."""
 
     def __init__(
-        self, context: Context, clock: SharedClock, namespace: str, function: TaskFunction, tasks: Engine
+        self, context: Context, clock: SharedClock, namespace: str, function: TaskFunction, tasks: Submitter
     ) -> None:
         assert function.cron is not None
-        self._context, self._clock, self._cron, self._tasks = context, clock, function.cron, tasks
-        self._namespace, self._name = namespace, function.name
+        self._context = context
+        self._clock = clock
+        self._tasks = tasks
+        self._namespace = namespace
+        self._name = function.name
+        self._cron = function.cron
         self._arguments = function.arguments
-        self._late_ms = min(LATE_MS, function.offer.keep_ms // 2 or LATE_MS)  # later, the key may be forgotten
-        self._version = None if function.arguments is None else function.version  # they may not fit another one
-        self._last_key, self._run_key = f"{namespace}/{function.name}", f"{namespace}/{function.name}/run"
-        self._digest_key, self._since_key = f"{self._last_key}/digest", f"{self._last_key}/since"
-        self._first_key = f"{self._last_key}/first"
+        # The arguments may not fit another version of the function.
+        self._version = None if function.arguments is None else function.version
+        # The key of a run prevents a second one only while the run is kept.
+        self._late_ms = min(LATE_MS, function.offer.keep_ms // 2 or LATE_MS)
         self._digest = 1 + crc32(f"{self._cron.text.lower().split()} {self._cron.zone}".encode())
+
+        self._last_key = f"{namespace}/{function.name}"  # the last time that was submitted or skipped
+        self._run_key = f"{self._last_key}/run"  # the last time that was not skipped
+        self._first_key = f"{self._last_key}/first"  # where to begin while there is no last time
+        self._digest_key = f"{self._last_key}/digest"  # identifies the expression and the time zone
+        self._since_key = f"{self._last_key}/since"  # when the digest last changed
+        self._unstored: dict[str, int] = {}  # values that could not be written to the space
         self._has_warned = False
-        self._own: dict[str, int] = {}  # what this node could not store, while writing to its disk fails
 
     async def run(self) -> None:
-        """Submit it whenever its time has come, until this is cancelled."""
-        began, awaited, warned = asyncio.get_running_loop().time(), None, ""
+        """Submit the task whenever its time has come, until this is cancelled."""
+        loop = asyncio.get_running_loop()
+        began_s = loop.time()
+        awaited_ms: int | None = None
+        last_warning = ""
         await asyncio.sleep(SETTLE_S)
         while True:
             try:
-                now = await self._clock.now_ms()
-                began_ms = now - round((asyncio.get_running_loop().time() - began) * 1000)
-                last = self._get(self._last_key) or self._get(self._first_key)
-                if last is None:  # its own key, since members that are down may have a last time
-                    self._set(self._first_key, last := began_ms)
-                elif last > now + AHEAD_MS and self._clock.is_confirmed:
-                    self._set(self._last_key, last := now - round(LOOK_EVERY_S * 1000))
-                if (due := self._cron.latest(max(last, self._update_since(began_ms)), now)) is not None:
-                    if now - due > self._late_ms and due != awaited:  # it may have stood still, while others ran it
-                        awaited = due
+                now_ms = await self._clock.now_ms()
+                # This is computed anew each time, since the wall clock may have been wrong at the start.
+                began_ms = now_ms - round((loop.time() - began_s) * 1000)
+                last_ms = self._update_last(began_ms, now_ms)
+                since_ms = self._update_since(began_ms)
+                due_ms = self._cron.latest(max(last_ms, since_ms), now_ms)
+                if due_ms is not None:
+                    if now_ms - due_ms > self._late_ms and due_ms != awaited_ms:
+                        # This node may have been frozen while others ran the task. Their writes need time to arrive.
+                        awaited_ms = due_ms
                         await asyncio.sleep(SETTLE_S)
                     else:
-                        await self._deal_with(due, now)
+                        await self._submit_or_skip(due_ms, now_ms)
                     continue
-                wait_s, warned = (self._cron.next(now) - now) / 1000, ""
+                wait_s = (self._cron.next(now_ms) - now_ms) / 1000
+                last_warning = ""
             except MeshError as failed:
-                if str(failed) != warned:
+                if str(failed) != last_warning:
                     log.warning("the scheduled task %s was not submitted, and will be: %s", self._last_key, failed)
-                wait_s, warned = SETTLE_S, str(failed)
-            await asyncio.sleep(min(wait_s + 0.001, LOOK_EVERY_S))
+                wait_s = SETTLE_S
+                last_warning = str(failed)
+            await asyncio.sleep(min(wait_s + 0.001, CHECK_EVERY_S))
+
+    def _update_last(self, began_ms: int, now_ms: int) -> int:
+        """Return the time up to which nothing is left to submit."""
+        last_ms = self._get(self._last_key) or self._get(self._first_key)
+        if last_ms is None:
+            # Members that are down may have a last time. Writing to that key could replace it, and hide a missed run.
+            last_ms = began_ms
+            self._set(self._first_key, last_ms)
+        elif last_ms > now_ms + AHEAD_MS and self._clock.is_confirmed:
+            # A time from a wrong clock would stop the schedule until then. But while no other member confirms this
+            # node's clock, that may be the wrong one.
+            last_ms = now_ms - round(CHECK_EVERY_S * 1000)
+            self._set(self._last_key, last_ms)
+        return last_ms
 
     def _update_since(self, began_ms: int) -> int:
-        """Since when the mesh has had this schedule, which this node has had since ``began_ms``. While nodes have
-        different ones, each stores its own in turn. 0.2 stored none, and is assumed to have had this one."""
+        """Return since when the mesh has had this schedule, which this node has had since ``began_ms``.
+
+        Earlier times are not made up for. Otherwise a deploy that changes the schedule would run the task at once.
+        """
+        # 0.2 stored no digest, and is assumed to have had this schedule.
         if self._get(self._digest_key) not in (None, self._digest):
             self._set(self._since_key, began_ms)
         self._set(self._digest_key, self._digest)
+        # While nodes have different schedules, each stores its own in turn. So the stored time may be another one's.
         return min(began_ms, self._get(self._since_key) or 0)
 
-    async def _deal_with(self, due: int, now: int) -> None:
-        """Submit the run of ``due``, unless the one before has not ended. Its time is stored first, so no node can
-        overlook it."""
-        before = self._get(self._run_key) or self._get(self._last_key)
-        if before is None or before == due or not await self._is_active(before):
-            self._set(self._run_key, due)
-            await self._submit(due, now)
+    async def _submit_or_skip(self, due_ms: int, now_ms: int) -> None:
+        """Submit the run of ``due_ms``, unless the one before has not ended."""
+        previous_ms = self._get(self._run_key) or self._get(self._last_key)
+        if previous_ms is None or previous_ms == due_ms or not await self._is_active(previous_ms):
+            # This comes first. After a crash in between, the next run would otherwise overlook this one and overlap it.
+            self._set(self._run_key, due_ms)
+            await self._submit(due_ms, now_ms)
         else:
-            self._set(self._run_key, before)
-            log.warning(
-                "the run of %s at %s is left out: that of %s has not ended", self._last_key, when(due), when(before)
-            )
-        self._set(self._last_key, max(due, self._get(self._last_key) or due))
+            # It may be known only from the last time, which is about to change.
+            self._set(self._run_key, previous_ms)
+            text = "the run of %s at %s is left out: that of %s has not ended"
+            log.warning(text, self._last_key, when(due_ms), when(previous_ms))
+        # This comes last, so that a failed submission is repeated. Another node may have got further meanwhile.
+        self._set(self._last_key, max(due_ms, self._get(self._last_key) or due_ms))
 
-    async def _submit(self, due: int, now: int) -> None:
-        """A missed time waits for the members that have run longer than this one, since they may have its run."""
-        self._warn_of_namesakes()
-        is_late = now - due > LATE_MS
-        with suppress(KeyTaken):  # a person, or a node with other arguments, has submitted this run already
+    async def _submit(self, due_ms: int, now_ms: int) -> None:
+        self._warn_of_shared_name()
+        is_late = now_ms - due_ms > LATE_MS
+        # A person, or a node with other arguments, may have submitted this run already.
+        with suppress(KeyTaken):
             await self._tasks.submit(
-                self._name, self._arguments, key=when(due), namespace=self._namespace, version=self._version,
-                at_ms=now if is_late else due, is_made_up=is_late, by="schedule",
-            )  # fmt: skip
+                self._name,
+                self._arguments,
+                key=when(due_ms),
+                namespace=self._namespace,
+                version=self._version,
+                # With a time long ago, ``tasks(since=…)`` would not list the run.
+                at_ms=now_ms if is_late else due_ms,
+                # A missed time waits for the members that have run longer than this one, since they may have its run.
+                is_made_up=is_late,
+                by="schedule",
+            )
 
-    def _warn_of_namesakes(self) -> None:
-        """Agents of different names may mean different work by one name, such as "cleanup"."""
-        if not self._has_warned and len(agents := self._tasks.agents_for(self._namespace, self._name)) > 1:
+    def _warn_of_shared_name(self) -> None:
+        """Warn once if several agents offer the task. They may mean different work by a name such as "cleanup"."""
+        if self._has_warned:
+            return
+        agents = self._tasks.agents_for(self._namespace, self._name)
+        if len(agents) > 1:
             self._has_warned = True
             log.warning(
                 "the scheduled task %s is offered by agents of several names, such as %r and %r, and each run goes to "
@@ -124,25 +174,37 @@ class Schedule:
             )
 
     async def _is_active(self, at_ms: int) -> bool:
-        """A schedule waits for no member that is down. So a run counts as ended if no present member knows of it, or
-        if it stands still without a majority of its keepers."""
+        """Whether the run of that time is still under way.
+
+        A schedule waits for no member that is down. So a run counts as ended if no present member knows of it, or if it
+        stands still without a majority of its keepers.
+        """
         task = self._tasks.task(id_of(self._namespace, self._name, when(at_ms)))
-        with suppress(UnknownTask, KeepersUnreachable):
+        try:
             status = await task.refresh()
-            return not (status.is_over or (status.is_backing_off and task.missing_keepers()))
-        return False
+        except (UnknownTask, KeepersUnreachable):
+            return False
+        if status.is_over:
+            return False
+        is_stalled = status.is_backing_off and task.missing_keepers()
+        return not is_stalled
 
     def _get(self, key: str) -> int | None:
         space = self._context.space(SPACE)
         value = space.register(key).value if key in space.live_keys() else None
-        value = value if type(value) is int and 0 < value < 1 << 47 else None
-        return max(value or 0, self._own[key]) if key in self._own else value
+        # Other members write to the space too, and a malformed value must not end the schedule.
+        stored = value if type(value) is int and 0 < value < STORED_LIMIT else None
+        if key in self._unstored:
+            return max(stored or 0, self._unstored[key])
+        return stored
 
     def _set(self, key: str, value: int) -> None:
-        self._own[key] = value
-        if self._context.space(SPACE).get(key) != value:
+        # If the write fails the value stays in memory. Otherwise ``run`` would submit the same time without a pause.
+        self._unstored[key] = value
+        space = self._context.space(SPACE)
+        if space.get(key) != value:
             try:
-                self._context.space(SPACE).register(key).set(value)
+                space.register(key).set(value)
             except (MeshError, StorageFault):
                 return
-        del self._own[key]
+        del self._unstored[key]

@@ -10,7 +10,8 @@ from mesh.base.loggers import escaping_logger
 from mesh.work.agents.runner import Runner
 
 AT_ONCE = 64  # where the agent has no limit of its own (a guess: such tasks mostly wait for other programs)
-STUCK_S, WARN_AGAIN_S = 30.0, 3600.0  # a line that stands still is logged; rarely, since long steps look the same
+STUCK_S = 30.0  # a warning is logged when no waiting task gets a slot in this time
+WARN_AGAIN_S = 3600.0  # it is repeated rarely, since long steps look the same as a deadlock
 
 log = escaping_logger("gossamer.tasks")
 
@@ -22,14 +23,18 @@ class Slots:
     """
 
     def __init__(self, runner: Runner, name: str, limit: int | None, on_free: Callable[[], object]) -> None:
-        self._runner, self._name, self._limit, self._on_free = runner, name, limit, on_free
-        self._waiting: dict[Callable[[], object], None] = {}
-        self._timer: asyncio.TimerHandle | None = None  # runs while tasks wait, from the last slot that one got
+        self._runner = runner
+        self._name = name
+        self._limit = limit
+        self._on_free = on_free
+        self._waiting: dict[Callable[[], object], None] = {}  # the callbacks of ``request``, oldest first
+        self._timer: asyncio.TimerHandle | None = None  # runs while tasks wait, and restarts when one gets a slot
         self._warned_at = -inf
 
     @property
     def free(self) -> int:
         """How many new tasks may begin now."""
+        # A steady stream of new tasks must not starve those that wait to continue.
         return 0 if self._waiting else self._runner.free_slots(self._name, self._limit, AT_ONCE)
 
     @property
@@ -42,7 +47,7 @@ class Slots:
         self._runner.occupy(self._name)
 
     def give(self) -> None:
-        """Give one back."""
+        """Give a slot back."""
         self._runner.release(self._name)
 
     def request(self, granted: Callable[[], object]) -> None:
@@ -57,7 +62,7 @@ class Slots:
             self._stop_timer()
 
     def offer(self) -> None:
-        """Slots may have become free."""
+        """Give the free slots to waiting tasks, and call ``on_free`` if no task is left waiting."""
         while self._waiting and self._runner.free_slots(self._name, self._limit, AT_ONCE) > 0:
             granted = next(iter(self._waiting))
             del self._waiting[granted]
