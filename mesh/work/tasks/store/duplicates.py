@@ -16,11 +16,11 @@ DROPPED_KEEP_MS = 1  # marks the end of a duplicate, as in 0.3
 
 
 class Record(NamedTuple):
-    """The best copy of one record. ``is_firm``: it is whole, and a majority of its keepers has all of it."""
+    """The best copy of one record, and the members that hold any copy of it."""
 
     header: Header
     holders: tuple[bytes, ...]
-    is_firm: bool
+    is_firm: bool  # it is complete, and a majority of its keepers has all of it
 
     def is_of(self, at_ms: int) -> bool:
         """Whether it holds the task that was submitted then, and not another one with the same key."""
@@ -31,16 +31,17 @@ class Record(NamedTuple):
 
 
 def dropped(now_ms: int) -> Ended:
-    """The last entry of a duplicate."""
+    """Return the last entry of a duplicate."""
     return Ended("canceled", now_ms, error="it was imported twice, and the other copy counts", keep_ms=DROPPED_KEEP_MS)
 
 
 def is_dropped(end: Ended | Head) -> bool:
+    """Whether this is the end of a duplicate, and not that of its task."""
     return end.state == "canceled" and end.keep_ms == DROPPED_KEEP_MS
 
 
 async def find_all(records: Records, id: str) -> tuple[list[Record], list[bytes]]:
-    """All records that present members hold under an id, and the members that did not answer."""
+    """Return all records that present members hold under an id, and the members that did not answer."""
     members = records.members.present()
     answers = await asyncio.gather(*(records.batcher.ask(NodeId(member), Find(id)) for member in members))
     by_key: dict[str, dict[bytes, Header]] = {}
@@ -54,5 +55,6 @@ async def find_all(records: Records, id: str) -> tuple[list[Record], list[bytes]
     found = []
     for _, copies in sorted(by_key.items()):
         best = max(copies.values(), key=rank)
-        found.append(Record(best, tuple(copies), bool(best.head) and is_committed(best, copies)))
+        is_firm = bool(best.head) and is_committed(best, copies)
+        found.append(Record(best, tuple(copies), is_firm))
     return found, silent

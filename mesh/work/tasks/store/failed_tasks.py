@@ -20,10 +20,10 @@ from mesh.work.tasks.journal.entries import Ended
 from mesh.work.tasks.journal.head import decode_head
 from mesh.work.tasks.journal.interface import Journal
 
-LOOK_EVERY_S = 5.0
-SEAL_S = 10.0  # a record whose keepers take longer is tried again at the next look
-AT_ONCE = 100
-DISK_SHARE = 4  # they may take a quarter of what sealed records may, in addition to those
+CHECK_EVERY_S = 5.0
+SEAL_S = 10.0  # a record whose keepers take longer is tried again at the next check
+AT_ONCE = 100  # records that are sealed at the same time
+DISK_SHARE = 4  # failed tasks may take a quarter of what sealed records may, in addition to those
 
 log = escaping_logger("gossamer.tasks")
 
@@ -32,42 +32,62 @@ class FailedTasks:
     """Seals the oldest ones beyond the limits. They can still be read for the rest of their time, but not retried."""
 
     def __init__(self, context: Context, records: Records, journal: Callable[[Header], Journal]) -> None:
-        self._context, self._records, self._journal = context, records, journal
-        self._unreported, self._reported_at = 0, -inf
+        self._context = context
+        self._records = records
+        self._journal = journal
+        self._unreported = 0  # tasks that were sealed since the last warning
+        self._reported_at = -inf
 
     async def run(self) -> None:
-        """Continue for as long as the node runs."""
-        members = self._records.members
+        """Enforce the limits until this is cancelled."""
         while True:
-            await asyncio.sleep(LOOK_EVERY_S)
-            mine = [each for each in self._surplus() if members.coordinator(each.config) == members.me]
-            mine = [each for each in mine if each.committed >= each.seq and not members.missing(each.config)]
-            for first in range(0, len(mine), AT_ONCE):
-                await asyncio.gather(*map(self._seal, mine[first : first + AT_ONCE]))
+            await asyncio.sleep(CHECK_EVERY_S)
+            headers = [header for header in self._surplus() if self._may_seal(header)]
+            for start in range(0, len(headers), AT_ONCE):
+                await asyncio.gather(*map(self._seal, headers[start : start + AT_ONCE]))
             if self._unreported and self._context.clock() - self._reported_at >= REPORT_EVERY_S:
                 log.warning(
                     "the %d oldest failed tasks can no longer be retried, since this node holds too many or too large "
-                    "ones. Raise StateConfig.failed_tasks_max or finished_tasks_bytes_max", self._unreported,
-                )  # fmt: skip
-                self._unreported, self._reported_at = 0, self._context.clock()
+                    "ones. Raise StateConfig.failed_tasks_max or finished_tasks_bytes_max",
+                    self._unreported,
+                )
+                self._unreported = 0
+                self._reported_at = self._context.clock()
 
     def _surplus(self) -> list[Header]:
+        """Return the failed tasks that exceed a limit, counting from the one that ended last."""
+        count_max = self._context.config.state.failed_tasks_max
+        bytes_max = bytes_max_of(self._context) // DISK_SHARE
         rows = self._records.keeper.store.open.values()
-        likely = [row.header for row in rows if b"failed" in row.header.head]  # far cheaper than decoding each head
-        count_max, bytes_max = self._context.config.state.failed_tasks_max, bytes_max_of(self._context) // DISK_SHARE
-        if len(likely) <= count_max and sum(map(size_of, likely)) <= bytes_max:
+        # Searching the bytes misses no failed task, and is far cheaper than decoding each head.
+        candidates = [row.header for row in rows if b"failed" in row.header.head]
+        if len(candidates) <= count_max and sum(map(size_of, candidates)) <= bytes_max:
             return []
-        ends = [(label.ended_ms or 0, each) for each in likely if (label := label_of(each.head)).state == "failed"]
-        failed, size = [each for _, each in sorted(ends, key=lambda each: -each[0])], 0
-        for count, each in enumerate(failed):
-            if count >= count_max or (size := size + size_of(each)) > bytes_max:
+        labels = {header.key: label_of(header.head) for header in candidates}
+        failed = [header for header in candidates if labels[header.key].state == "failed"]
+        failed.sort(key=lambda header: labels[header.key].ended_ms or 0, reverse=True)
+        size = 0
+        for count, header in enumerate(failed):
+            size += size_of(header)
+            if count >= count_max or size > bytes_max:
                 return failed[count:]
         return []
 
+    def _may_seal(self, header: Header) -> bool:
+        members = self._records.members
+        # If all keepers sealed it, their claims would fence each other.
+        if members.coordinator(header.config) != members.me:
+            return False
+        # A failure that is not committed may still be replaced, and only a majority can seal a record.
+        return header.committed >= header.seq and not members.missing(header.config)
+
     async def _seal(self, header: Header) -> None:
-        journal, count = self._journal(header), decode_head(header.head).count
+        journal = self._journal(header)
+        count = decode_head(header.head).count
         with suppress(MeshError, StorageFault, TimeoutError):
             async with asyncio.timeout(SEAL_S):
                 end = Ended("failed", await self._records.clock.now_ms())
-                await journal.finish(end, lambda: journal.status.count == count)  # unless it was retried meanwhile
-            self._unreported += journal.status.is_final
+                # A second end seals the record. But after a retry it would make the task fail again.
+                await journal.finish(end, lambda: journal.status.count == count)
+            if journal.status.is_final:
+                self._unreported += 1

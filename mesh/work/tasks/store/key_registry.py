@@ -23,14 +23,14 @@ PREFIX = b"tasks/"
 WHAT = "submitting an exclusive task with a key"
 SETTLED_MS = 600_000  # no submitter still acts on a registration of this age: it tries for less than a minute
 CHECKED = 2  # old registrations for each new one, so that at most about half of them are of forgotten tasks
-OWED_MAX = 1000  # checks that wait; further ones are left out
+CHECKS_DUE_MAX = 1000  # checks that wait; further ones are left out
 
 
 class Registration(msgspec.Struct, frozen=True, array_like=True):
-    """``at_ms``: when a submitter last began to create the task on these keepers, by the shared clock."""
+    """The keepers on which the task with one id is created."""
 
     keepers: tuple[bytes, ...]
-    at_ms: int
+    at_ms: int  # when a submitter last began to create the task on them, by the shared clock
 
 
 def may_be_hidden(keepers: tuple[bytes, ...], found: Found) -> bool:
@@ -38,50 +38,65 @@ def may_be_hidden(keepers: tuple[bytes, ...], found: Found) -> bool:
 
     It may have moved to any others. It is then on at least two, so one silent member cannot hide it.
     """
-    answered = [each for each in keepers if each not in found.silent]
+    answered = [keeper for keeper in keepers if keeper not in found.silent]
     return bool(found.likely) or len(found.silent) > 1 or not is_majority(Config(keepers), answered)
 
 
 class KeyRegistry:
-    """The registrations, from one node."""
+    """One node's access to the registrations."""
 
     def __init__(
         self, context: Context, records: Records, backend: Backend, now_ms: Callable[[], Awaitable[int]]
     ) -> None:
-        self._context, self._records, self._backend, self._now_ms = context, records, backend, now_ms
-        self._owed, self._is_sweeping = 0, False
+        self._context = context
+        self._records = records
+        self._backend = backend
+        self._now_ms = now_ms
+        self._checks_due = 0  # how many registrations the sweep has yet to check
+        self._is_sweeping = False
         self._prefix = PREFIX if context.namespace is None else f"tasks@{context.namespace}/".encode()
 
     async def register(self, id: str, found: Found) -> tuple[bytes, ...]:
-        """The keepers on which to create ``id``, which the search ``found`` has not found. There are none if the caller
-        has to search again. Raises ``NoQuorum``, ``ConsensusFull`` and ``KeepersUnreachable``."""
+        """Return the keepers on which to create ``id``, which the search ``found`` has not found.
+
+        There are none if the caller has to search again. Raises ``NoQuorum``, ``ConsensusFull`` and
+        ``KeepersUnreachable``.
+        """
         with needed_for(WHAT):
             return await self._register(id, found)
 
     async def _register(self, id: str, found: Found) -> tuple[bytes, ...]:
-        key, now_ms = self._prefix + id.encode(), await self._now_ms()
-        entries = (await self._backend.read(Range.of_key(key), timeout=TIMEOUT_S)).entries
+        key = self._prefix + id.encode()
+        now_ms = await self._now_ms()
+        page = await self._backend.read(Range.of_key(key), timeout=TIMEOUT_S)
+        existing = page.entries[0] if page.entries else None
         keepers = self._records.place(id).keepers
-        for each in entries:
-            former = msgspec.msgpack.decode(each.value, type=Registration)
+        if existing is not None:
+            former = msgspec.msgpack.decode(existing.value, type=Registration)
             if may_be_hidden(former.keepers, found):
                 return ()
+            # Its submitter may still be creating the task. On different keepers both would succeed.
             if now_ms - former.at_ms < SETTLED_MS:
                 keepers = former.keepers
+        # The creation would fail, and the registration would bind the key to these keepers for ``SETTLED_MS`` more.
         if self._records.members.missing(Config(keepers)):
             return ()
-        unchanged = Compare(key, "modified", entries[0].modified if entries else 0)
+        # Two submitters may have read the same and chosen different keepers. Only one of them may continue.
+        unchanged = Compare(key, "modified", 0 if existing is None else existing.modified)
         put = Put(key, msgspec.msgpack.encode(Registration(keepers, now_ms)))
         try:
             outcome = await self._backend.transact(Transaction((unchanged,), (put,)), timeout=TIMEOUT_S)
-        except OutcomeUnknown as unsure:  # about the registration; there is certainly no task
+        except OutcomeUnknown as unsure:
+            # Only the registration is in doubt. This call has certainly created no task.
             raise no_quorum(WHAT, unsure.missing, nodes=unsure.nodes) from None
-        if outcome.succeeded and not entries:
+        if not outcome.succeeded:
+            return ()
+        if existing is None:
             self._sweep_later(key)
-        return keepers if outcome.succeeded else ()
+        return keepers
 
     def _sweep_later(self, key: bytes) -> None:
-        self._owed = min(self._owed + CHECKED, OWED_MAX)
+        self._checks_due = min(self._checks_due + CHECKED, CHECKS_DUE_MAX)
         if not self._is_sweeping:
             self._is_sweeping = True
             self._context.spawn(self._sweep(key), "keys of exclusive tasks")
@@ -89,22 +104,30 @@ class KeyRegistry:
     async def _sweep(self, after: bytes) -> None:
         """Check the registrations that follow ``after``. Ids are hashes, so these are a random sample."""
         try:
-            with suppress(MeshError):  # the next new registration tries again
-                while self._owed:
-                    keys, limit = Range(after + b"\0", Range.of_prefix(self._prefix).end), self._owed
+            # After a failure, the next new registration starts the sweep again.
+            with suppress(MeshError):
+                while self._checks_due:
+                    keys = Range(after + b"\0", Range.of_prefix(self._prefix).end)
+                    limit = self._checks_due
                     page = await self._backend.read(keys, limit=limit, timeout=TIMEOUT_S)
-                    self._owed -= limit if after == self._prefix else len(page.entries)
-                    for each in page.entries:
-                        await self._remove_if_forgotten(each)
+                    # A read from the beginning counts in full. With no registration left, the loop would never end.
+                    is_from_beginning = after == self._prefix
+                    self._checks_due -= limit if is_from_beginning else len(page.entries)
+                    for entry in page.entries:
+                        await self._remove_if_forgotten(entry)
                     after = page.entries[-1].key if page.has_more else self._prefix
         finally:
             self._is_sweeping = False
 
     async def _remove_if_forgotten(self, entry: Entry) -> None:
         registration = msgspec.msgpack.decode(entry.value, type=Registration)
+        # Its submitter may be about to create the task, which a search would not find yet.
         if await self._now_ms() - registration.at_ms < SETTLED_MS:
             return
-        found = await self._records.find(entry.key.removeprefix(self._prefix).decode())
-        if found.header is None and not may_be_hidden(registration.keepers, found):
-            removal = Transaction((Compare(entry.key, "modified", entry.modified),), (Delete(entry.key),))
-            await self._backend.transact(removal, timeout=TIMEOUT_S)
+        id = entry.key.removeprefix(self._prefix).decode()
+        found = await self._records.find(id)
+        if found.header is not None or may_be_hidden(registration.keepers, found):
+            return
+        # A submitter may have renewed the registration during the search.
+        unchanged = Compare(entry.key, "modified", entry.modified)
+        await self._backend.transact(Transaction((unchanged,), (Delete(entry.key),)), timeout=TIMEOUT_S)

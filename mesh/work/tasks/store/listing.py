@@ -21,8 +21,10 @@ if TYPE_CHECKING:
     from mesh.work.tasks.store.store import TaskStore
 
 STATES: tuple[State, ...] = get_args(State)
+OPEN_STATES = tuple(state for state in STATES if state not in ENDED)
 SINCE_MAX_S = 1e11  # 3,000 years
-LIMIT_MAX = 1 << 40
+LIMIT_MAX = 1 << 40  # above any number of tasks, and small enough for a message
+PREFIX_CHARS_MAX = 128  # as in ``Query``
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,36 +74,63 @@ class TaskList(builtins.list[TaskSummary]):
 
 
 async def list_tasks(
-    store: TaskStore, members: Callable[[], list[Member]], state_of: Callable[[State, str, bool, str], State],
-    *, state: State | None = None, name: str | None = None, namespace: str | None = None,
-    since: float | timedelta | datetime | None = None, limit: int | None = None, prefix: str = "",
-    is_open: bool = False, is_asking: bool = False,
-) -> TaskList:  # fmt: skip
-    """The tasks that match, the newest first. ``prefix``: of their ids. ``is_open``: only those that have not ended.
-    ``is_asking``: only those with an open question, in whatever state. ``state_of`` adds what this node knows of an
-    owner. Raises ``ValueError`` for a filter that is not valid."""
+    store: TaskStore,
+    members: Callable[[], list[Member]],
+    state_of: Callable[[State, str, bool, str], State],
+    *,
+    state: State | None = None,
+    name: str | None = None,
+    namespace: str | None = None,
+    since: float | timedelta | datetime | None = None,
+    limit: int | None = None,
+    prefix: str = "",
+    is_open: bool = False,
+    is_asking: bool = False,
+) -> TaskList:
+    """Return the tasks that match, the newest first. Raises ``ValueError`` for a filter that is not valid.
+
+    ``prefix`` selects by the beginning of the id. ``is_open`` selects tasks that have not ended, and ``is_asking``
+    those with an open question, in whatever state. ``state_of`` corrects a state by what this node knows of the owner.
+    """
     _check(state, name, namespace, limit)
-    if "/" in prefix or len(prefix) > 128:
+    # No id begins like that, and the keepers could not decode the query.
+    if "/" in prefix or len(prefix) > PREFIX_CHARS_MAX:
         return TaskList()
+    # A task whose owner is down is "recovering" or "paused", while its keepers have recorded another open state.
     is_open = is_open or is_asking or state in ("recovering", "paused")
-    states = tuple(each for each in STATES if each not in ENDED) if is_open else (state,) if state else ()
+    states: tuple[State, ...] = ()
+    if is_open:
+        states = OPEN_STATES
+    elif state is not None:
+        states = (state,)
     query = Query(
-        name, namespace, states, await _since_ms(store, since), 0 if limit is None else min(limit, LIMIT_MAX) + 1,
-        prefix, with_sealed=not is_open and (state is None or state in ENDED), is_asking=is_asking,
-    )  # fmt: skip
+        name=name,
+        namespace=namespace,
+        states=states,
+        since_ms=await _since_ms(store, since),
+        # One task beyond the limit shows whether there are more.
+        limit=0 if limit is None else min(limit, LIMIT_MAX) + 1,
+        prefix=prefix,
+        with_sealed=not is_open and (state is None or state in ENDED),
+        is_asking=is_asking,
+    )
     while True:
-        heads, silent, is_cut = await store.list(query)
-        found = [
-            summary(id, head, state_of(head.state, head.owner, bool(head.left), head.request), is_provisional)
-            for id, head, is_provisional in heads
-            if query.matches(id, head.name, head.namespace, head.state, head.at_ms, head.question)
-        ]
-        found = [each for each in found if state in (None, each.state)]
-        if limit is None or len(found) > limit or not is_cut:
+        tasks, silent, is_truncated = await store.list(query)
+        found = []
+        for id, head, is_provisional in tasks:
+            if not query.matches(id, head.name, head.namespace, head.state, head.at_ms, head.question):
+                continue
+            actual_state = state_of(head.state, head.owner, bool(head.left), head.request)
+            if state in (None, actual_state):
+                found.append(summary(id, head, actual_state, is_provisional))
+        if limit is None or len(found) > limit or not is_truncated:
             break
-        query = replace(query, limit=4 * query.limit)  # some were in another state than their keepers had recorded
-    listed = TaskList(sorted(found, key=lambda each: (-each.at_ms, each.id))[:limit])
-    listed.silent, listed.has_more = tuple(each for each in members() if each.id in silent), len(found) > len(listed)
+        # Tasks that were filtered out here have used up the limit, and older ones may match.
+        query = replace(query, limit=4 * query.limit)
+    found.sort(key=lambda task: (-task.at_ms, task.id))
+    listed = TaskList(found[:limit])
+    listed.silent = tuple(member for member in members() if member.id in silent)
+    listed.has_more = len(found) > len(listed)
     listed.is_complete = not silent and not listed.has_more
     return listed
 
@@ -124,13 +153,15 @@ async def _since_ms(store: TaskStore, since: float | timedelta | datetime | None
         return None
     if isinstance(since, datetime):
         return round(since.timestamp() * 1000)
-    if not isinstance(seconds := to_seconds(since), int | float) or not seconds >= 0:
+    seconds = to_seconds(since)
+    # Unlike ``seconds < 0``, this also refuses NaN.
+    if not isinstance(seconds, int | float) or not seconds >= 0:
         raise ValueError(f"since is a number of seconds from 0, a timedelta or a datetime, not {since!r:.80}")
     return await store.records.clock.now_ms() - round(min(seconds, SINCE_MAX_S) * 1000)
 
 
 def summary(id: str, head: Head, state: State, is_provisional: bool) -> TaskSummary:
-    """What the head of a record says."""
+    """Return the summary of the task with this head."""
     return TaskSummary(
         id=id,
         name=head.name,

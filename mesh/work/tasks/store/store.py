@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import builtins
 from collections.abc import Callable
-from math import inf
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
@@ -17,8 +16,7 @@ from mesh.core.node import CoreNode
 from mesh.storage.blobs.extension import BlobsExtension
 from mesh.storage.errors import KeepersUnreachable, UnknownRecord
 from mesh.storage.records.labels import Query
-from mesh.storage.records.records import CREATE_S, Records
-from mesh.storage.records.records import Found as Search
+from mesh.storage.records.records import CREATE_S, Found, Records
 from mesh.storage.records.wire import CREATED, Header, Place
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import WRITE_RECORDS, Need
@@ -29,30 +27,49 @@ from mesh.work.tasks.journal.interface import Source, prepare
 from mesh.work.tasks.journal.status import Status
 from mesh.work.tasks.store.failed_tasks import FailedTasks
 from mesh.work.tasks.store.forwarding import Steer, forward
-from mesh.work.tasks.store.record_journal import Bodies, RecordJournal, RecordSource, add_lines
+from mesh.work.tasks.store.record_journal import Bodies, RecordJournal, add_lines
+from mesh.work.tasks.store.record_source import RecordSource
 
 if TYPE_CHECKING:
     from mesh.work.tasks.importer.importer import Importer
     from mesh.work.tasks.store.key_registry import KeyRegistry
 
 COMMAND_S = 10.0  # how long a command waits for a majority
-AGAIN_S, AGAIN_MAX_S = 0.005, 0.5
+AGAIN_S = 0.005
+AGAIN_MAX_S = 0.5
 ID_CHARS_MAX = 128
+KEYED_TASK = "a task under this key"  # in errors
 
 
-class Found(NamedTuple):
-    """A task in a list. ``is_provisional``: the entry that gave it this head may still be replaced."""
+class ListedTask(NamedTuple):
+    """A task in a list."""
 
     id: str
     head: Head
-    is_provisional: bool = False
+    is_provisional: bool = False  # the entry that gave it this head may still be replaced
+
+
+class Listed(NamedTuple):
+    """The answer to a query."""
+
+    tasks: list[ListedTask]
+    silent: list[NodeId]  # the members that did not answer
+    is_truncated: bool  # the limit may have left out older tasks
+
+
+class Stored(NamedTuple):
+    """The journal of a task that was submitted."""
+
+    source: Source
+    copies: int
+    is_new: bool  # False if there was a task with this id already
 
 
 class TaskStore:
     """The journals of tasks, from one node.
 
-    ``store_of`` returns the store of a private namespace. The public store also finds, lists and steers their tasks,
-    as far as its caller may see them.
+    ``store_of`` returns the store of a private namespace. The public store also finds, lists and controls their
+    tasks, as far as its caller may see them.
     """
 
     def __init__(
@@ -97,86 +114,103 @@ class TaskStore:
         return await BlobsExtension.of(self._node).blobs.get(name)
 
     def _private(self, namespace: str | None = None) -> builtins.list[TaskStore]:
+        """Return the private stores that the caller may see: all of them, or that of ``namespace``."""
         context = self._context
-        inside = context.private.items() if context.namespace is None else ()
-        return [self._store_of(each) for name, each in inside if namespace in (None, name) and context.may_see(name)]
+        if context.namespace is not None:
+            return []
+        return [
+            self._store_of(private)
+            for name, private in context.private.items()
+            if namespace in (None, name) and context.may_see(name)
+        ]
 
     async def find(self, id: str) -> Source:
-        """The journal of a task. Raises ``UnknownRecord``, ``KeepersUnreachable`` and ``AccessDenied``.
-
-        Private namespaces come first, so that an outsider cannot hide a task behind another one with its id.
-        """
+        """Return the journal of a task. Raises ``UnknownRecord``, ``KeepersUnreachable`` and ``AccessDenied``."""
         failure: MeshError = UnknownRecord(str(id))
-        for each in (*self._private(), self):
+        # Private namespaces come first, so that an outsider cannot hide a task behind another one with its id.
+        for store in (*self._private(), self):
             try:
-                return await each._find(id)
+                return await store._find(id)
             except UnknownRecord:
                 continue
             except KeepersUnreachable as unreached:
                 failure = unreached
         if self._context.guard is not None:
-            self._context.guard.require_member("look for a task")  # no keeper would have answered
+            # No keeper answers a revoked node, so the advice to wait for them would be wrong.
+            self._context.guard.require_member("look for a task")
         raise failure
 
     async def _find(self, id: str) -> Source:
-        if not isinstance(id, str) or not 0 < len(id) <= ID_CHARS_MAX or not id.isprintable() or "/" in id:
+        is_valid = isinstance(id, str) and 0 < len(id) <= ID_CHARS_MAX and id.isprintable() and "/" not in id
+        if not is_valid:
             raise UnknownRecord(str(id))
         found = await self._search(id)
         if found.header is None:
-            raise self.records.members.unreachable(id, found.silent) if found.silent else UnknownRecord(id)
+            # A silent member may have it, so the caller must not conclude that there is no such task.
+            if found.silent:
+                raise self.records.members.unreachable(id, found.silent)
+            raise UnknownRecord(id)
         source = self._source(found.header)
         await source.poll()
-        if not source.reader.header.head:
-            raise UnknownRecord(id)  # its submitter has not sent all of it
-        if not self._may_see(decode_head(source.reader.header.head)):
+        head = source.reader.header.head
+        # A record has no head until its submitter has sent all of it.
+        if not head or not self._may_see(decode_head(head)):
             raise UnknownRecord(id)
         return source
 
     def _may_see(self, head: Head) -> bool:
-        """A task from before its namespace became private is still in the public store."""
+        """Whether both the caller and this node may see the task.
+
+        The public store needs this check, since it still has the tasks from before a namespace became private.
+        """
         context = self._context
         return context.may_see(head.namespace) and context.may_see(head.namespace, context.id)
 
-    async def _search(self, id: str, *, everywhere: bool = False) -> Search:
-        """As ``Records.find``, but a task that waits for its import is not taken for absent."""
+    async def _search(self, id: str, *, everywhere: bool = False) -> Found:
+        """Search as ``Records.find`` does, but do not take a task that waits for its import for absent."""
         found = await self.records.find(id, everywhere=everywhere)
         if found.has_old and (found.header is None or not found.header.head):
             await self.importer.fetch(id)
             found = await self.records.find(id, everywhere=everywhere)
         return found
 
-    async def list(self, query: Query) -> tuple[builtins.list[Found], builtins.list[NodeId], bool]:
-        """The newest tasks for ``query``, the members that did not answer, and whether its limit may have cut the list.
-        Some may not match it: the caller filters them."""
+    async def list(self, query: Query) -> Listed:
+        """Return the newest tasks for ``query``. Some may not match it, so the caller has to filter them."""
         if query.namespace is not None:
-            self._context.within(query.namespace)  # raises outside
-        lists = [await each._list(query) for each in self._private(query.namespace)]
+            # This raises ``AccessDenied`` for an outsider, to which the namespace would otherwise seem empty.
+            self._context.within(query.namespace)
+        parts = [await store._list(query) for store in self._private(query.namespace)]
         # All members see this query, and the name may be that of a private task.
-        lists.append(await self._list(replace(query, name=None) if lists else query))
-        oldest_ms = max((min(it.head.at_ms for it in found) for found, _, is_cut in lists if is_cut), default=-inf)
-        tasks = (each for found, _, _ in lists for each in found)
-        return (
-            [each for each in tasks if each.head.at_ms >= oldest_ms and self._may_see(each.head)],
-            [each for _, silent, _ in lists for each in silent],
-            oldest_ms > -inf,
-        )
+        public_query = replace(query, name=None) if parts else query
+        parts.append(await self._list(public_query))
 
-    async def _list(self, query: Query) -> tuple[builtins.list[Found], builtins.list[NodeId], bool]:
+        tasks = [task for part in parts for task in part.tasks if self._may_see(task.head)]
+        silent = [member for part in parts for member in part.silent]
+        truncated_at_ms = [min(task.head.at_ms for task in part.tasks) for part in parts if part.is_truncated]
+        if truncated_at_ms:
+            # The joined list must end where the first of its parts does, or it would have gaps.
+            oldest_ms = max(truncated_at_ms)
+            tasks = [task for task in tasks if task.head.at_ms >= oldest_ms]
+        return Listed(tasks, silent, is_truncated=bool(truncated_at_ms))
+
+    async def _list(self, query: Query) -> Listed:
         listed = await self.records.listing.ask_all(query)
-        pending: dict[str, Head] = {}
+        unimported: dict[str, Head] = {}
         silent: builtins.list[NodeId] = []
         if listed.has_old:
-            pending, silent = await self.importer.heads()
-            listed = await self.records.listing.ask_all(query)  # with those that were imported meanwhile
-        found = [
-            Found(header.id, decode_head(header.head), header.key in listed.provisional) for header in listed.headers
+            unimported, silent = await self.importer.heads()
+            # A task that was imported between the two requests would be in neither answer.
+            listed = await self.records.listing.ask_all(query)
+        tasks = [
+            ListedTask(header.id, decode_head(header.head), is_provisional=header.key in listed.provisional)
+            for header in listed.headers
         ]
-        is_cut = 0 < query.limit <= len(found)
-        oldest_ms = found[-1].head.at_ms if is_cut else 0
-        for task in found:
-            pending.pop(task.id, None)
-        found += [Found(id, head) for id, head in pending.items() if head.at_ms >= oldest_ms]
-        return found, listed.silent + silent, is_cut
+        is_truncated = 0 < query.limit <= len(tasks)
+        oldest_ms = tasks[-1].head.at_ms if is_truncated else 0
+        for task in tasks:
+            unimported.pop(task.id, None)
+        tasks += [ListedTask(id, head) for id, head in unimported.items() if head.at_ms >= oldest_ms]
+        return Listed(tasks, listed.silent + silent, is_truncated)
 
     # -- creating ----------------------------------------------------------------------------------------------------
 
@@ -190,63 +224,99 @@ class TaskStore:
         place: Place | None = None,
         registry: KeyRegistry | None = None,
         keepers: tuple[bytes, ...] = (),
-    ) -> tuple[Source, int, bool]:
-        """The journal of a new task, how many members have it, and True. ``is_unique``: if there is a task with this
-        id, that one's, and False. Raises ``UnfitValue``, and ``KeepersUnreachable``: also if that task would be only on
-        members that are down, unless a schedule says that it is new. ``registry`` decides where it is created."""
+    ) -> Stored:
+        """Store a new task. If it ``is_unique`` and there is a task with this id, return that one instead.
+
+        Raises ``UnfitValue`` and ``KeepersUnreachable``. The latter is also raised if an earlier task with this id
+        would be only on members that are down, unless ``is_scheduled`` promises that they cannot have one.
+
+        A ``registry`` chooses the keepers, and overrides ``place`` and ``keepers``.
+        """
         write = prepare(entry)
         await self._context.wait_for_mesh()
-        if registry:
+        if registry is not None:
             place = None
             keepers = ()
         records = self.records
-        bodies = Bodies()
+        bodies: Bodies = []
         status = Status(id)
         status.apply(add_lines(bodies, write, 0, CREATED))
-        head, deadline, pause = encode(status.head()), self._context.clock() + CREATE_S, AGAIN_S
-        while True:
-            found = await self._search(id, everywhere=True) if is_unique else None
-            if found is not None and found.header is not None:
-                if copies := await records.copies_of(found.header):
-                    source = self._source(found.header)
-                    await source.poll()
-                    return source, copies, False
-            elif found is not None and found.silent and await records.members.wait_for_remembered():
-                continue
-            elif found is not None and found.likely and not is_scheduled:
-                names = [*map(records.members.name, found.likely)]
-                why = f"a task under this key would be on {', '.join(names)}"
-                if records.members.is_present(found.likely[0]):
-                    why += ", where it is damaged"
-                else:
-                    why += f" (if it is lost for good: `gossamer retire {names[0]}`)"
-                raise KeepersUnreachable(id, [*map(NodeId, found.likely)], why)
-            elif found and registry and not (keepers := keepers or await registry.register(id, found)):
-                if self._context.clock() > deadline:
-                    raise records.no_quorum(id, found.silent, "a task under this key", may_take_effect=False)
-            elif created := await records.create(id, bodies, head, is_unique=is_unique, place=place, keepers=keepers):
-                if found is not None and found.silent:
-                    records.twins.check_later(created[0].key, found.silent)
-                source = self._source(created[0])
-                source.begin(bodies)
-                return source, created[1], True
+        head = encode(status.head())
+        deadline = self._context.clock() + CREATE_S
+        pause = AGAIN_S
+
+        async def wait_for_next_try(existing: Header | None = None) -> None:
+            nonlocal pause
             if self._context.clock() > deadline:
-                missing = records.members.missing(found.header.config) if found and found.header else []
-                raise records.no_quorum(id, missing, "a task under this key", may_take_effect=True)
-            await asyncio.sleep(pause := min(2 * pause, AGAIN_MAX_S))
+                missing = [] if existing is None else records.members.missing(existing.config)
+                raise records.no_quorum(id, missing, KEYED_TASK, may_take_effect=True)
+            pause = min(2 * pause, AGAIN_MAX_S)
+            await asyncio.sleep(pause)
+
+        while True:
+            found = await self._search_before_creating(id, is_scheduled=is_scheduled) if is_unique else None
+            if found is not None and found.header is not None:
+                copies = await records.copies_of(found.header)
+                # Its creator may still withdraw it, and the caller would be left with a task that never runs.
+                if not copies:
+                    await wait_for_next_try(found.header)
+                    continue
+                source = self._source(found.header)
+                await source.poll()
+                return Stored(source, copies, is_new=False)
+
+            if found is not None and registry is not None and not keepers:
+                keepers = await registry.register(id, found)
+                if not keepers:
+                    if self._context.clock() > deadline:
+                        raise records.no_quorum(id, found.silent, KEYED_TASK, may_take_effect=False)
+                    await wait_for_next_try()
+                    continue
+
+            created = await records.create(id, bodies, head, is_unique=is_unique, place=place, keepers=keepers)
+            if created is None:
+                # Another submitter was first, and the next search finds its task.
+                await wait_for_next_try()
+                continue
+            if found is not None and found.silent:
+                # The other side of a partition may have used the key too, which must at least be reported.
+                records.twins.check_later(created.header.key, found.silent)
+            source = self._source(created.header)
+            source.begin(bodies)
+            return Stored(source, created.copies, is_new=True)
+
+    async def _search_before_creating(self, id: str, *, is_scheduled: bool) -> Found:
+        """Search all members. Raises ``KeepersUnreachable`` if the id is not found, and cannot be taken for unused."""
+        members = self.records.members
+        found = await self._search(id, everywhere=True)
+        # A node that has just restarted has not reached the others yet, and would take every key for unused.
+        while found.header is None and found.silent and await members.wait_for_remembered():
+            found = await self._search(id, everywhere=True)
+        if found.header is not None or not found.likely or is_scheduled:
+            return found
+        names = [members.name(member) for member in found.likely]
+        why = f"{KEYED_TASK} would be on {', '.join(names)}"
+        if members.is_present(found.likely[0]):
+            why += ", where it is damaged"
+        else:
+            why += f" (if it is lost for good: `gossamer retire {names[0]}`)"
+        raise KeepersUnreachable(id, [NodeId(member) for member in found.likely], why)
 
     # -- writing -----------------------------------------------------------------------------------------------------
 
     def journal(self, header: Header, *, is_owner: bool = True) -> RecordJournal:
-        """A writer for that record."""
+        """Return a writer for that record."""
         return RecordJournal(self.records, header, self._rng, self._get_blob, is_owner=is_owner)
 
     async def command(self, source: Source, status: Status, command: Command, what: str) -> None:
         """Return when a majority has ``command``, and it had its effect. Raises why it had none, or ``NoQuorum``."""
         if isinstance(source, RecordSource) and source.namespace and source.namespace != self._context.namespace:
-            await self._store_of(self._context.within(source.namespace)).command(source, status, command, what)
+            private_store = self._store_of(self._context.within(source.namespace))
+            await private_store.command(source, status, command, what)
             return
         self._context.require(Need("task", status.task.name, status.task.namespace))
+        # A task from before its namespace became private will not run again. A retry could only fail, and an answer
+        # would put private data into a public record.
         needs_run = not isinstance(command, Requested) or command.do == "retry"
         if needs_run and self._context.within(status.task.namespace) is not self._context:
             raise MeshError(f"the namespace of the task {status.id} has become private: submit it again")
@@ -258,21 +328,31 @@ class TaskStore:
         audit_command(self.audit, status, command)
 
     async def _decide(self, header: Header, command: Command, what: str) -> None:
-        has_sent, journal = False, self.journal(header, is_owner=False)
+        journal = self.journal(header, is_owner=False)
+        has_sent = False
         try:
             async with asyncio.timeout(COMMAND_S):
                 while not await self._write(journal, command):
-                    has_sent, journal = has_sent or journal.has_sent, self.journal(header, is_owner=False)
+                    has_sent = has_sent or journal.has_sent
+                    journal = self.journal(header, is_owner=False)
         except TimeoutError:
-            missing, is_unsure = self.records.members.missing(journal.config), has_sent or journal.has_sent
-            raise self.records.no_quorum(header.id, missing, what, may_take_effect=is_unsure) from None
-        if command.id not in journal.status.accepted and (refusal := journal.status.refusal(command)) is not None:
+            missing = self.records.members.missing(journal.config)
+            # A line that has reached one keeper, in any of the tries, may be committed by the next writer.
+            may_take_effect = has_sent or journal.has_sent
+            raise self.records.no_quorum(header.id, missing, what, may_take_effect=may_take_effect) from None
+        # This comes first, since an answer that was accepted would now be refused as a second one.
+        if command.id in journal.status.accepted:
+            return
+        refusal = journal.status.refusal(command)
+        if refusal is not None:
             raise refusal
 
     async def _write(self, journal: RecordJournal, command: Command) -> bool:
-        """Whether ``journal.status`` is now final, and shows what came of the command."""
+        """Try once. Return whether ``journal.status`` is now committed, and shows the outcome of the command."""
         lost: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
-        journal.is_exclusive, journal.on_lost = True, lost.set_result
+        journal.on_lost = lost.set_result
+        # A command is never written provisionally, or each side of a partition could act on an answer of its own.
+        journal.is_exclusive = True
 
         def is_settled() -> bool:
             return command.id in journal.status.accepted or journal.status.refusal(command) is not None
@@ -281,11 +361,15 @@ class TaskStore:
             await journal.open()
             if is_settled() and journal.is_committed:
                 return True
+            # An outcome that rests on uncommitted lines could still change. An empty write commits them.
             written = journal.write(None if is_settled() else command, decision=True)
             await asyncio.wait((written, lost), return_when=asyncio.FIRST_COMPLETED)
-            if not written.done() and (wrong := lost.result()) is not None:
-                raise wrong
-            return written.done() and is_settled()
+            if written.done():
+                return is_settled()
+            error = lost.result()
+            if error is not None:
+                raise error
+            return False
         except KeepersUnreachable:
             await self.records.members.changed(AGAIN_MAX_S)
             return False
