@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import builtins
 from collections.abc import Callable
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from msgspec.structs import replace
 
@@ -31,7 +31,7 @@ from mesh.work.tasks.store.record_journal import Bodies, RecordJournal, add_line
 from mesh.work.tasks.store.record_source import RecordSource
 
 if TYPE_CHECKING:
-    from mesh.work.tasks.importer.importer import Importer
+    from mesh.messaging.content.received import Request
     from mesh.work.tasks.store.key_registry import KeyRegistry
 
 COMMAND_S = 10.0  # how long a command waits for a majority
@@ -65,12 +65,26 @@ class Stored(NamedTuple):
     is_new: bool  # False if there was a task with this id already
 
 
+class TaskImporter(Protocol):
+    """The interface of ``importer.Importer``, which itself writes through a store."""
+
+    @property
+    def has_pending(self) -> bool: ...
+    def add(self, id: str) -> None: ...
+    async def fetch(self, id: str) -> None: ...
+    async def heads(self) -> tuple[dict[str, Head], list[NodeId]]: ...
+    async def answer(self, request: Request[bytes]) -> bytes: ...
+    def close(self) -> None: ...
+
+
 class TaskStore:
     """The journals of tasks, from one node.
 
     ``store_of`` returns the store of a private namespace. The public store also finds, lists and controls their
     tasks, as far as its caller may see them.
     """
+
+    new_importer: Callable[[], TaskImporter]  # set by the engine
 
     def __init__(
         self,
@@ -84,7 +98,7 @@ class TaskStore:
         self._context = context
         self.records = records
         self.audit = AuditExtension.of(node)
-        self._importer: Importer | None = None
+        self._importer: TaskImporter | None = None
         self._rng = context.rng("journals")
         context.spawn(FailedTasks(context, records, self.journal).run(), "failed tasks")
 
@@ -93,12 +107,10 @@ class TaskStore:
             self._importer.close()
 
     @property
-    def importer(self) -> Importer:
-        """Created when this node first meets a task of an earlier release."""
+    def importer(self) -> TaskImporter:
+        """The importer, which is created when this node first meets a task of an earlier release."""
         if self._importer is None:
-            from mesh.work.tasks.importer.importer import Importer
-
-            self._importer = Importer(self._context, self)
+            self._importer = self.new_importer()
         return self._importer
 
     @property
