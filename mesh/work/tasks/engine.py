@@ -35,7 +35,7 @@ from mesh.work.tasks.scheduling.reasons import Reasons
 from mesh.work.tasks.scheduling.schedule import Schedule
 from mesh.work.tasks.store import forwarding
 from mesh.work.tasks.store.listing import TaskList, list_tasks
-from mesh.work.tasks.store.store import TaskStore
+from mesh.work.tasks.store.store import TaskImporter, TaskStore
 
 if TYPE_CHECKING:
     from mesh.work.tasks.store.key_registry import KeyRegistry
@@ -78,6 +78,7 @@ class Engine(Reasons):
         self.is_running = True
         self._rng = context.rng("tasks")
         self.store = TaskStore(node, context, records, lambda private: engine_of(private).store)
+        self.store.new_importer = self._new_importer
         self._engine_of = engine_of
         self.worker = Worker(node, context, self)
         self.assigner = Assigner(node, context, self.store, directory, self.cancel_children, metrics)
@@ -89,6 +90,12 @@ class Engine(Reasons):
         self._schedules: dict[Any, str] = {}  # the background work of each schedule, and its namespace
         self._directory = directory
         self._registry: KeyRegistry | None = None
+
+    def _new_importer(self) -> TaskImporter:
+        # Most nodes never meet a task of format 2, and need not load this code.
+        from mesh.work.tasks.importer.importer import Importer
+
+        return Importer(self._context, self.store)
 
     def within(self, namespace: str) -> Engine:
         """Return the engine for the tasks of that namespace. Raises ``AccessDenied``."""
