@@ -20,6 +20,7 @@ from mesh.storage.records.log import rank
 from mesh.storage.records.reader import Entry
 from mesh.storage.records.records import Records
 from mesh.storage.records.wire import CREATED, LINE_BYTES_MAX, Config, Header, Kind, Row, Term, Watch
+from mesh.transport.backoff import pause_after
 from mesh.work.tasks.journal.entries import (
     Answered,
     AnyEntry,
@@ -41,9 +42,10 @@ from mesh.work.tasks.journal.interface import Journal, Write
 from mesh.work.tasks.journal.status import Status
 from mesh.work.tasks.store.record_source import GetBlob, RecordSource
 
-AGAIN_S = 0.02  # the first pause between tries; a change of members ends every pause
+AGAIN_S = 0.03  # the first pause between tries; a change of members ends every pause
 AGAIN_MAX_S = 1.0
 MINORITY_AGAIN_MAX_S = 10.0  # while too few keepers are present for a majority
+AGAIN_JITTER = 2 / 3  # more than usual, since two writers that retry in step fence each other again
 REPLACE_S = 1.0  # a new owner tries this long to replace dead keepers before it starts
 
 Bodies = list[tuple[Kind, bytes]]
@@ -184,7 +186,7 @@ class RecordJournal(Journal):
 
     async def _send_all(self) -> None:
         writer = self._writer
-        pause = AGAIN_S
+        failures = 0
         while (self._pending or self._unconfirmed or self._is_stale or self._has_news) and not self.is_lost:
             # Only a majority can confirm provisional lines. Until then each round would just add an empty line.
             is_idle = writer.is_provisional and not self._pending and not self._is_stale and self.lacks_majority()
@@ -197,17 +199,24 @@ class RecordJournal(Journal):
                     await self._claim()
                 if not self.is_lost:
                     await self._send()
-                pause = AGAIN_S
+                failures = 0
             except (NotWritten, KeepersUnreachable):
                 # It is unknown which lines were stored. The next claim finds that out.
                 writer.own_term = None
-                lacks_majority = self.lacks_majority()
-                # Two writers that retry in step would fence each other for ever.
-                wait_s = pause * (0.5 + self._rng.random())
-                if lacks_majority and not self.is_exclusive:
-                    wait_s = min(wait_s, self._members.minority_wait_s(self.config) or wait_s)
-                await self._pause(wait_s)
-                pause = min(2 * pause, MINORITY_AGAIN_MAX_S if lacks_majority and self._watching else AGAIN_MAX_S)
+                failures += 1
+                await self._pause(self._retry_pause_s(failures))
+
+    def _retry_pause_s(self, failures: int) -> float:
+        lacks_majority = self.lacks_majority()
+        # A writer that does not watch the record learns of new keepers only by trying again.
+        max_s = MINORITY_AGAIN_MAX_S if lacks_majority and self._watching else AGAIN_MAX_S
+        pause_s = pause_after(failures, AGAIN_S, max_s, self._rng, AGAIN_JITTER)
+        if lacks_majority and not self.is_exclusive:
+            # No event marks the moment from which a minority may continue, so the pause must end by then.
+            left_s = self._members.minority_wait_s(self.config)
+            if left_s > 0:
+                return min(pause_s, left_s)
+        return pause_s
 
     async def _pause(self, seconds: float) -> None:
         # ``flush`` ends only a long pause. If it ended the short ones too, a busy writer would never back off.

@@ -18,6 +18,7 @@ from mesh.storage.errors import KeepersUnreachable, UnknownRecord
 from mesh.storage.records.labels import Query
 from mesh.storage.records.records import CREATE_S, Found, Records
 from mesh.storage.records.wire import CREATED, Header, Place
+from mesh.transport.backoff import Backoff
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import WRITE_RECORDS, Need
 from mesh.work.tasks.journal.audit_entries import audit_command
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
     from mesh.work.tasks.store.key_registry import KeyRegistry
 
 COMMAND_S = 10.0  # how long a command waits for a majority
-AGAIN_S = 0.005
+AGAIN_S = 0.01
 AGAIN_MAX_S = 0.5
 ID_CHARS_MAX = 128
 KEYED_TASK = "a task under this key"  # in errors
@@ -255,15 +256,13 @@ class TaskStore:
         status.apply(add_lines(bodies, write, 0, CREATED))
         head = encode(status.head())
         deadline = self._context.clock() + CREATE_S
-        pause = AGAIN_S
+        backoff = Backoff(AGAIN_S, AGAIN_MAX_S, self._rng)
 
         async def wait_for_next_try(existing: Header | None = None) -> None:
-            nonlocal pause
             if self._context.clock() > deadline:
                 missing = [] if existing is None else records.members.missing(existing.config)
                 raise records.no_quorum(id, missing, KEYED_TASK, may_take_effect=True)
-            pause = min(2 * pause, AGAIN_MAX_S)
-            await asyncio.sleep(pause)
+            await asyncio.sleep(backoff.next_s())
 
         while True:
             found = await self._search_before_creating(id, is_scheduled=is_scheduled) if is_unique else None
