@@ -393,6 +393,7 @@ UNUSUAL_WORDS = {  # and what to write instead
     r"calls? off|called off": "cancel",
     r"disk refuse[sd]": "writing to disk failed",
 }
+RELEASED_NAMES = {"mesh/work/tasks/journal/status.py": "wishes"}  # programs may use them
 
 
 def prose(path: Path) -> Iterator[tuple[int, str]]:
@@ -419,9 +420,11 @@ def prose(path: Path) -> Iterator[tuple[int, str]]:
 
 def unusual_words(path: Path) -> Iterator[str]:
     """Each use of a word in ``UNUSUAL_WORDS``, with its replacement."""
+    released = [name for file, name in RELEASED_NAMES.items() if path == ROOT / file]
     for line, text in prose(path):
         for pattern, instead in UNUSUAL_WORDS.items():
-            if found := re.search(rf"\b({pattern})\b", text, re.IGNORECASE):
+            found = re.search(rf"\b({pattern})\b", text, re.IGNORECASE)
+            if found and found[0] not in released:
                 yield told(path, line, f"{found[0]!r}: write {instead}")
 
 

@@ -99,7 +99,7 @@ class Keeper:
         self.damaged: dict[str, int] = {}  # by key, the number of a line that cannot be read
         # The records whose first ballot this node may still grant. A grant is not written to disk, so this set is not
         # either: after a restart the ballot could be granted twice.
-        self.fresh: set[str] = set()
+        self.grantable: set[str] = set()
         self.fault: StorageFault | None = None  # why the last write to disk failed, until one succeeds
         self.has_handed_over = False  # it takes no more records, since they would stay on this node
         # Reading a line may wait for the disk. No other change may come between a check and the write that it allows.
@@ -303,7 +303,7 @@ class Keeper:
             if await self.store.find(header.id):
                 return Answer(Code.OTHER)
         elif new.config.keepers[0] == self._members.me:
-            self.fresh.add(new.key)
+            self.grantable.add(new.key)
         self.store.put(None, extended(header, new.lines, new.head), new.lines)
         return DONE
 
@@ -447,7 +447,7 @@ class Keeper:
                 self.unverified.discard(key)
                 self.doubted.discard(key)
             if row is None or row.header.promised:
-                self.fresh.discard(key)
+                self.grantable.discard(key)
             if key in self._watches:
                 # Without all keepers an end may never be committed, so readers that wait for a commit are woken too.
                 has_all_keepers = row is not None and self._members.are_able(row.header.config.keepers)
@@ -457,7 +457,7 @@ class Keeper:
     def _on_fault(self, fault: StorageFault) -> None:
         self.fault = fault
         # The failed write may have held the creation of these records, or a promise for them.
-        self.fresh.clear()
+        self.grantable.clear()
         self._context.announce("full")
 
     async def try_disk(self) -> None:

@@ -73,7 +73,7 @@ def progress(header: Header) -> tuple[Rank, int]:
     return rank(header), header.committed
 
 
-def birth_of(key: str) -> int:
+def stamp_of(key: str) -> int:
     """Return the creation stamp in ``key``: milliseconds by the creator's clock, followed by ``NONCE_BITS``."""
     return int(key.partition("/")[2], 16)
 

@@ -100,7 +100,7 @@ class Members:
     def names(self, members: Iterable[bytes]) -> str:
         return ", ".join(map(self.name, members))
 
-    def trouble(self, member: bytes) -> str:
+    def why_not_voting(self, member: bytes) -> str:
         """Return its name, and why it does not vote."""
         peer = self.peer(member)
         if peer is not None and peer.is_present and peer.status:

@@ -27,7 +27,6 @@ from mesh.storage.records.log import (
     NONCE_BITS,
     Answers,
     best_of,
-    birth_of,
     code_of,
     copies_in,
     extended,
@@ -36,6 +35,7 @@ from mesh.storage.records.log import (
     members_with,
     pages,
     rank,
+    stamp_of,
 )
 from mesh.storage.records.members import Members
 from mesh.storage.records.reader import Reader
@@ -80,15 +80,15 @@ SUCCESSORS_AGAIN_S = 10.0
 class Found:
     """The result of a search for an id.
 
-    ``silent`` are the members that may have the record, and gave no usable answer. ``likely`` are those of them that
-    would have its only copies, and are not merely behind a partition: their processes have ended, or their copies are
-    damaged. While there are any, the id must not be taken for unused.
+    ``silent`` are the members that may have the record, and gave no usable answer. ``sole_holders`` are those of them
+    that would have its only copies, and are not merely behind a partition: their processes have ended, or their copies
+    are damaged. While there are any, the id must not be taken for unused.
     """
 
     header: Header | None
     has_old: bool  # one of the members that were asked stores records of format 2
     silent: list[bytes]
-    likely: list[bytes]
+    sole_holders: list[bytes]
 
 
 class Created(NamedTuple):
@@ -114,7 +114,7 @@ class Records:
         self.repair = Repair(context, self._client, self.keeper, self._watches, self.writer)
         self.clock = SharedClock(context, self._client)
         self.repair.on_tick = self.clock.check
-        self.twins = DuplicateCheck(context, self._client)
+        self.duplicates = DuplicateCheck(context, self._client)
         self.on_change = Callbacks[Callable[[str], object]]()  # the copy under a key changed, was verified or removed
         self.keeper.on_change = self._on_change
         self.keeper.on_status = self.on_change
@@ -169,7 +169,7 @@ class Records:
     def no_quorum(self, id: str, missing: Collection[bytes], what: str, *, may_take_effect: bool) -> NoQuorum:
         """Return the error for a write that has found no majority without these keepers."""
         members = self.members
-        causes = {NodeId(keeper): members.trouble(keeper) for keeper in missing}
+        causes = {NodeId(keeper): members.why_not_voting(keeper) for keeper in missing}
         full = [keeper for keeper in missing if members.is_present(keeper) and not members.is_able(keeper)]
         are_full = bool(missing) and len(full) == len(missing)
         return NoQuorum(id, causes, what, may_take_effect=may_take_effect, are_full=are_full)
@@ -194,7 +194,10 @@ class Records:
             header=_preferred(answers),
             has_old=any(answer.has_old for answer in answers.values()),
             silent=list(dict.fromkeys(unanswered + members.away() + successors)),
-            likely=successors or members.last_disks() or members.crashed_keepers(id) or self._damaged(id, answers),
+            sole_holders=successors
+            or members.last_disks()
+            or members.crashed_keepers(id)
+            or self._damaged(id, answers),
         )
 
     def _damaged(self, id: str, answers: Answers) -> list[bytes]:
@@ -346,7 +349,7 @@ class Records:
         if place.is_repeat:
             return True
         # A first attempt can arrive late, when its client has already turned to another node.
-        placed_ms = birth_of(place.key) >> NONCE_BITS
+        placed_ms = stamp_of(place.key) >> NONCE_BITS
         return self._context.now_ms() - placed_ms > PLACED_MS
 
     async def _send_page(self, header: Header, question: Create | Append, *, is_shared: bool) -> int:
@@ -449,7 +452,7 @@ def _preferred(answers: Answers) -> Header | None:
 
     def preference(header: Header) -> tuple[bool, bool, int]:
         # Above all it must be complete: the first pages of a creation that was given up would hide a finished task.
-        return bool(header.head), not header.is_sealed, birth_of(header.key)
+        return bool(header.head), not header.is_sealed, stamp_of(header.key)
 
     copies = [header for answer in answers.values() for header in answer.found]
     # Each record is judged by its best copy, or an outdated one would make a sealed record seem open.

@@ -170,7 +170,7 @@ class Repair:
         if now - self._ticked_at > FROZEN_S:
             # Any task may have continued or ended meanwhile. A writer with the first ballot would not check that.
             self._resumed_at = now
-            self._keeper.fresh.clear()
+            self._keeper.grantable.clear()
             self._due.update(dict.fromkeys(self._store.open))
         self._ticked_at = now
         self.on_tick()

@@ -22,7 +22,7 @@ from zlib import crc32
 from mesh.base.errors import StorageFault
 from mesh.state.store import Store
 from mesh.storage.records.index import SealedIndex, entry_of, key_of
-from mesh.storage.records.log import birth_of
+from mesh.storage.records.log import stamp_of
 from mesh.storage.records.wire import Header, Line, Row, decode_line, decode_row, encode, id_of
 from mesh.storage.write_buffer import REMOVED, WriteBuffer
 
@@ -149,7 +149,7 @@ class RecordStore:
         however many there were, where a tombstone for each would grow without a bound. The price is a false positive
         for an older record of the same bucket that this node never had.
         """
-        return birth_of(key) <= self._removed[_bucket(key)]
+        return stamp_of(key) <= self._removed[_bucket(key)]
 
     # -- changing ----------------------------------------------------------------------------------------------------
 
@@ -238,7 +238,7 @@ class RecordStore:
 
     def _note_removal(self, key: str) -> None:
         bucket = _bucket(key)
-        self._removed[bucket] = max(self._removed[bucket], birth_of(key))
+        self._removed[bucket] = max(self._removed[bucket], stamp_of(key))
         self._has_removed = True
 
     def _remove(self, row: Row) -> None:

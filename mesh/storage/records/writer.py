@@ -104,10 +104,10 @@ class Writer(Reader):
             raise NotWritten
         self.own_term = provisional_term(self.header, self._next_ballot())
 
-    async def append(self, bodies: Sequence[tuple[Kind, bytes]], head: bytes = b"", *, patient: bool = False) -> int:
+    async def append(self, bodies: Sequence[tuple[Kind, bytes]], head: bytes = b"", *, with_grace: bool = False) -> int:
         """Add lines, and return how many keepers have them: a majority, or for a provisional writer at least one.
 
-        ``patient`` gives the other keepers ``client.GRACE_S`` to answer too. Raises ``NotWritten``.
+        ``with_grace`` gives the other keepers ``client.GRACE_S`` to answer too. Raises ``NotWritten``.
         """
         term = self.own_term
         # After a failure or a cancellation some keepers may have these lines. Other lines with the same numbers and
@@ -118,7 +118,7 @@ class Writer(Reader):
         # The head describes all of the lines, so only the last page carries it.
         for page in earlier_pages:
             await self._append_page(page, b"", with_grace=False)
-        copies = await self._append_page(last_page, head, with_grace=patient)
+        copies = await self._append_page(last_page, head, with_grace=with_grace)
         self.own_term = term
         return copies
 

@@ -77,8 +77,7 @@ class Engine(Reasons):
         self.now_ms = records.clock.now_ms
         self.is_running = True
         self._rng = context.rng("tasks")
-        self.store = TaskStore(node, context, records, lambda private: engine_of(private).store)
-        self.store.new_importer = self._new_importer
+        self.store = TaskStore(node, context, records, lambda private: engine_of(private).store, self._new_importer)
         self._engine_of = engine_of
         self.worker = Worker(node, context, self)
         self.assigner = Assigner(node, context, self.store, directory, self.cancel_children, metrics)

@@ -11,14 +11,12 @@ from mesh.core.extension import Context, Extension
 from mesh.messaging.content.received import Request
 from mesh.storage.records.extension import RecordsExtension
 from mesh.work.agents.extension import AgentsExtension
+from mesh.work.tasks.importer.names import IMPORT_ASK, IMPORT_STORE
 from mesh.work.tasks.scheduling.metrics import TaskMetrics
 
 if TYPE_CHECKING:
     from mesh.work.agents.runner import Runner
     from mesh.work.tasks.engine import Engine
-
-IMPORT_ASK = "mesh/records"  # see ``importer``
-IMPORT_STORE = "mesh.records"
 
 
 class TasksExtension(Extension):

@@ -697,11 +697,11 @@ class Attempt:
     # -- the journal -------------------------------------------------------------------------------------------------
 
     async def write(
-        self, operation: Operation, entry: AnyEntry | None, *, decision: bool = False, patient: bool = False
+        self, operation: Operation, entry: AnyEntry | None, *, decision: bool = False, with_grace: bool = False
     ) -> int:
         """Write an entry, and return its number of copies. See ``Journal.write``."""
         self.own.flush_reports()
-        write = self.journal.write(entry, decision=decision, patient=patient)
+        write = self.journal.write(entry, decision=decision, with_grace=with_grace)
         copies = await self.written(operation, write)
         self.limits.heartbeat()
         return copies

@@ -656,7 +656,7 @@ async def checkpoint(attempt: Attempt, operation: Operation, raw: bytes) -> int:
         attempt.unreached = ""
         attempt.is_replaying = False
         entry = Checkpoint(Raw(raw), attempt.reuse.take())
-    copies = await attempt.write(operation, entry, patient=True)
+    copies = await attempt.write(operation, entry, with_grace=True)
     await attempt.resume(operation)
     if not is_replay:
         attempt.on_checkpoint()

@@ -25,10 +25,10 @@ from mesh.storage.blobs.listing import list_all, pages
 from mesh.storage.blobs.wire import COPIES, DONE, FENCED, Answer, Extend, Header, Offer, Read, decode_answers
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import WRITE_RECORDS
-from mesh.work.tasks.extension import IMPORT_ASK, IMPORT_STORE
 from mesh.work.tasks.importer import format_2
 from mesh.work.tasks.importer.format_2 import Claim, Question, decode_questions, expiry_of, is_tombstone
 from mesh.work.tasks.importer.format_2_store import RECORDS, TOMBSTONES, Format2Store
+from mesh.work.tasks.importer.names import IMPORT_ASK, IMPORT_STORE
 from mesh.work.tasks.importer.task_import import TaskImport
 from mesh.work.tasks.journal.head import Head
 

@@ -25,7 +25,7 @@ from mesh.storage.blobs.log import FOREVER_MS, rank
 from mesh.storage.blobs.wire import DONE, Answer, Header, Line, Read
 from mesh.storage.errors import KeepersUnreachable
 from mesh.storage.records.events import TaskDuplicated
-from mesh.storage.records.log import birth_of
+from mesh.storage.records.log import stamp_of
 from mesh.storage.records.records import CREATE_S
 from mesh.storage.records.wire import CREATED, Place
 from mesh.transport.errors import WrongVersion
@@ -283,7 +283,7 @@ class TaskImport:
 
     async def _merge(self, own: list[Record], notes: dict[str, Any]) -> None:
         """Return when the task has one record, which is firm and has all notes."""
-        firm = sorted((record for record in own if record.is_firm), key=lambda record: birth_of(record.header.key))
+        firm = sorted((record for record in own if record.is_firm), key=lambda record: stamp_of(record.header.key))
         if len(firm) > 1:
             await self._drop_duplicates(firm)
         if len(own) != 1 or not firm:

@@ -70,7 +70,7 @@ class Write:
     size: int = 0  # the bytes that it adds to the backlog
     done: asyncio.Future[int] | None = None  # receives the number of copies
     is_decision: bool = False  # it is done only when a majority has it
-    is_patient: bool = False  # it waits a moment for all keepers
+    with_grace: bool = False  # it waits a moment for all keepers
     at: tuple[int, Term] | None = None  # the number and the term of its line, once it was sent
 
     def finish(self, copies: int) -> None:
@@ -153,19 +153,19 @@ class Journal(ABC):
         if self._timer is None and self._sending is None and not self.is_lost:
             self._timer = asyncio.get_running_loop().call_later(GATHER_S, self.flush)
 
-    def write(self, entry: AnyEntry | None, *, decision: bool = False, patient: bool = False) -> asyncio.Future[int]:
+    def write(self, entry: AnyEntry | None, *, decision: bool = False, with_grace: bool = False) -> asyncio.Future[int]:
         """Send an entry now. Raises ``UnfitValue``.
 
         The future receives the number of copies when a majority has this entry and all before it. Unless the entry is a
-        ``decision``, a minority is enough once it has stopped waiting for the others. With ``patient``, the write waits
-        a moment for all keepers.
+        ``decision``, a minority is enough once it has stopped waiting for the others. With ``with_grace``, the write
+        waits a moment for all keepers.
         """
         write = Write(None) if entry is None else prepare(entry)
         write.done = asyncio.get_running_loop().create_future()
         # Entries stay in memory until a majority has them. Beyond the limit the caller must wait for one, or a task
         # in a minority would fill the memory.
         write.is_decision = decision or self.backlog > BACKLOG_BYTES_MAX
-        write.is_patient = patient
+        write.with_grace = with_grace
         self._queue(write)
         self.flush()
         return write.done

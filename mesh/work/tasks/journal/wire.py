@@ -7,7 +7,7 @@ full sends ``FREE`` later, to the coordinator whose task is first in line. ``HEL
 from __future__ import annotations
 
 from hashlib import blake2b
-from typing import Annotated, TypeAlias
+from typing import Annotated, NamedTuple, TypeAlias
 
 import msgspec
 from msgspec import Meta
@@ -20,10 +20,24 @@ OFFERS_MAX = 96  # in one message: with the small records that go with them they
 HELD_MAX = 4000  # ids in one message
 
 Id: TypeAlias = Annotated[str, Meta(max_length=256)]
-Order: TypeAlias = tuple[int, int, str]  # priority, time of submission in ms, id: the smallest is first
-Free: TypeAlias = tuple[str, str, str, int]  # namespace, agent, task, and how many of them it can begin
+# Namespace, agent, task, and how many of them it can begin. A plain tuple, which a message carries without conversion.
+Free: TypeAlias = tuple[str, str, str, int]
 
-Waiting: TypeAlias = tuple[str, str, Order]  # namespace and name of a task; "AGENT/NAME" if it is for one agent
+
+class Order(NamedTuple):
+    """The place of a task in line. The smallest is first."""
+
+    priority: int
+    due_ms: int
+    key: str  # of its record
+
+
+class Waiting(NamedTuple):
+    """A task that has found no slot."""
+
+    namespace: str
+    name: str  # "AGENT/NAME" if it is for one agent
+    order: Order
 
 
 class Offer(msgspec.Struct, array_like=True, frozen=True):

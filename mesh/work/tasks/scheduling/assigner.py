@@ -35,7 +35,19 @@ from mesh.work.tasks.journal.head import ENDED, Head, decode_head
 from mesh.work.tasks.journal.history import History
 from mesh.work.tasks.journal.spans import task_span
 from mesh.work.tasks.journal.status import Status
-from mesh.work.tasks.journal.wire import FREE, HELD, HELD_MAX, OFFER, OFFERS_MAX, Free, Offer, Offers, Order, Taken
+from mesh.work.tasks.journal.wire import (
+    FREE,
+    HELD,
+    HELD_MAX,
+    OFFER,
+    OFFERS_MAX,
+    Free,
+    Offer,
+    Offers,
+    Order,
+    Taken,
+    Waiting,
+)
 from mesh.work.tasks.scheduling.decisions import Assign, Decision, Finish, Owner, Situation, Wait, decide
 from mesh.work.tasks.scheduling.metrics import TaskMetrics
 from mesh.work.tasks.scheduling.queue import Kind, Queue
@@ -463,7 +475,7 @@ class Assigner:
                 self.queue.discard(key)
                 return
         task.cause = cause
-        self.queue.add(task.kind, (head.priority, head.start_ms or head.at_ms, key))
+        self.queue.add(task.kind, Order(head.priority, head.start_ms or head.at_ms, key))
         self._wake.set()
 
     # -- writing in place of an owner --------------------------------------------------------------------------------
@@ -577,9 +589,9 @@ class Assigner:
         """Make the node of ``agent`` the assignee. If the offer has the record's lines, it grants the first ballot."""
         task = self._open[key]
         keeper = self._records.keeper
-        row = keeper.store.open.get(key) if may_grant and key in keeper.fresh else None
+        row = keeper.store.open.get(key) if may_grant and key in keeper.grantable else None
         # Two writers with the first ballot could store different lines under one number and term.
-        keeper.fresh.discard(key)
+        keeper.grantable.discard(key)
         if row is None or not row.lines:
             # The assignee will read the record from its keepers. Heads and notes could make the message too large.
             row = Row(replace(task.header, head=b"", notes={}), [])
@@ -645,7 +657,7 @@ class Assigner:
     async def _offer(self, node: NodeId, offers: list[Offer]) -> None:
         """Send the offers, and evaluate again the tasks that ``node`` refuses."""
         firsts = self._announced.get(node, {})
-        waiting = [(kind.namespace, kind.qualified_name, order) for kind, order in firsts.items()]
+        waiting = [Waiting(kind.namespace, kind.qualified_name, order) for kind, order in firsts.items()]
         body = msgspec.to_builtins(Offers(offers, waiting), builtin_types=(bytes,))
         try:
             answer = await self._context.request(node, OFFER, body, timeout=ANSWER_S)
@@ -663,7 +675,7 @@ class Assigner:
                 continue
             # A node that refuses has not used the first ballot. It can be granted again, unless a claim has fenced it.
             if task.is_granted and not task.header.promised:
-                self._records.keeper.fresh.add(offer.id)
+                self._records.keeper.grantable.add(offer.id)
             task.assignee = None
             self._evaluate(offer.id, task)
 

@@ -33,12 +33,7 @@ class QueuedTask(NamedTuple):
     @property
     def key(self) -> str:
         """The key of its record."""
-        return _key_of(self.order)
-
-
-def _key_of(order: Order) -> str:
-    _priority, _at_ms, key = order
-    return key
+        return self.order.key
 
 
 class Queue:
@@ -62,7 +57,7 @@ class Queue:
 
     def add(self, kind: Kind, order: Order) -> None:
         """Add the task whose key is in ``order``, unless it waits already."""
-        key = _key_of(order)
+        key = order.key
         if key not in self._tasks:
             self._tasks[key] = QueuedTask(order, kind)
             self.by_namespace[kind.namespace] += 1
@@ -79,14 +74,14 @@ class Queue:
         if self._stale > STALE_MAX and self._stale > len(self._tasks):
             self._stale = 0
             for heap in self._heaps.values():
-                heap[:] = [order for order in heap if _key_of(order) in self._tasks]
+                heap[:] = [order for order in heap if order.key in self._tasks]
                 heapify(heap)
 
     def firsts(self) -> Iterator[QueuedTask]:
         """Yield the first task of each kind."""
         for kind, heap in list(self._heaps.items()):
             while heap:
-                task = self._tasks.get(_key_of(heap[0]))
+                task = self._tasks.get(heap[0].key)
                 # The key alone is not enough: a removed task may have been added again, as another kind.
                 if task is not None and task.kind == kind and task.order == heap[0]:
                     yield task

@@ -39,7 +39,7 @@ def may_be_hidden(keepers: tuple[bytes, ...], found: Found) -> bool:
     It may have moved to any others. It is then on at least two, so one silent member cannot hide it.
     """
     answered = [keeper for keeper in keepers if keeper not in found.silent]
-    return bool(found.likely) or len(found.silent) > 1 or not is_majority(Config(keepers), answered)
+    return bool(found.sole_holders) or len(found.silent) > 1 or not is_majority(Config(keepers), answered)
 
 
 class KeyRegistry:

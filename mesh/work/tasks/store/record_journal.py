@@ -337,8 +337,8 @@ class RecordJournal(Journal):
         self._unconfirmed += writes
         self._head = encode(self.status.head())
         self.has_sent = True
-        is_patient = any(write.is_patient for write in writes)
-        copies = await writer.append(bodies, self._head, patient=is_patient)
+        with_grace = any(write.with_grace for write in writes)
+        copies = await writer.append(bodies, self._head, with_grace=with_grace)
 
         if writer.is_provisional:
             # These lines may be replaced, so the writes stay unconfirmed, and no caller may act on a decision yet.
@@ -388,7 +388,7 @@ def _is_provisional_start(write: Write) -> bool:
     if not isinstance(write.entry, Started) or write.at is None:
         return False
     _, term = write.at
-    return Term(*term).is_provisional
+    return term.is_provisional
 
 
 def _was_given_up(write: Write) -> bool:

@@ -137,7 +137,7 @@ class RecordSource:
         # A sealed record cannot change, so it needs no majority.
         if header.is_sealed:
             return []
-        return [members.trouble(keeper) for keeper in members.missing(header.config)]
+        return [members.why_not_voting(keeper) for keeper in members.missing(header.config)]
 
     async def load(self, stored: Raw) -> bytes:
         large = large_of(stored)

@@ -85,20 +85,20 @@ class TaskStore:
     tasks, as far as its caller may see them.
     """
 
-    new_importer: Callable[[], TaskImporter]  # set by the engine
-
     def __init__(
         self,
         node: CoreNode,
         context: Context,
         records: Records,
         store_of: Callable[[Context], TaskStore],
+        new_importer: Callable[[], TaskImporter],
     ) -> None:
         self._store_of = store_of
         self._node = node
         self._context = context
         self.records = records
         self.audit = AuditExtension.of(node)
+        self._new_importer = new_importer
         self._importer: TaskImporter | None = None
         self._rng = context.rng("journals")
         context.spawn(FailedTasks(context, records, self.journal).run(), "failed tasks")
@@ -111,7 +111,7 @@ class TaskStore:
     def importer(self) -> TaskImporter:
         """The importer, which is created when this node first meets a task of an earlier release."""
         if self._importer is None:
-            self._importer = self.new_importer()
+            self._importer = self._new_importer()
         return self._importer
 
     @property
@@ -291,7 +291,7 @@ class TaskStore:
                 continue
             if found is not None and found.silent:
                 # The other side of a partition may have used the key too, which must at least be reported.
-                records.twins.check_later(created.header.key, found.silent)
+                records.duplicates.check_later(created.header.key, found.silent)
             source = self._source(created.header)
             source.begin(bodies)
             return Stored(source, created.copies, is_new=True)
@@ -303,15 +303,15 @@ class TaskStore:
         # A node that has just restarted has not reached the others yet, and would take every key for unused.
         while found.header is None and found.silent and await members.wait_for_remembered():
             found = await self._search(id, everywhere=True)
-        if found.header is not None or not found.likely or is_scheduled:
+        if found.header is not None or not found.sole_holders or is_scheduled:
             return found
-        names = [members.name(member) for member in found.likely]
+        names = [members.name(member) for member in found.sole_holders]
         why = f"{KEYED_TASK} would be on {', '.join(names)}"
-        if members.is_present(found.likely[0]):
+        if members.is_present(found.sole_holders[0]):
             why += ", where it is damaged"
         else:
             why += f" (if it is lost for good: `gossamer retire {names[0]}`)"
-        raise KeepersUnreachable(id, [NodeId(member) for member in found.likely], why)
+        raise KeepersUnreachable(id, [NodeId(member) for member in found.sole_holders], why)
 
     # -- writing -----------------------------------------------------------------------------------------------------
 
