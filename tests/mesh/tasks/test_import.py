@@ -263,3 +263,12 @@ def test_a_member_of_0_3_can_read_and_gets_no_write_confirmed(world: World) -> N
 @pytest.mark.parametrize("entry", [["once", ""], ["step", "", None]])
 def test_a_once_without_a_name_is_found_under_its_name_of_today(entry: list[Any]) -> None:
     assert read_entry(Line((1, ""), encode(entry), b"")).name == EMPTY_NAME
+
+
+@pytest.mark.parametrize(("journal", "state"), [(FAILED, "failed"), (ENDED, "completed")])
+@pytest.mark.parametrize("reader", range(3))
+def test_an_ended_task_never_looks_open_after_its_import(world: World, journal, state, reader) -> None:
+    hosts = start(world, 3, Shop())
+    leave(world, journal, journal, journal)
+    restart(*hosts)
+    assert world.run(hosts[reader].node.task(ID).refresh(), WITHIN_S).state == state

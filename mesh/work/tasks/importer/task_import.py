@@ -267,9 +267,10 @@ class TaskImport:
         for entry in entries:
             status.apply(add_lines(bodies, prepare(entry), 0, CREATED))
         created = await self._records.create(self._id, bodies, encode(status.head()), is_unique=is_unique)
-        if created is not None and copy.closed_ms:
+        if created is not None and (copy.closed_ms or status.is_over):
+            # Readers hold back an end that is not committed. A failed task stays open, since it can be retried.
             header, _ = created
-            self._records.writer(header).commit(keep_ms)
+            self._records.writer(header).commit(keep_ms if copy.closed_ms else 0)
 
     async def _retire(self, sources: dict[NodeId, Header], at_ms: int, expires_ms: int) -> None:
         now_ms = self._context.now_ms()
@@ -296,6 +297,7 @@ class TaskImport:
     async def _drop_duplicates(self, records: list[Record]) -> None:
         """``records``: the oldest first, which wins a tie."""
         self._context.emit(TaskDuplicated(self._id))
+        log.warning("members that were apart have each imported the task %s: check whether a step ran twice", self._id)
         # Members of 0.3 choose among the records that 0.3 has made, by this rule. Another choice could drop both.
         migrated = [record for record in records if decode_head(record.header.head).is_migrated]
         migrated.sort(key=lambda record: not record.header.is_sealed)
