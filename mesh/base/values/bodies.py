@@ -37,13 +37,13 @@ def encode_typed(value: Any, bytes_max: int = VALUE_BYTES_MAX) -> bytes:
 
 
 def encode_stored(value: Any, bytes_max: int) -> bytes:
-    """As ``encode_typed``, for the only copy of a value: a model must not leave out a field."""
+    """As ``encode_typed``, for the only copy of a value: its objects must come back whole."""
     from mesh.base.values.conversion import Mismatch
-    from mesh.base.values.round_trip import check_models
+    from mesh.base.values.round_trip import check_objects
 
     raw = encode_typed(value, bytes_max)
     try:
-        check_models(value)
+        check_objects(value)
     except Mismatch as wrong:
         raise ValueRefused(wrong.rule, wrong.path) from None
     return raw

@@ -10,7 +10,7 @@ from mesh.base.values.conversion import Mismatch
 from mesh.base.values.converter import converter_of
 from mesh.base.values.custom import is_registered
 from mesh.base.values.differences import Difference
-from mesh.base.values.fields import fields_of, has_fields, is_model, keys_of
+from mesh.base.values.fields import fields_of, has_fields, keys_of
 from mesh.base.values.packing import describe, pack, parts_of, unpack
 from mesh.base.values.plain import SCALARS, plain
 
@@ -34,21 +34,21 @@ def refuse_losses(found: Iterable[Difference]) -> None:
         raise _explain_loss(loss)
 
 
-def check_models(value: Any, path: str = "") -> None:
-    """Raise ``Mismatch`` if a model in ``value`` would lose a field, even for a reader that names its class.
+def check_objects(value: Any, path: str = "") -> None:
+    """Raise ``Mismatch`` if an object in ``value`` would lose a field, even for a reader that names its class.
 
-    This is for values that are stored without an annotation. A model chooses what it writes, and can exclude fields.
+    This is for values stored without an annotation. A class can exclude a field, or reset it when it is read.
     """
     cls = type(value)
     if is_registered(cls):
         return
-    if is_model(cls):
+    if has_fields(cls):
         back = unpack(pack(value), cls)
         refuse_losses(change._replace(path=path + change.path) for change in changes(value, back, cls))
         return
     for step, part in parts_of(value):
         if type(part) not in SCALARS:
-            check_models(part, path + step)
+            check_objects(part, path + step)
 
 
 def is_damage(change: Difference) -> bool:

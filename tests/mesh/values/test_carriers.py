@@ -3,6 +3,7 @@
 import asyncio
 import math
 from collections.abc import AsyncIterator, Iterator
+from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from fractions import Fraction
@@ -193,13 +194,24 @@ class Account(pydantic.BaseModel):
     password: str = pydantic.Field("", exclude=True)
 
 
-def test_a_private_record_refuses_to_lose_an_excluded_field() -> None:
+@dataclass
+class Login:
+    password: str = field(init=False)
+
+    def __post_init__(self):
+        self.password = ""
+
+
+@pytest.mark.parametrize("cls", [Account, Login])
+def test_a_private_record_refuses_to_lose_a_field(cls) -> None:
     async def write(store):
-        await store.put("all", {"ann": [Account()]})
+        value = cls()
+        await store.put("all", {"ann": [value]})
+        value.password = "x"
         with pytest.raises(ValueRefused, match=r"ann\[0\]\.password"):
-            await store.put("all", {"ann": [Account(password="x")]})
-        return await store.get("all", returns=dict[str, list[Account]])
+            await store.put("all", {"ann": [value]})
+        return await store.get("all", returns=dict[str, list[cls]])
 
     with World(seed=1) as world:
         (one,) = world.spawn(1)
-        assert world.run_in(one, write(one.node.store("accounts"))) == {"ann": [Account()]}
+        assert world.run_in(one, write(one.node.store("accounts"))) == {"ann": [cls()]}
