@@ -128,6 +128,7 @@ class Search:
         self._context, self._here, self._asked = context, here, asked
         self._silent: dict[str, None] = {}
         self._members: list[NodeId] = []  # that have an archive, and have answered so far
+        self._keys: set[str] = set()  # the row ids of the mirrored keys that were listed
 
     async def run(self, query: ArchiveQuery) -> ArchiveList:
         context = self._context
@@ -168,7 +169,18 @@ class Search:
     async def _shown(self, page: list[ArchiveRow]) -> list[ArchiveRow]:
         """Members send what this node may see. A client or a visitor of the page may see less."""
         hidden = hidden_from(self._context) | hidden_from(self._context, self._context.id)
-        return await self._current(await visible(page, hidden, self._find))
+        page = await visible(page, hidden, self._find)
+        return await self._current(self._without_repeated_keys(page))
+
+    def _without_repeated_keys(self, page: list[ArchiveRow]) -> list[ArchiveRow]:
+        """Each mirror has its own row for a key, also a mirror that has ended. The newest row comes first."""
+        rows = []
+        for row in page:
+            if row.row_id not in self._keys:
+                rows.append(row)
+            if row.kind == "key":
+                self._keys.add(row.row_id)
+        return rows
 
     async def _current(self, page: list[ArchiveRow]) -> list[ArchiveRow]:
         """A failed task can be retried and end again. A former keeper then still has the failure."""

@@ -122,8 +122,9 @@ class Mirror:
         others = [id for id, each in context.peers.items() if each.is_present and id != context.id]
         others = [member for member in others if may_know(context, member, self._name)]
         most, deadline = max(await asyncio.gather(*map(ask, others)), default=0), context.clock() + CATCH_UP_S
-        while operations_of(context, self._name) < most and context.clock() < deadline:  # noqa: ASYNC110 - no event
+        while operations_of(context, self._name) < most and context.clock() < deadline:
             await asyncio.sleep(WRITE_EVERY_S)
+            self._follow_space()  # a partial space that this node learns of now arrives only if it is opened
 
     def _may_be_behind(self) -> bool:
         """Whether this node has restarted without the other members with a disk, which may have written meanwhile."""

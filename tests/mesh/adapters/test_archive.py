@@ -493,3 +493,14 @@ def test_a_mirror_follows_partial_spaces_that_its_node_does_not_keep(seed) -> No
             for name in names:
                 world.run(mirror.node.space(name).close())
             world.run_for(20.0)
+
+
+def test_history_has_one_current_row_for_a_key_of_several_mirrors(world: World) -> None:
+    (stays,) = world.spawn(1, archive=True, mirror="main")
+    (ends,) = world.spawn(1, archive=MemoryArchive(), mirror="main")
+    for value in (1, 2):
+        stays.node.register("key").set(value)
+        world.run_for(10.0)
+        assert [row.value for row in world.run(stays.node.history(kind="key"))] == [value]
+        ends.stop()
+        ends.restart(mirror=[])
