@@ -341,12 +341,14 @@ class NoHandler(MeshError):
 
     def __init__(self, node: NodeId, request: str, instead: str = "") -> None:
         is_message = request == ON_MESSAGE
+        remedy = f"Register one there with @node.{'on_message' if is_message else f'on({request!r})'}"
+        if request.startswith("mesh/"):
+            remedy += ", or pass the extension that answers it to Node(extensions=…)"
         super().__init__(
             f"{request!r} at {node.short} has to be called with {instead}, or by node.call with "
             f"stream={instead == 'node.stream'}. The handler did not run"
             if instead
-            else f"{node.short} has no handler for {'messages' if is_message else repr(request)}. "
-            f"Register one there with @node.{'on_message' if is_message else f'on({request!r})'}"
+            else f"{node.short} has no handler for {'messages' if is_message else repr(request)}. {remedy}"
         )
         self.node, self.request, self.instead = node, request, instead
 

@@ -46,7 +46,12 @@ class ParallelMap:
                 for _ in range(min(AT_ONCE, -(-len(self._items) // self._size))):
                     group.create_task(self._work())
         except BaseExceptionGroup as failed:
-            raise failed.exceptions[0] from None
+            error = failed.exceptions[0]
+            error.add_note(
+                f"This concerns one call of call_each. {self._done} of {len(self._items)} items had completed, "
+                "and others may have begun"
+            )
+            raise error from None
         return self._results
 
     async def _work(self) -> None:
