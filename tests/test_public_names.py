@@ -105,4 +105,4 @@ def test_errors_have_the_remedy_that_the_reference_gives() -> None:
         assert all(issubclass(error, base) for error in examples)
     classes = {thing for thing in exported().values() if isinstance(thing, type)}
     with_two = [cls for cls in classes if sum(issubclass(cls, row[0]) for row in rows) > 1]
-    assert with_two == [gossamer.OutcomeUnknown]  # it was released as a NoQuorum
+    assert not with_two

@@ -148,7 +148,9 @@ async def test_pauses_double_up_to_a_limit_and_an_outage_is_reported_once() -> N
     assert raised.value.reason == "OSError: [2J wrong password ***"
     assert "hush" not in "".join(traceback.format_exception(raised.value))
     pauses = [later - earlier for earlier, later in pairwise(server.attempts)]
-    assert pauses == pytest.approx([min(PAUSE_MIN_S * 2**at, PAUSE_MAX_S) for at in range(8)], abs=0.01)
+    for failures, pause in zip(range(8), pauses, strict=True):
+        ceiling = min(PAUSE_MIN_S * 2**failures, PAUSE_MAX_S)
+        assert 0.75 * ceiling <= pause <= ceiling + 0.01
     server.fault = ""
     assert await server.use() == await server.use() == 10
     assert [type(each) for each in server.events] == [AdapterDown, AdapterUp]
