@@ -12,7 +12,7 @@ def require_ours(*packages: str) -> None:
             continue
         path = Path(spec.origin)
         is_folder = spec.submodule_search_locations is not None
-        if is_folder and path.parents[1].resolve() == Path(__file__).parents[1].resolve():
+        if is_folder and _holds_gossamer(path.parents[1]):
             continue
         own = path.parent if is_folder else path
         raise ImportError(f"{own} hides gossamer's package {package!r}: rename it, for example to my_{own.name}")
@@ -20,7 +20,13 @@ def require_ours(*packages: str) -> None:
 
 def hidden_in(folder: Path) -> list[Path]:
     """The program's modules in ``folder`` that cannot be imported where installed packages come first."""
-    if folder.resolve() == Path(__file__).parents[1].resolve():
+    if _holds_gossamer(folder):
         return []
     names = ("crdt", "mesh", "sim", "transport")
     return [path for name in names for path in (folder / f"{name}.py", folder / name) if path.exists()]
+
+
+def _holds_gossamer(folder: Path) -> bool:
+    """Whether ``folder`` is this installation or another copy, such as a checkout that pytest has put on the path."""
+    this = Path(__file__)
+    return folder.resolve() == this.parents[1].resolve() or (folder / "gossamer" / this.name).exists()

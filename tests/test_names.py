@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -63,6 +64,13 @@ def test_gossamer_run_says_which_file_to_rename(line: str, tmp_path: Path) -> No
     command = [sys.executable, "-P", "-m", "gossamer", "run", "app.py", "--no-discovery", "--data", "data"]
     done = subprocess.run(command, cwd=tmp_path, env=environment(), capture_output=True, text=True, check=False)
     assert done.stderr.count("rename it") == 1, done.stderr
+
+
+def test_a_checkout_is_not_taken_for_the_programs_own_files(tmp_path: Path) -> None:
+    shutil.copytree(Path(__file__).parents[1] / "gossamer", tmp_path / "gossamer")
+    program = "import gossamer; print(gossamer.__file__, gossamer.Node.__name__)"
+    printed = subprocess.check_output([sys.executable, "-c", program], cwd=tmp_path, env=environment(), text=True)
+    assert printed == f"{tmp_path}/gossamer/__init__.py Node\n"
 
 
 def test_programs_for_the_former_name_get_the_same_modules() -> None:
