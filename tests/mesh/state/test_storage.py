@@ -123,6 +123,7 @@ def test_a_lock_that_cannot_be_had_is_no_other_node(directory: str, monkeypatch:
     SqliteStorage(directory).close()
 
 
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")  # the child takes no lock
 def test_a_forked_child_holds_nothing(directory: str) -> None:
     """It has copies of all open files; one of the lock kept the directory taken until the child ended."""
     storage = SqliteStorage(directory)
