@@ -248,7 +248,7 @@ class Network:
             return closed.events
 
     def _repair_all(self) -> None:
-        for _ in range(2 * len(self.docs)):
+        for turn in range(2 * len(self.docs)):
             for each in self.docs:
                 if each.overtaken:  # raises the ends of closed logs
                     before = each.clock
@@ -258,7 +258,7 @@ class Network:
             for one in self.docs:
                 for other in self.docs:
                     if one is not other:
-                        repair(one, other, self._rng)
+                        repair(one, other, self._rng, like_a_node=turn > len(self.docs))
 
 
 Frame = tuple[str, int, int, bytes, int]
@@ -274,13 +274,15 @@ def opened(actor: str, seq: int, hlc: int, body: bytes, count: int) -> list[Chan
     return Change.from_items(actor, seq, hlc, body, count)
 
 
-def repair(one: Document, other: Document, rng: random.Random) -> None:
+def repair(one: Document, other: Document, rng: random.Random, *, like_a_node: bool = False) -> None:
     """``one`` says what it has; ``other`` sends what is lacking, in a bad order, or all there is."""
     with suppress(LogClosed):
         try:
             lacking = other.changes_since(VectorClock(dict(one.clock)))
         except HistoryCut:
-            told(one, lambda: one.join(other.snapshot()))
+            # As a node does: what a writer with an open log has taken in counts, also beyond the end of another log.
+            is_open = other.actor in other.clock and one.end_of(other.actor) is None
+            told(one, lambda: one.join(other.snapshot(), admitted=like_a_node and is_open))
             return
         rng.shuffle(lacking)
         told(one, lambda: one.apply([Change.decode(each.encode()) for each in lacking]))

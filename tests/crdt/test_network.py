@@ -54,6 +54,10 @@ def test_what_is_forgotten_and_whose_log_is_closed_changes_nothing_that_shows(ki
     assert happened.keys() >= {"_collect", "_ask", "_retire"} and gone
 
 
+def test_halves_that_have_closed_logs_and_folded_unite_by_the_snapshot_of_an_open_log() -> None:
+    go("set-remove-wins", 153, 120, forgetful=True)
+
+
 @pytest.mark.soak
 @pytest.mark.timeout(3000)
 @pytest.mark.parametrize("kind", [*KINDS, "all"])
