@@ -15,7 +15,7 @@ from mesh.core.extension import JOIN_S, Context
 from mesh.messaging.content.received import Request
 from mesh.storage.batcher import Batcher, encode_reply
 from mesh.storage.errors import KeepersUnreachable
-from mesh.storage.records.client import Client
+from mesh.storage.records.client import NOT_SENT, Client
 from mesh.storage.records.clock import SharedClock
 from mesh.storage.records.duplicates import DuplicateCheck
 from mesh.storage.records.errors import NoQuorum, NotWritten
@@ -272,7 +272,7 @@ class Records:
                 header = Header(chosen.key, Config(chosen.keepers))
                 return await self._create(header, bodies, head, is_unique=is_unique, shared=place)
             except NotWritten:
-                # No majority has it from this node, so other keepers can be tried. Not so for a repeat: an earlier
+                # This attempt leaves no copy, so other keepers can be tried. Not so for a repeat: an earlier
                 # attempt may have had a majority, and a second place would make two tasks.
                 if place is not None and not place.is_repeat:
                     raise
@@ -324,6 +324,7 @@ class Records:
         all_pages = list(pages([Line(CREATED, kind, body) for kind, body in bodies]))
         copies = 0
         question: Create | Append
+        asked_before: list[bytes] = []
         for lines in all_pages:
             # A record with a head counts as complete, and its task may start.
             page_head = head if lines is all_pages[-1] else b""
@@ -335,10 +336,14 @@ class Records:
                 if is_unique:
                     # Creators of one id agree on the first keeper, which lets only one of them continue. If they asked
                     # all keepers at once, the votes could split so that none wins.
-                    answer = await self._client.ask(header.config.keepers[0], question)
+                    first = header.config.keepers[0]
+                    was_present = self.members.is_present(first)
+                    answer = await self._client.ask(first, question)
                     if answer is not None and answer.code is Code.OTHER:
                         return None
-            copies = await self._send_page(header, question, is_shared=shared is not None)
+                    if was_present and (answer is None or answer.code is Code.DONE):
+                        asked_before.append(first)
+            copies = await self._send_page(header, question, set(asked_before), is_shared=shared is not None)
             if not copies:
                 return None
             header = extended(header, lines, page_head)
@@ -352,15 +357,17 @@ class Records:
         placed_ms = stamp_of(place.key) >> NONCE_BITS
         return self._context.now_ms() - placed_ms > PLACED_MS
 
-    async def _send_page(self, header: Header, question: Create | Append, *, is_shared: bool) -> int:
+    async def _send_page(
+        self, header: Header, question: Create | Append, may_have_stored: set[bytes], *, is_shared: bool
+    ) -> int:
         """Return how many keepers have stored one page: a majority, or 0 if another record has the id.
 
-        Raises ``NotWritten`` if no majority can have stored it, and ``NoQuorum`` if that remains unknown.
+        ``may_have_stored`` are the keepers that were sent the page before. Raises ``NotWritten`` if the record can be
+        placed anew, and ``NoQuorum`` if it remains unknown whether it will get a majority.
         """
         config = header.config
         deadline = self._context.clock() + CREATE_S
         backoff = Backoff(AGAIN_S, AGAIN_MAX_S, self._backoff_rng)
-        may_have_stored: set[bytes] = set()
 
         def has_majority(answers: Answers) -> bool:
             return is_majority(config, _have_stored(answers))
@@ -373,19 +380,26 @@ class Records:
                 return len(stored)
             may_have_stored.update(keeper for keeper in asked if keeper in stored or keeper not in answers)
             codes = {answer.code for answer in answers.values()}
-            if is_majority(config, may_have_stored):
+            has_lost_race = Code.OTHER in codes
+            # A single copy beyond a cut is enough: it cannot be withdrawn, and repair spreads it to the other keepers.
+            is_out_of_reach = any(keeper not in answers or answers[keeper] is NOT_SENT for keeper in may_have_stored)
+            is_out_of_reach |= not all(map(self.members.is_present, may_have_stored))
+            if is_majority(config, may_have_stored) or (is_out_of_reach and not has_lost_race):
                 # Only answers may have been lost. The task could be running, so the record must not be placed anew. It
                 # could even end and be removed before the next attempt arrives.
                 if isinstance(question, Create):
                     question = replace(question, is_repeat=True)
             elif Code.BEHIND not in codes:
-                has_lost_race = Code.OTHER in codes
                 # Repair would spread a copy that is left behind, and its task would run as a duplicate. But at a shared
-                # place the copies may be part of another creator's majority.
-                if has_lost_race or not is_shared:
-                    await self._client.poll(asked, Withdraw(header.key))
+                # place the copies may be part of another creator's majority. Its chooser withdraws them, so this only
+                # checks that they are still in reach.
+                last = Withdraw(header.key) if has_lost_race or not is_shared else Read(header.key)
+                reached = await self._client.poll(asked, last)
                 if has_lost_race:
                     return 0
+                # This place cannot be tried again either, since the withdrawal may still arrive.
+                if remaining := [keeper for keeper in stored if code_of(keeper, reached) is Code.REFUSED]:
+                    raise self.no_quorum(header.id, remaining, "a new task", may_take_effect=True)
                 raise NotWritten
             if self._context.clock() > deadline:
                 missing = [keeper for keeper in config.keepers if keeper not in stored]
