@@ -127,10 +127,11 @@ class Contact(Entry, frozen=True, tag=10):
 
 
 class Shuffle(LinkMessage, frozen=True, tag=11):
-    """Some members I know; answered in kind."""
+    """Some members I know; answered in kind. ``is_needed``: I find no replacement for this link, so keep it."""
 
     contacts: Annotated[list[Contact], Meta(max_length=64)]
     answer: bool
+    is_needed: bool = False
 
 
 class Disconnect(LinkMessage, frozen=True, tag=12):

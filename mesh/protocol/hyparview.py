@@ -8,6 +8,10 @@ Beyond the paper: the members outside our own component are retried for ever (``
 split for good (iroh-gossip #86, #152); and every lost neighbour has a cause. Differs from the paper: no random walks
 (JOIN, FORWARDJOIN), because membership news is flooded anyway; candidates are drawn from the member table, and
 shuffles add contacts whose record has not arrived yet.
+
+The paper assumes that every member can dial every other. Behind NAT only a hub can be dialled, so a member that is
+evicted and finds no replacement returns, and says that it needs the link. The hub keeps such a dependant beside its
+active view, until the dependant has enough other links.
 """
 
 from __future__ import annotations
@@ -52,6 +56,9 @@ Event: TypeAlias = (
 DUTY = ("overlay", "duty")
 SHUFFLE = ("overlay", "shuffle")
 ABSENT_DIALS_MAX = 4  # at once: a dial to a silent host takes one of the dialer's 16 places for seconds
+DEPENDANTS_MAX = 400  # further ones are evicted like any neighbour: a process usually has 1,024 file descriptors
+REPLACE_NS = 2 * SECOND  # an evicted node that has other links looks this long for a replacement, and then returns
+RETURN_NS = 10 * SECOND  # a link that opens this soon after its eviction is a return
 FIRST_DUTY_S = (0.05, 0.3)  # after the mesh outgrew full links: soon, since each later link disturbs all trees
 
 
@@ -66,7 +73,8 @@ class HyParViewConfig:
     active_min: int = 6
     # The most links that a node aims for in a larger mesh. Between the two limits, the target is ln(members) + 2.
     active_max: int = 12
-    # With more links than this, a node in a larger mesh closes some, down to `active_max`.
+    # With more links than this, a node in a larger mesh closes some, down to `active_max`. Links of members that
+    # find no replacement, as behind NAT, stay and do not count.
     links_max: int = 16
     # The size of the passive view (known members without a link), as a multiple of the target number of links. The
     # default is the paper's.
@@ -115,8 +123,8 @@ class HyParView:
     """The active view and the wishes for it. State: one ``_Peer`` a member, the links, a bounded passive view."""
 
     __slots__ = (
-        "_absent", "_config", "_goodbyes", "_has_outgrown", "_passive", "_peers", "_rng", "_started", "_wished",
-        "is_full_mesh", "links", "me", "ring", "size",
+        "_absent", "_config", "_dependants", "_evicted_by", "_goodbyes", "_has_outgrown", "_hub",
+        "_passive", "_peers", "_rng", "_started", "_wished", "is_full_mesh", "links", "me", "ring", "size",
     )  # fmt: skip
 
     handles = get_args(Message)
@@ -127,6 +135,9 @@ class HyParView:
         self._passive: dict[NodeId, tuple[str, ...]] = {}  # heard of in shuffles, not yet members here
         self._goodbyes: dict[NodeId, str] = {}  # why a peer said it would close
         self.links: dict[NodeId, None] = {}
+        self._evicted_by: dict[NodeId, int] = {}  # when each evicted this node, for ``RETURN_NS``
+        self._dependants: set[NodeId] = set()  # of ``links``: they have returned to this node
+        self._hub: NodeId | None = None  # of ``links``: this node has returned to it
         self._absent: dict[NodeId, None] = {}  # of ``_peers``
         self.size = 1  # members that are present, this node among them
         self.is_full_mesh = config.full_members_max >= 1  # whether everybody is meant to be linked to everybody
@@ -150,6 +161,11 @@ class HyParView:
         if self.is_full_mesh:
             return self.size - 1
         return min(self._config.active_max, max(self._config.active_min, math.ceil(math.log(self.size)) + 2))
+
+    @property
+    def _missing(self) -> int:
+        """How many more links this node wants. It goes on looking for a replacement of its hub."""
+        return self.target - len(self.links) + (self._hub is not None)
 
     def may_dial(self, member: NodeId) -> bool:
         """Whether one more link, to ``member``, is worth it: this node has all it needs, and nobody is let go of for
@@ -229,20 +245,40 @@ class HyParView:
         self.links[peer] = None
         self._goodbyes.pop(peer, None)
         self._passive.pop(peer, None)
-        return [Emit(LinkOpened(peer)), CancelTimer(("overlay", "dial", peer)), *self._evict(peer)]
+        out: list[Effect] = [Emit(LinkOpened(peer)), CancelTimer(("overlay", "dial", peer))]
+        # One hub at most: the search for its replacement causes evictions elsewhere, and those cause more returns.
+        if peer in self._evicted_by and self._hub is None and len(self.links) <= self.target:
+            self._hub = peer
+            out.append(self._shuffle_to(peer, [], answer=True))
+        return out + self._evict(peer)
 
     def _on_link_closed(self, peer: NodeId, cause: str, now: int) -> list[Effect]:
-        self._goodbyes.pop(peer, None)
+        goodbye = self._goodbyes.pop(peer, None)
         if peer not in self.links:
             return []
         del self.links[peer]
+        self._dependants.discard(peer)
+        if peer == self._hub:
+            self._hub = None
         if each := self._peers.get(peer):
             each.alone_since = now
             if cause in ("closed", "timeout"):
                 self._wished[peer] = None  # failure detection dials it again
                 self.ring.on_link_lost(now)
             each.retry_at = now + self._between(self._config.retry_s)
-        return [Emit(LinkLost(peer, cause)), *self._fill(now)]
+        out: list[Effect] = [Emit(LinkLost(peer, cause))]
+        if goodbye == "evicted":
+            out += self._on_evicted(peer, now)
+        return out + self._fill(now)
+
+    def _on_evicted(self, peer: NodeId, now: int) -> list[Effect]:
+        """Return at once if that was the only link. Not twice in a row: a hub that is full, or of release 0.3, evicts
+        others for each one that returns."""
+        is_repeated = peer in self._evicted_by
+        self._evicted_by[peer] = now
+        if self.links or is_repeated or not self._lacks(peer):
+            return []
+        return self._dial(peer)
 
     def _on_member(self, member: NodeId, state: State, addresses: tuple[str, ...], now: int) -> list[Effect]:
         each = self._peers.get(member)
@@ -289,9 +325,9 @@ class HyParView:
 
     def _fill(self, now: int) -> list[Effect]:
         """Wish for as many links as the target says."""
-        if not self._started or (not self.is_full_mesh and len(self.links) >= self.target):
+        if not self._started or (not self.is_full_mesh and self._missing <= 0):
             return []
-        room = self.size if self.is_full_mesh else self.target - len(self.links) - len(self._pending())
+        room = self.size if self.is_full_mesh else self._missing - len(self._pending())
         if room <= 0:
             return []
         out: list[Effect] = []
@@ -316,7 +352,7 @@ class HyParView:
         """The smaller key had its time to dial. Meanwhile the mesh may have grown, and the active view be full."""
         if not self._lacks(member) or member not in self._wished:
             return []
-        if not self.is_full_mesh and len(self.links) >= self.target:
+        if not self.is_full_mesh and self._missing <= 0:
             self._wished.pop(member, None)
             return []
         return self._dial(member)
@@ -332,14 +368,28 @@ class HyParView:
     def _evict(self, newcomer: NodeId) -> list[Effect]:
         """Above the hard limit, let go of links at random, down to the active view's size; never of the newest, which
         somebody wanted (the paper drops before it adds), and which may be lost before its goodbye is read."""
-        if self.is_full_mesh or len(self.links) <= self._config.links_max:
+        active = len(self.links) - len(self._dependants)
+        if self.is_full_mesh or active <= self._config.links_max:
             return []
-        others = [peer for peer in self.links if peer != newcomer]
-        chosen = self._rng.sample(others, len(self.links) - self._config.active_max)
+        others = [peer for peer in self.links if peer != newcomer and peer not in self._dependants]
         out: list[Effect] = []
-        for peer in chosen:
+        for peer in self._rng.sample(others, active - self._config.active_max):
             self._wished.pop(peer, None)
             out += [Send(peer, Disconnect("evicted")), Forget(peer), CloseLink(peer, "evicted")]
+        return out
+
+    def _review_evictions(self, now: int) -> list[Effect]:
+        """Return to the members whose link found no replacement. With enough others, tell the hub so."""
+        self._evicted_by = {peer: at for peer, at in self._evicted_by.items() if now - at < RETURN_NS}
+        if self._hub is not None and self._missing <= 0:
+            hub, self._hub = self._hub, None
+            return [self._shuffle_to(hub, [], answer=True)]
+        if self._hub is not None or self._missing <= 0:
+            return []
+        out: list[Effect] = []
+        for peer, at in self._evicted_by.items():
+            if now - at >= REPLACE_NS and self._lacks(peer) and peer not in self._wished:
+                out += self._dial(peer)
         return out
 
     def _duty(self, now: int) -> list[Effect]:
@@ -365,7 +415,7 @@ class HyParView:
             else:
                 out += self._dial(node)
         newest = next(reversed(self.links), self.me)  # too many may have come while the mesh seemed small
-        return out + self._check_ring(now) + self._evict(newest) + self._fill(now)
+        return out + self._check_ring(now) + self._evict(newest) + self._review_evictions(now) + self._fill(now)
 
     def _ration(self, down: list[NodeId], chosen: set[NodeId], now: int) -> list[Effect]:
         """End the last turn's dials of members that are down, and add a few others to ``chosen``.
@@ -409,7 +459,10 @@ class HyParView:
         if self.is_full_mesh or not self.links:
             return out  # everybody is in the active view: nothing to exchange
         peer = self._rng.choice(list(self.links))
-        return [*out, Send(peer, Shuffle(self._sample(peer), answer=False))]
+        return [*out, self._shuffle_to(peer, self._sample(peer), answer=False)]
+
+    def _shuffle_to(self, peer: NodeId, contacts: list[Contact], *, answer: bool) -> Send:
+        return Send(peer, Shuffle(contacts, answer, is_needed=peer == self._hub))
 
     def _on_message(self, peer: NodeId, message: Message, now: int) -> list[Effect]:
         match message:
@@ -421,8 +474,12 @@ class HyParView:
                     return []
                 self._wished.pop(peer, None)
                 return [Forget(peer), CloseLink(peer, "evicted")]  # a link that just ends is dialled again, for ever
-            case Shuffle(contacts, answer):
-                out: list[Effect] = [] if answer else [Send(peer, Shuffle(self._sample(peer), answer=True))]
+            case Shuffle(contacts, answer, is_needed):
+                if not is_needed:
+                    self._dependants.discard(peer)
+                elif peer in self.links and len(self._dependants) < DEPENDANTS_MAX:
+                    self._dependants.add(peer)
+                out: list[Effect] = [] if answer else [self._shuffle_to(peer, self._sample(peer), answer=True)]
                 for contact in contacts:
                     out += self._remember(NodeId(contact.node), tuple(contact.addresses))
                 return out
