@@ -523,7 +523,7 @@ class Context:
                 async with asyncio.timeout(left_s):
                     await met.wait()
             except TimeoutError:
-                if self.search.left_s < ASK_S:  # else it has met a member that looks for longer
+                if self.search.left_s < ASK_S:  # else the search was prolonged
                     return
             finally:
                 end()

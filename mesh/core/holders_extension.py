@@ -16,6 +16,8 @@ class HoldersExtension(Extension):
         super().open(context)
         self._runtime.is_joining = lambda: context.is_joining(SETTLE_S)
         self._runtime.is_looking, self._runtime.is_dialing = context.search.is_looking, context.search.is_dialing
+        if context.joins and not context.peers[context.id].has_disk:
+            self._runtime.is_stranded = lambda: not context.search.has_met
 
     @property
     def _runtime(self) -> Runtime:
@@ -36,9 +38,9 @@ class HoldersExtension(Extension):
         return bool(holders.holdings or written or has_sent)
 
     def _unsent(self) -> list[str]:
-        """The spaces with writes that end with this node, since it has reached none of its addresses."""
-        is_stranded = self.context.joins and len(self.context.peers) == 1
-        return [each.title for each in self._runtime.spaces.holders.only_here()] if is_stranded else []
+        """The spaces with writes that end with this node, since it is meant for a mesh and has met no member."""
+        is_cut_off = self.context.node._expects_members and len(self.context.peers) == 1
+        return [each.title for each in self._runtime.spaces.holders.only_here()] if is_cut_off else []
 
     async def hand_over(self, deadline: float) -> None:
         await self._runtime.topics.direct.hand_over()
@@ -49,6 +51,6 @@ class HoldersExtension(Extension):
         if unsent := self._unsent():
             log.warning(
                 "this node stops without having met a member, and has no disk: its writes to %s are lost. "
-                "Check the addresses that it was given, or give it a data directory",
+                "Check that a member can be reached, or give it a data directory",
                 ", ".join(map(repr, unsent)),
             )

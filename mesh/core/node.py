@@ -474,6 +474,10 @@ class CoreNode(SharedState, Messenger, Membership):
         return self._mesh_name
 
     @property
+    def _expects_members(self) -> bool:
+        return self._joins or self._secret is not None or self._is_invited
+
+    @property
     def is_loopback_only(self) -> bool:
         """Whether only programs on this machine can reach this node: it has no secret, is not open, and listens on
         loopback."""

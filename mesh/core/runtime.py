@@ -118,6 +118,7 @@ class Runtime:
         "is_dialing",
         "is_joining",
         "is_looking",
+        "is_stranded",
         "mesh",
         "on_members",
         "refusing",
@@ -207,12 +208,16 @@ class Runtime:
         self.is_joining: Callable[[], bool] = lambda: True  # the node still looks for its mesh
         self.is_looking: Callable[[], bool] = lambda: True  # and may be about to meet it
         self.is_dialing: Callable[[], bool] = self.dialer.is_trying  # at an address that has not failed
+        self.is_stranded: Callable[[], bool] = lambda: (
+            False
+        )  # it has no disk, was given addresses, and has met no member
         self._is_informed = False
         self._is_limited = self.stack.logs.is_withheld = self.spaces.holders.audience.is_limited
         services.network = Network(
             table=self.stack.swim.table, post=self.tunnel.post, push=self.tunnel.push, arriving=self._arriving,
             withhold=self.stack.withhold, lacks=self._lacks, is_informed=self._has_directory,
             is_looking=lambda: self.is_looking(), is_dialing=lambda: self.is_dialing(),
+            is_stranded=lambda: self.is_stranded(),
         )  # fmt: skip
         self.groups = Groups(env, identity.id, self.spaces, is_present=self.stack.is_present)
         self.spaces.on_recount = self._recounted

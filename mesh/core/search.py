@@ -18,7 +18,7 @@ from mesh.transport.identity import NodeId
 from mesh.trust.policy import request_need
 
 DISCOVERY_S = 1.0  # a new node waits this long for discovery to find a member; it takes 12 ms on a LAN
-JOIN_S = 10.0  # and this long for an address that it was given
+JOIN_S = 10.0  # and this long for an address that it was given, or a first connection that is under way
 SETTLE_S = 0.25  # after the first member was met: by then it has listed the others, and its logs (guess)
 SETTLE_RTTS = 3  # and on a slow link: both sides list their logs, and ask for what they lack
 CATCH_UP_S = 15.0  # at most, from then until it has the shared state that it needs (guess)
@@ -41,6 +41,7 @@ class Search:
         self._began = self._clock()
         self._alone_at = self._began + patience_s
         self._met_at: float | None = None
+        self._has_given_up = False  # a connection that begins after that is not waited for
         self._is_established = False  # it has met a member that is
         self._waiting: dict[NodeId, float] = {}  # neighbours that wait for an address, and when they said so
         self._timer: Timer | None = None  # while it asks
@@ -69,14 +70,28 @@ class Search:
         self._ticked_ns = env.mono()
         self._ticker = env.call_at(self._ticked_ns + TICK_NS, self._tick) if is_new else None
 
+    def _deadline(self) -> float:
+        """When it takes itself to be alone. That is put off while a connection is under way, as on a slow link."""
+        now = self._clock()
+        if not self._has_given_up and not self.has_met and now >= self._alone_at - TICK_NS / SECOND:
+            if self.is_dialing():
+                self._alone_at = min(now + 2 * TICK_NS / SECOND, self._began + JOIN_S)
+            self._has_given_up = now >= self._alone_at
+        return self._alone_at
+
+    @property
+    def has_met(self) -> bool:
+        """Whether it has met any member since it started."""
+        return self._met_at is not None or len(self._table) > 1
+
     @property
     def left_s(self) -> float:
-        """For how long it still looks, at most."""
-        return max(0.0, self._alone_at - self._clock()) if self._met_at is None else 0.0
+        """For how long it still looks, unless a connection is under way by then."""
+        return max(0.0, self._deadline() - self._clock()) if self._met_at is None else 0.0
 
     def is_joining(self, settle_s: float) -> bool:
         """See ``Context.is_joining``."""
-        return self._clock() < (self._alone_at if self._met_at is None else self._met_at + settle_s)
+        return self._clock() < (self._deadline() if self._met_at is None else self._met_at + settle_s)
 
     def is_looking(self) -> bool:
         """Like ``is_joining``, for calls that a first node should not wait for: it ends after ``DISCOVERY_S`` once all

@@ -188,6 +188,15 @@ class OpenSpaces:
         if level not in LEVELS:
             raise ValueError(f"the level of confirm() must be one of {', '.join(map(repr, LEVELS))}, not {level!r}")
         deadline, network = self._deadline(timeout_s), self._services.network
+        if logs and level != "one" and network.is_stranded() and may_be_partial(replica.name):
+            # It would count itself as the whole mesh, and the writes would end with it.
+            def has_joined() -> bool:
+                return replica.writer.is_closed or (not network.is_stranded() and network.is_informed())
+
+            await self._holders.until(has_joined, deadline)
+            replica.writer.check_open()
+            if network.is_stranded():
+                raise NotConfirmed(replica.title, level, 2, [own], [], network.table.name_of)
         is_early = bool(logs) and level != "one" and network.is_looking()
         for log in logs:  # mostly one; more after a restored backup or a disk that refused
             await self._confirmations.confirm(log, level, deadline)

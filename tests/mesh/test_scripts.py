@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from mesh import Agent, Node
+from mesh import Agent, Node, NotConfirmed
 from mesh.core.search import DISCOVERY_S, JOIN_S
 from mesh.work.quotas.quota import Quota
 from sim import World
@@ -78,9 +78,9 @@ def run(world: World, node: SimNode, act: Callable[..., Any], *arguments: Any) -
 
 
 @pytest.mark.parametrize("delay_s", [0.0, 0.2])
-@pytest.mark.parametrize("data", [None, DATA])
+@pytest.mark.parametrize(("data", "discovers"), [(None, False), (DATA, False), (None, True)])
 @pytest.mark.parametrize("name", ACTS)
-def test_what_a_script_does_reaches_the_mesh(name: str, data: str | None, delay_s: float) -> None:
+def test_what_a_script_does_reaches_the_mesh(name: str, data: str | None, delay_s: float, discovers: bool) -> None:
     act, has_arrived = ACTS[name]
     with World(seed=1) as world:
         member, *_ = world.spawn(1 if data is None else 2)  # one alone has never had a link
@@ -88,11 +88,54 @@ def test_what_a_script_does_reaches_the_mesh(name: str, data: str | None, delay_
         world.run_for(2.0)
         if delay_s:
             world.latency(0.01, least=delay_s)
-        (script,) = world.spawn(1, data=data, bootstrap=member.node.addresses, discovery=False)
+        (script,) = world.spawn(1, data=data, bootstrap=() if discovers else member.node.addresses, discovery=discovers)
         result = run(world, script, act, member.node.id)
         script.stop()
         world.run_for(5.0)
         assert run(world, member, has_arrived, result)
+
+
+@pytest.mark.parametrize("seed", range(8))
+def test_a_script_waits_for_a_member_that_it_has_discovered_on_a_slow_link(seed: int) -> None:
+    with World(seed) as world:
+        (member,) = world.spawn(1)
+        member.node.map("settings")["tax"] = 7
+        world.run_for(5.0)
+        world.latency(0.005, least=0.05 * (1 + seed % 8))
+        (script,) = world.spawn(1, data=None)
+        world.run_in(script, script.node.space().ready(timeout=30))
+        assert script.node.map("settings")["tax"] == 7
+        script.stop()
+        (script,) = world.spawn(1, data=None)
+        script.node.counter("n").increment()
+        world.run_in(script, script.node.space().confirm("all", timeout=30))
+        assert member.node.counter("n").value == 1
+
+
+@pytest.mark.parametrize("replicas", [None, 1])
+@pytest.mark.parametrize("level", ["one", "quorum", "all"])
+def test_a_script_that_has_not_reached_its_mesh_confirms_nothing(level: str, replicas: int | None) -> None:
+    with World(seed=1) as world:
+        (member,) = world.spawn(1, discovery=False)
+        addresses = member.node.addresses
+        member.kill()
+        (script,) = world.spawn(1, data=None, bootstrap=addresses, discovery=False)
+        space = script.node.space("orders", replicas=replicas)
+        space.counter("n").increment()
+        with pytest.raises(NotConfirmed):
+            world.run_in(script, space.confirm(level, timeout=JOIN_S + 5))
+        member.restart()
+        world.run_in(script, space.confirm(level, timeout=50))
+        assert member.node.space("orders").counter("n").value == 1
+
+
+@pytest.mark.parametrize("data", [None, DATA])
+def test_a_script_says_so_if_its_writes_end_with_it(data: str | None, caplog: pytest.LogCaptureFixture) -> None:
+    with World(seed=1) as world:
+        (script,) = world.spawn(1, data=data)
+        script.node.counter("n").increment()
+        script.stop()
+    assert caplog.text.count("its writes to 'main' are lost") == (data is None)
 
 
 def test_nodes_that_restart_and_stop_at_once_hand_over_what_they_have_stored() -> None:

@@ -35,6 +35,7 @@ class Network:
     is_informed: Callable[[], bool]  # this node has learned the members and the directory, or has found no member
     is_looking: Callable[[], bool]  # it has just started, and may be about to learn of members
     is_dialing: Callable[[], bool]  # it has not met the mesh, and knows an address that has not failed
+    is_stranded: Callable[[], bool]  # it has no disk, was given addresses, and has met no member
 
 
 @dataclass(slots=True, kw_only=True)
