@@ -114,7 +114,11 @@ class Peer:
             get=lambda node: member, is_present=table.peers.__contains__, others=0, name_of=lambda node: node.short
         )
         services.network = SimpleNamespace(  # type: ignore[assignment]
-            table=members, post=self._reach, is_looking=lambda: False, is_informed=lambda: True
+            table=members,
+            post=self._reach,
+            is_looking=lambda: False,
+            is_informed=lambda: True,
+            is_stranded=lambda: False,
         )
         self.spaces.comparisons.send_snapshot = partial(table.send_snapshot, self)
         self.spaces.read()
