@@ -368,6 +368,7 @@ class Records:
         config = header.config
         deadline = self._context.clock() + CREATE_S
         backoff = Backoff(AGAIN_S, AGAIN_MAX_S, self._backoff_rng)
+        may_have_spread = False
 
         def has_majority(answers: Answers) -> bool:
             return is_majority(config, _have_stored(answers))
@@ -382,9 +383,11 @@ class Records:
             codes = {answer.code for answer in answers.values()}
             has_lost_race = Code.OTHER in codes
             # A single copy beyond a cut is enough: it cannot be withdrawn, and repair spreads it to the other keepers.
-            is_out_of_reach = any(keeper not in answers or answers[keeper] is NOT_SENT for keeper in may_have_stored)
-            is_out_of_reach |= not all(map(self.members.is_present, may_have_stored))
-            if is_majority(config, may_have_stored) or (is_out_of_reach and not has_lost_race):
+            # That may have happened by the time that its keeper is back.
+            for keeper in may_have_stored:
+                if answers.get(keeper, NOT_SENT) is NOT_SENT or not self.members.is_present(keeper):
+                    may_have_spread = True
+            if is_majority(config, may_have_stored) or (may_have_spread and not has_lost_race):
                 # Only answers may have been lost. The task could be running, so the record must not be placed anew. It
                 # could even end and be removed before the next attempt arrives.
                 if isinstance(question, Create):

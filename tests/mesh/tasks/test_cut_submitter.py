@@ -10,7 +10,7 @@ from mesh import Agent, NoQuorum, TaskContext
 from sim import World
 
 
-@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(each, marks=pytest.mark.soak) for each in range(2, 20))])
+@pytest.mark.parametrize("seed", [0, 38, *(pytest.param(each, marks=pytest.mark.soak) for each in range(1, 20))])
 @pytest.mark.parametrize("has_key", [False, True])
 def test_one_submit_makes_at_most_one_task(seed, has_key):
     paid, accepted, started, rng = Counter(), set(), set(), Random(seed)
