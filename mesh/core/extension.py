@@ -514,8 +514,8 @@ class Context:
 
     async def wait_for_mesh(self) -> None:
         """Return when this node has met the mesh since it started, or has looked for it long enough: ``DISCOVERY_S``
-        by discovery, ``JOIN_S`` at addresses that it was given. While one of those may still answer, members that are
-        looking too are not the mesh."""
+        by discovery, ``JOIN_S`` at addresses that it was given or is connecting to. While a given address may still
+        answer, members that are looking too are not the mesh."""
         while (left_s := self.search.left_s) > 0:
             met = asyncio.Event()
             end = self.search.on_met.add(met.set)

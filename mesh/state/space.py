@@ -206,6 +206,7 @@ class Space(Objects):
 
         ``level`` is "one" (one other member), "quorum" (more than half of the members, including this node) or "all".
         In a space with ``replicas``, only its holders count. A node that has just started first looks for its mesh.
+        One without a disk that was given addresses waits until it has met a member.
 
         Raises ``NotConfirmed`` after ``timeout`` seconds; None means no limit. The writes remain in that case, and are
         still being sent.
