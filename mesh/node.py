@@ -86,6 +86,8 @@ class Node(CoreNode, Work):
       in which the node announces itself and finds the others: a ``Registry``, or a URL with ``dns://``, ``etcd://``,
       ``consul://`` or ``zookeeper://``.
     - ``discovery``: whether to search the LAN for other nodes, or a ``Discovery`` to use instead. A list may have both.
+    - ``alone``: whether this node may act as a mesh of one. False says that the mesh exists: calls that need it,
+      ``ready`` and ``confirm`` among them, wait for a member and raise at their timeout. Use that in scripts.
     - ``data``: a directory for the key and the state. None keeps both in memory.
     - ``config``: limits and intervals.
     - ``env``: the clock, network and disk to use. The simulator passes its own.
@@ -144,6 +146,7 @@ class Node(CoreNode, Work):
         mirror: str | Iterable[str] = (),
         invite: str | None = None,
         extensions: Iterable[type[Extension]] = (),
+        alone: bool = True,
     ) -> None:
         addresses, registries = read_join(bootstrap)
         super().__init__(
@@ -159,6 +162,7 @@ class Node(CoreNode, Work):
             env=env,
             secret_file=secret_file,
             invite=invite,
+            alone=alone,
         )
         ArchiveExtension.of(self).configure(archive, data=self._data, mirror=mirror, calls=archive_calls)
         for extension in extensions:

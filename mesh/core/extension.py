@@ -168,7 +168,7 @@ class Context:
     ``may_write``, ``member``, ``mesh``, ``namespace``, ``on_rights``, ``principal``, ``private``, ``query``,
     ``require``, ``require_clearance``, ``require_open``, ``require_still_inside``, ``rights_changed``, ``root``,
     ``search``, ``sees_less_than_caller``, ``send``, ``spans``, ``table``, ``title``, ``trust``, ``unheard``,
-    ``voters``, ``wait_for_mesh``, ``within``, ``is_partial``.
+    ``voters``, ``wait_for_mesh``, ``within``, ``is_partial``, ``may_be_alone``.
     """
 
     namespace: str | None = None  # the private one that it serves: see ``mesh/work/private/context.py``
@@ -189,6 +189,7 @@ class Context:
         self.guard = runtime.guard  # None without invitations: every member then has every right
         self.began = self.clock()
         self.joins = joins
+        self.may_be_alone = node._may_be_alone
         self.root = self
         self.private: dict[str, Context] = {}  # of the private namespaces that this node is in
         self.entered: set[str] = set()  # those that it has been in since it started

@@ -85,6 +85,7 @@ class CoreNode(SharedState, Messenger, Membership):
         env: Env | None = None,
         secret_file: str | PathLike[str] | None = None,
         invite: str | None = None,
+        alone: bool = True,
     ) -> None:
         secret = given_secret(secret, secret_file)
         for what, given, kinds in (
@@ -95,6 +96,8 @@ class CoreNode(SharedState, Messenger, Membership):
             if not isinstance(given, kinds) and (given is not None or what == "mesh"):
                 wanted = " or ".join(each.__name__ for each in kinds)
                 raise TypeError(f"{what} must be {wanted}, not {type(given).__name__}")
+        if not isinstance(alone, bool):
+            raise TypeError(f"alone must be bool, not {type(alone).__name__}")
         if secret is not None and open:
             raise ValueError("secret=… and open=True cannot be combined")
         self._invite = None if invite is None else Invite.parse(invite, env.suite if env else ED25519)
@@ -125,6 +128,7 @@ class CoreNode(SharedState, Messenger, Membership):
         self._own_discoveries = [_checked(each) for each in ways if not isinstance(each, int | None)]
         self._discover = any(each for each in ways if isinstance(each, int))
         self._joins = bool(self._bootstrap or self._own_discoveries)  # also with a registry
+        self._may_be_alone = alone
         self._advertised: tuple[tuple[str, int], ...] = ()
         self._data = None if data is None else str(Path(data).expanduser())
         self._config = config or DEFAULT
