@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext
@@ -16,7 +17,7 @@ from mesh.integrations.brokers.broker import Record
 from mesh.integrations.brokers.ends import Ends
 from mesh.integrations.brokers.errors import NotNow, Unusable
 from mesh.integrations.brokers.events import RouteNotDurable
-from mesh.integrations.brokers.table import JOINED_S
+from mesh.integrations.brokers.table import JOINED_S, LOOK_S
 from mesh.messaging.content.received import Encoded, Forwarded
 from mesh.messaging.content.spans import Parent
 from mesh.messaging.topics.pattern import Pattern, check_topic
@@ -101,8 +102,9 @@ class TaskTarget(_Function):
 
     async def deliver(self, records: Sequence[Record]) -> Sequence[Publication]:
         (record,), end = records, self._end
-        if (shape := self._shape()) is None and self._context.is_joining(JOINED_S):
-            raise NotNow("this node is still learning which agents the mesh has")
+        # With a retry instead, a later record could stop the route while this one pauses.
+        while (shape := self._shape()) is None and self._context.is_joining(JOINED_S):  # noqa: ASYNC110
+            await asyncio.sleep(LOOK_S)
         (arguments,) = bodies.decode(records, shape)
         if shape is not None:
             shape.check(arguments)

@@ -65,6 +65,26 @@ def subscriber(world: World, machine: Machine, pattern: str) -> list[Any]:
     return got
 
 
+@pytest.mark.parametrize("seed", range(8))
+def test_a_route_that_has_just_joined_delivers_all_before_the_message_that_stops_it(seed):
+    with World(seed=seed) as world:
+        (worker,) = world.spawn(1)
+        handled = shop(world, worker)
+        world.run_for(5)
+        queue = MemoryBroker()
+        for body in ({"n": 1}, {"n": 2}, {"n": 3}, b"{"):
+            queue.put(body)
+
+        world.latency(0.01, least=0.05)
+        (newcomer,) = world.spawn(1, data=None)
+        route = bridge(world, newcomer, queue, "task:order")
+        with pytest.raises(RouteStopped):
+            world.run_in(newcomer, route.wait())
+
+        assert [record.body for record in queue.records] == [b"{"]
+        world.run_until(lambda: sorted(handled) == [1, 2, 3], within=20)
+
+
 @pytest.mark.parametrize("kind", ["task", "call"])
 def test_a_message_that_cannot_be_used_is_a_dead_letter_or_stops_the_route(world: World, kind: str) -> None:
     (one,), queue, dead = world.spawn(1), MemoryBroker(), MemoryBroker("dead")
