@@ -98,6 +98,7 @@ nav:
       - Events and hooks: observing.md
       - Extensions: extensions.md
       - A cluster on a LAN: lan-cluster.md
+      - Joining a mesh: joining.md
       - Invitations: invitations.md
       - Roles and grants: rights.md
       - Private namespaces: private-namespaces.md

@@ -187,6 +187,11 @@ class Dialer:
         """Whether an address is known at which the last attempt has not failed, or none has ended yet."""
         return any(not each.is_failed for candidate in self._candidates for each in candidate.addresses.values())
 
+    def has_silent_address(self) -> bool:
+        """Whether a node may run at a known address, and has not answered yet."""
+        addresses = (address for candidate in self._candidates for address in candidate.addresses.values())
+        return any(not address.is_failed or address.outcome in _SILENT for address in addresses)
+
     def is_connecting(self) -> bool:
         """Whether a member for which ``connect`` holds has no link yet, and an address that has not failed."""
         unlinked = (each for each in self._candidates if each.is_wanted and each.node not in self._links)

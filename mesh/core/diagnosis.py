@@ -106,12 +106,23 @@ def diagnose(
     met = _met(explained, {each["id"]: each["state"] for each in others}, status.get("addresses", ()))
     findings += _dials(met, explained, found_somebody=bool(alive))
     findings += _sources(explained, found_somebody=bool(others), refused=any(key[1] in REFUSALS for key in met))
+    findings += _joining(status.get("join_state", "joined"))
     findings += _adapters(status.get("adapters", ()))
     findings += _noticed(explained)
     findings += [each for row in explained if row["kind"] == "trust" for each in _trust(row)]
     findings += _keepers(explained)
     findings += _etcd(etcd, groups) if etcd else _voters(groups)
     return findings
+
+
+def _joining(state: str) -> list[Finding]:
+    meaning = {
+        "searching": "it has just started, and looks for its mesh",
+        "syncing": "it fetches what the other members have",
+        "alone": "it has no sign of a mesh, and acts as a mesh of one",
+        "unreached": "it knows of a mesh and reaches no member, so what it shows may be incomplete",
+    }.get(state)
+    return [Finding("note", f"the join state of this node is {state}: {meaning}")] if meaning else []
 
 
 def _first_remedy(status: Row, explained: Sequence[Row]) -> str:

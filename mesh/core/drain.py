@@ -79,17 +79,17 @@ class Drain:
         lanes = (Lane.DIRECT, Lane.BROADCAST, Lane.SYNC)  # what was refused there goes out here
         while self._env.mono() < began + self._limit_ns and (
             runtime.stack.tree.routes.is_behind
-            or (topics.is_unheard and (runtime.neighbours or runtime.is_looking()))
+            or (topics.is_unheard and (runtime.neighbours or runtime.joining.is_new()))
             or runtime.delivery.out.retransmission.is_draining(began)  # the news that it has left would overtake them
             or any(link.queued(lane) for link in runtime.dialer.links.values() for lane in lanes)
         ):
             await self._env.sleep(LOOK_S)
-        if topics.is_unheard and len(runtime.stack.swim.table) == 1 and runtime.is_joining():
+        if topics.is_unheard and len(runtime.stack.swim.table) == 1 and runtime.joining.patience_s:
             log.warning(
                 "this node stops without having met a member: no other node gets what it has published. "
                 "Check the addresses that it was given, or call node.wait_for_members(2) first"
             )
-        elif self._is_cut and not runtime.neighbours and not self._has_warned and (lost := self._unheard()):
+        elif not runtime.neighbours and not self._has_warned and (lost := self._unheard()):
             log.warning("this node stops while it reaches no member: %s may be lost", " and ".join(lost))
 
     def _do_others_stay(self) -> bool:
@@ -98,6 +98,11 @@ class Drain:
 
     def _unheard(self) -> list[str]:
         """What ends with this node, of all that it has sent since it last heard a neighbour."""
+        if not self._is_cut:  # the neighbours have ended, and had what was sent before that
+            runtime = self._runtime
+            has_lost_mesh = runtime.joining.met_at is not None and runtime.joining.misses_mesh()
+            is_lost = has_lost_mesh and self._written_at > self._unlinked_at and runtime.spaces.holders.only_here()
+            return ["its last writes (it has no disk)"] if is_lost else []
         found = ["its last messages"] if self._published_at > self._heard_at else []
         if self._written_at > self._heard_at and self._runtime.spaces.holders.only_here():
             found.append("its last writes (it has no disk)")

@@ -22,8 +22,7 @@ from mesh.core.membership import Member, member_of
 from mesh.core.metrics import Metrics
 from mesh.core.node_metrics import declare_metrics, declare_queues
 from mesh.core.runtime import Runtime
-from mesh.core.search import ASK_S, DISCOVERY_S, Search
-from mesh.core.search import JOIN_S as JOIN_S
+from mesh.core.search import ASK_S, Search
 from mesh.core.table import Table
 from mesh.messaging.calls.hooks import OWN
 from mesh.messaging.content.guard import Who
@@ -31,6 +30,7 @@ from mesh.messaging.content.handler import RequestHandler
 from mesh.messaging.content.spans import Spans, outside_spans
 from mesh.protocol.effects import Announce
 from mesh.protocol.facts import Fact
+from mesh.protocol.joining import JOIN_S as JOIN_S
 from mesh.protocol.members import MemberState
 from mesh.protocol.record import Status
 from mesh.state.space import Space
@@ -163,12 +163,12 @@ class Context:
     ``metrics.counter(name, description)`` and ``metrics.gauge(name, description, read)`` declare metrics.
 
     Internal: ``accept_clients``, ``admission``, ``allows``, ``announce``, ``began``, ``can_write``, ``entered``,
-    ``extension``, ``guard``, ``has_audience``, ``has_space``, ``hint``, ``identity``, ``is_joining``, ``is_linked``,
+    ``extension``, ``guard``, ``has_audience``, ``has_space``, ``hint``, ``identity``, ``joining``, ``is_linked``,
     ``is_new``, ``is_private``, ``is_retired``, ``is_revoked``, ``joins``, ``listen``, ``may_keep``, ``may_see``,
     ``may_write``, ``member``, ``mesh``, ``namespace``, ``on_rights``, ``principal``, ``private``, ``query``,
     ``require``, ``require_clearance``, ``require_open``, ``require_still_inside``, ``rights_changed``, ``root``,
     ``search``, ``sees_less_than_caller``, ``send``, ``spans``, ``table``, ``title``, ``trust``, ``unheard``,
-    ``voters``, ``wait_for_mesh``, ``within``, ``is_partial``, ``may_be_alone``.
+    ``voters``, ``wait_for_mesh``, ``within``, ``is_partial``, ``may_be_alone``, ``reach_mesh``.
     """
 
     namespace: str | None = None  # the private one that it serves: see ``mesh/work/private/context.py``
@@ -194,7 +194,8 @@ class Context:
         self.private: dict[str, Context] = {}  # of the private namespaces that this node is in
         self.entered: set[str] = set()  # those that it has been in since it started
         self.on_rights = Callbacks[Callable[[], object]]()  # see ``rights_changed``
-        self.search = Search(runtime, JOIN_S if joins else DISCOVERY_S if discovers or remembers else 0.0)
+        self.joining = runtime.joining
+        self.search = Search(runtime, discovers=discovers or remembers, joins=joins, may_be_alone=self.may_be_alone)
         exits.callback(self.search.close)
         self._peers: dict[NodeId, Peer] | None = None
         self._last_peers: dict[NodeId, Peer] = {}  # only the members that have changed are made anew
@@ -499,14 +500,10 @@ class Context:
         """False from a failed write to this node's disk until a later one succeeds."""
         return self.peers[self.id].status != "full" and self._runtime.spaces.journal.fault is None
 
-    def is_joining(self, settle_s: float) -> bool:
-        """Whether ``wait_for_mesh`` would wait, or this node met the mesh less than ``settle_s`` ago."""
-        return self.search.is_joining(settle_s)
-
     def is_new(self, space: str = "") -> bool:
         """Whether this node has just started, and may be about to learn of members, of partial spaces, or of writes to
         ``space``. This ends ``CATCH_UP_S`` after it has met the mesh at the latest."""
-        return self.search.is_new(self.title(space))
+        return self.joining.is_new(self.title(space))
 
     async def catch_up(self, space: str = "") -> None:
         """Wait while ``is_new``."""
@@ -517,17 +514,26 @@ class Context:
         """Return when this node has met the mesh since it started, or has looked for it long enough: ``DISCOVERY_S``
         by discovery, ``JOIN_S`` at addresses that it was given or is connecting to. While a given address may still
         answer, members that are looking too are not the mesh."""
-        while (left_s := self.search.left_s) > 0:
+        while (left_s := self.joining.patience_s) > 0:
             met = asyncio.Event()
             end = self.search.on_met.add(met.set)
             try:
                 async with asyncio.timeout(left_s):
                     await met.wait()
             except TimeoutError:
-                if self.search.left_s < ASK_S:  # else the search was prolonged
+                if self.joining.patience_s < ASK_S:  # else the search was prolonged
                     return
             finally:
                 end()
+
+    async def reach_mesh(self) -> bool:
+        """``wait_for_mesh``, and with ``alone=False`` up to ``JOIN_S`` for a member. False: the mesh is unreached, so
+        this node cannot say what exists."""
+        deadline = self.clock() + JOIN_S
+        await self.wait_for_mesh()
+        while self.joining.insists() and self.clock() < deadline:  # noqa: ASYNC110 - no one event ends it
+            await asyncio.sleep(POLL_S)
+        return not self.joining.misses_mesh()
 
 
 def _own(name: str, prefix: str) -> str:

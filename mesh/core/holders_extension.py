@@ -3,21 +3,13 @@
 from __future__ import annotations
 
 from mesh.base.callbacks import log
-from mesh.core.extension import Context, Extension
+from mesh.core.extension import Extension
 from mesh.core.runtime import Runtime
-from mesh.core.search import SETTLE_S
 from mesh.transport.base import SECOND
 
 
 class HoldersExtension(Extension):
     """Hands both over at a stop, while the other extensions hand over what they hold."""
-
-    def open(self, context: Context) -> None:
-        super().open(context)
-        self._runtime.is_joining = lambda: context.is_joining(SETTLE_S)
-        self._runtime.is_looking, self._runtime.is_dialing = context.search.is_looking, context.search.is_dialing
-        if context.joins and not context.peers[context.id].has_disk:
-            self._runtime.is_stranded = lambda: not context.search.has_met
 
     @property
     def _runtime(self) -> Runtime:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import builtins
 import contextlib
 from abc import abstractmethod
@@ -28,11 +29,14 @@ from mesh.messaging.durable.message import DeadLetter, PendingLetter
 from mesh.messaging.topics.group import Group, topic_of
 from mesh.messaging.topics.publisher import ON_FULL, OnFull
 from mesh.messaging.topics.subscription import Subscription
+from mesh.protocol.joining import JOIN_S
 from mesh.protocol.reasons import DropCounts, DropReason
 from mesh.state.space import Space
+from mesh.transport.base import SECOND
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import MESSAGE, request_need
 
+LOOK_S = 0.01  # while a new node waits to hear of a member
 ACK_S = 10.0  # how long a message may take to be acknowledged, as a question to be answered
 
 MessageHandlerT = TypeVar("MessageHandlerT", bound=MessageHandler)
@@ -167,7 +171,10 @@ class Messenger:
                 "durable messages are delivered in order, "
                 f"so priority={priority!r} cannot be combined with durable=True"
             )
-        peer = self._resolve(runtime, to, may_be_unknown=durable)
+        try:
+            peer = self._resolve(runtime, to, may_be_unknown=durable)
+        except UnknownMember:
+            peer = await self._resolve_once_joined(runtime, to, JOIN_S)
         if durable and ack:
             raise ValueError(
                 "ack=True cannot be combined with durable=True: a durable message is acknowledged after this call"
@@ -268,7 +275,16 @@ class Messenger:
         check_name(name)
         if runtime.guard is not None:
             runtime.guard.require(request_need(name))
-        peer, context = self._resolve(runtime, to), runtime.delivery.causes.of(cause, key)
+        try:
+            peer = self._resolve(runtime, to)
+        except UnknownMember:
+            if name.startswith("mesh/"):  # extensions go on with other members instead
+                raise
+            began_ns = runtime.env.mono()
+            peer = await self._resolve_once_joined(runtime, to, timeout)
+            if timeout is not None:
+                timeout = max(LOOK_S, timeout - (runtime.env.mono() - began_ns) / SECOND)
+        context = runtime.delivery.causes.of(cause, key)
         with self._registry.hooks.calling("request", name, peer, context, cause) as about:
             if isinstance(body, AsyncIterable):
                 with runtime.delivery.feeds.offer(peer, body) as items:
@@ -348,8 +364,19 @@ class Messenger:
         known yet, but not for a name."""
         peer = to if isinstance(to, NodeId) else self._named(runtime, to)
         if not may_be_unknown and not runtime.knows(peer):
-            raise UnknownMember(str(peer))
+            raise runtime.joining.explained(UnknownMember(str(peer)))
         return peer
+
+    async def _resolve_once_joined(self, runtime: Runtime, to: NodeId | str, timeout_s: float | None) -> NodeId:
+        """``_resolve``, for a member of which a new node may not have heard yet."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                while runtime.joining.is_new() or runtime.joining.insists():
+                    await asyncio.sleep(LOOK_S)
+                    self._running("the search for a member")
+                    with contextlib.suppress(UnknownMember):
+                        return self._resolve(runtime, to)
+        return self._resolve(runtime, to)
 
     def _named(self, runtime: Runtime, to: str) -> NodeId:
         if not isinstance(to, str):
@@ -358,7 +385,7 @@ class Messenger:
         if not found:
             with contextlib.suppress(ValueError):
                 return NodeId.parse(to)
-            raise UnknownMember(to)
+            raise runtime.joining.explained(UnknownMember(to))
         if len(found) > 1:  # of those that do not come back any will do: it is refused by its reason
             found = [each for each in found if not runtime.spaces.why_gone(each)] or found[:1]
         if len(found) > 1 and not any(map(runtime.stack.is_present, found)):  # earlier runs of a node without a disk

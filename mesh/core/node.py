@@ -30,9 +30,9 @@ from mesh.core.listening import listen
 from mesh.core.membership import Membership
 from mesh.core.messenger import Messenger
 from mesh.core.runtime import Runtime
-from mesh.core.search import DISCOVERY_S
 from mesh.messaging.content.received import Message, at_work, handling
 from mesh.messaging.content.spans import Spans, outside_spans
+from mesh.protocol.joining import DISCOVERY_S, JoinState
 from mesh.state.disk.memory import open_storage
 from mesh.state.replica.secret_change import META, belong, name_of
 from mesh.transport.address import (
@@ -262,7 +262,7 @@ class CoreNode(SharedState, Messenger, Membership):
         self._runtime = runtime
         self._context = Context(
             self, runtime, self._config, exits,
-            discovers=self._discover, joins=self._joins, remembers=bool(known),
+            discovers=self._discover, joins=self._joins or not self._may_be_alone, remembers=bool(known),
         )  # fmt: skip
         self._context.metrics.queue(
             "events",
@@ -479,7 +479,19 @@ class CoreNode(SharedState, Messenger, Membership):
 
     @property
     def _expects_members(self) -> bool:
-        return self._joins or self._secret is not None or self._is_invited
+        return self._joins or self._secret is not None or self._is_invited or not self._may_be_alone
+
+    @property
+    def join_state(self) -> JoinState:
+        """How this node stands to its mesh. Local reads and writes work in every state.
+
+        - ``searching``: it has just started, and discovery or a first connection is under way, for at most 10 s.
+        - ``syncing``: it has met a member, and fetches what that had then.
+        - ``joined``: it has that, and another member is present.
+        - ``alone``: there is no sign of a mesh, so it is a mesh of one.
+        - ``unreached``: there is such a sign, and no other member is present.
+        """
+        return self._running("node.join_state").joining.state
 
     @property
     def is_loopback_only(self) -> bool:

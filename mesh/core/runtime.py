@@ -52,6 +52,7 @@ from mesh.messaging.topics.topic import Topics
 from mesh.protocol import effects as do
 from mesh.protocol.antientropy import SWEEP
 from mesh.protocol.facts import Dropped, EventLoopBlocked, Fact, MemberDown, PeerMisbehaved, PeerRefused
+from mesh.protocol.joining import Joining
 from mesh.protocol.members import MEMBERS_FEW
 from mesh.protocol.reasons import DropReason
 from mesh.protocol.stack import Stack
@@ -95,7 +96,6 @@ class Runtime:
         "_handlers",
         "_heard",
         "_heard_ns",
-        "_is_informed",
         "_is_limited",
         "_members_version",
         "_queue",
@@ -115,10 +115,7 @@ class Runtime:
         "event_counts",
         "groups", "guard",
         "identity",
-        "is_dialing",
-        "is_joining",
-        "is_looking",
-        "is_stranded",
+        "joining",
         "mesh",
         "on_members",
         "refusing",
@@ -205,25 +202,17 @@ class Runtime:
             env, self.delivery.out, self.dialer.links, deliver=self._on_tunnelled, on_space=self._on_tunnel_space
         )
         self.delivery.out.link_soon.holders.append(self.spaces.holders.partners)
-        self.is_joining: Callable[[], bool] = lambda: True  # the node still looks for its mesh
-        self.is_looking: Callable[[], bool] = lambda: True  # and may be about to meet it
-        self.is_dialing: Callable[[], bool] = self.dialer.is_trying  # at an address that has not failed
-        self.is_stranded: Callable[[], bool] = lambda: (
-            False
-        )  # it has no disk, was given addresses, and has met no member
-        self._is_informed = False
+        self.joining = Joining()
         self._is_limited = self.stack.logs.is_withheld = self.spaces.holders.audience.is_limited
         services.network = Network(
             table=self.stack.swim.table, post=self.tunnel.post, push=self.tunnel.push, arriving=self._arriving,
-            withhold=self.stack.withhold, lacks=self._lacks, is_informed=self._has_directory,
-            is_looking=lambda: self.is_looking(), is_dialing=lambda: self.is_dialing(),
-            is_stranded=lambda: self.is_stranded(),
+            withhold=self.stack.withhold, lacks=self._lacks, joining=self.joining,
         )  # fmt: skip
         self.groups = Groups(env, identity.id, self.spaces, is_present=self.stack.is_present)
         self.spaces.on_recount = self._recounted
         reach = Reach(
             table=self.stack.swim.table, directory=self.spaces.holders.directory, tunnel=self.tunnel,
-            links=self.dialer.links, is_informed=self._has_directory, may_return=self.spaces.counts,
+            links=self.dialer.links, is_informed=self.joining.is_informed, may_return=self.spaces.counts,
         )  # fmt: skip
         self.topics = Topics(
             env, identity, mesh, config.messaging, config.state, feed=self.feed, tell=self.tell,
@@ -630,14 +619,11 @@ class Runtime:
     def _lacks(self, stream: str) -> bool:
         return any(slot.stream == stream for slot in self.stack.logs.lacking)
 
-    def _has_directory(self) -> bool:
-        """Whether this node has caught up with the directory since its start, or has found no member to ask."""
-        if self._is_informed or self.is_joining():
-            return self._is_informed
+    def has_compared(self) -> bool:
+        """Whether the neighbours have listed their logs, and this node has fetched the directory."""
         # The neighbour that answers first may be new itself.
         awaits_others = self.env.mono() < self._compare_until and (self._uncompared or self.dialer.is_connecting())
-        self._is_informed = self.compared.is_set() and not awaits_others and not self._lacks(DIRECTORY)
-        return self._is_informed or not (self.stack.swim.table.others or self.neighbours)
+        return self.compared.is_set() and not awaits_others and not self._lacks(DIRECTORY)
 
     # -- frames out ------------------------------------------------------------------------------------------------
 

@@ -1,4 +1,4 @@
-"""Decides when a node that has just started has found its mesh.
+"""Shows ``Joining`` what the node sees, and tells it when the node has met its mesh.
 
 Mostly that is when it meets its first member. But nodes that start together may meet each other first. So while an
 address that one of them was given may still answer, they ask their neighbours, until one says that it is established.
@@ -12,18 +12,15 @@ from mesh.base.callbacks import Callbacks
 from mesh.base.messages import Note
 from mesh.core.runtime import Runtime
 from mesh.core.timers import STALL_NS
+from mesh.protocol.effects import Slot
+from mesh.protocol.joining import CATCH_UP_S, DISCOVERY_S, JOIN_S, SETTLE_S, TICK_S
 from mesh.protocol.members import Member
 from mesh.transport.base import SECOND, Timer
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import request_need
 
-DISCOVERY_S = 1.0  # a new node waits this long for discovery to find a member; it takes 12 ms on a LAN
-JOIN_S = 10.0  # and this long for an address that it was given, or a first connection that is under way
-SETTLE_S = 0.25  # after the first member was met: by then it has listed the others, and its logs (guess)
-SETTLE_RTTS = 3  # and on a slow link: both sides list their logs, and ask for what they lack
-CATCH_UP_S = 15.0  # at most, from then until it has the shared state that it needs (guess)
 ASK_S = 0.1  # between questions to the neighbours
-TICK_NS = SECOND // 4  # so often a new node looks whether its event loop runs
+TICK_NS = int(TICK_S * SECOND)  # so often a new node looks whether its event loop runs
 SILENT_S = 1.0  # a neighbour that has not asked for this long no longer waits for an address
 
 NOTE = "mesh/search"
@@ -31,21 +28,22 @@ WAITS, ASKS, ESTABLISHED = b"waits", b"asks", b"established"  # the first also a
 
 
 class Search:
-    """``patience_s``: how long this node looks if it meets no member. Times are monotonic seconds, without those in
-    which the event loop was blocked: it could meet no member then."""
+    """``discovers``: the node searches the LAN, or has addresses on its disk. ``joins``: it was given addresses of
+    other nodes, a way to find them, or the word that they exist."""
 
-    def __init__(self, runtime: Runtime, patience_s: float) -> None:
-        self._runtime, self._table = runtime, runtime.stack.swim.table
+    def __init__(self, runtime: Runtime, *, discovers: bool, joins: bool, may_be_alone: bool) -> None:
+        self._runtime = runtime
+        self._table = runtime.stack.swim.table
+        self._joining = runtime.joining
+        self._joins = joins
         self._ticker: Timer | None = None  # while it is new
         self._ticked_ns = self._blocked_ns = 0
-        self._began = self._clock()
-        self._alone_at = self._began + patience_s
-        self._met_at: float | None = None
-        self._has_given_up = False  # a connection that begins after that is not waited for
         self._is_established = False  # it has met a member that is
         self._waiting: dict[NodeId, float] = {}  # neighbours that wait for an address, and when they said so
         self._timer: Timer | None = None  # while it asks
         self.on_met = Callbacks[Callable[[], object]]()
+        patience_s = JOIN_S if joins else DISCOVERY_S if discovers else 0.0
+        self._joining.begin(self, patience_s, may_be_alone=may_be_alone)
         runtime.delivery.listeners[NOTE] = self._on_note
         self._end = runtime.on_members.add(self._on_members)
         self._on_members()
@@ -58,7 +56,10 @@ class Search:
             timer.cancel()
         self._ticker = None
 
-    def _clock(self) -> float:
+    # -- the surroundings --------------------------------------------------------------------------------------------
+
+    def clock(self) -> float:
+        """Without the time in which the event loop of a new node was blocked: it could meet no member then."""
         now = self._runtime.env.mono()
         if self._ticker is not None and now - self._ticked_ns >= TICK_NS + STALL_NS:
             self._blocked_ns += now - self._ticked_ns - TICK_NS  # the search also ends if one stall follows another
@@ -66,67 +67,62 @@ class Search:
         return (now - self._blocked_ns) / SECOND
 
     def _tick(self) -> None:
-        env, is_new = self._runtime.env, self.is_joining(CATCH_UP_S)
+        env = self._runtime.env
+        is_new = self._joining.patience_s or self._joining.has_met_within(CATCH_UP_S)
         self._ticked_ns = env.mono()
         self._ticker = env.call_at(self._ticked_ns + TICK_NS, self._tick) if is_new else None
 
-    def _deadline(self) -> float:
-        """When it takes itself to be alone. That is put off while a connection is under way, as on a slow link."""
-        now = self._clock()
-        if not self._has_given_up and not self.has_met and now >= self._alone_at - TICK_NS / SECOND:
-            if self.is_dialing():
-                self._alone_at = min(now + 2 * TICK_NS / SECOND, self._began + JOIN_S)
-            self._has_given_up = now >= self._alone_at
-        return self._alone_at
+    def knows_member(self) -> bool:
+        return len(self._table) > 1
 
-    @property
-    def has_met(self) -> bool:
-        """Whether it has met any member since it started."""
-        return self._met_at is not None or len(self._table) > 1
+    def reaches_member(self) -> bool:
+        return bool(self._table.others)
 
-    @property
-    def left_s(self) -> float:
-        """For how long it still looks, unless a connection is under way by then."""
-        return max(0.0, self._deadline() - self._clock()) if self._met_at is None else 0.0
-
-    def is_joining(self, settle_s: float) -> bool:
-        """See ``Context.is_joining``."""
-        return self._clock() < (self._deadline() if self._met_at is None else self._met_at + settle_s)
-
-    def is_looking(self) -> bool:
-        """Like ``is_joining``, for calls that a first node should not wait for: it ends after ``DISCOVERY_S`` once all
-        addresses have failed, and does not begin again when a member comes later."""
-        if self._met_at is not None:
-            return self._met_at < self._alone_at and self.is_joining(SETTLE_S)
-        return self.is_joining(SETTLE_S) and (self._clock() < self._began + DISCOVERY_S or self.is_dialing())
-
-    def is_new(self, stream: str) -> bool:
-        """See ``Context.is_new``."""
-        if not self._table.others:
-            return self.is_looking()
-        if not self.is_joining(CATCH_UP_S):
-            return False
+    def has_sign_of_mesh(self) -> bool:
+        """A node with a disk has all that members handed over as they left, and the first one starts alone."""
         runtime = self._runtime
-        rtt_s = max(map(runtime.stack.swim.rtt_ns, runtime.neighbours), default=0) / SECOND
-        return self.is_joining(SETTLE_S + SETTLE_RTTS * rtt_s) or not runtime.spaces.holders.has_caught_up(stream)
+        spaces = runtime.spaces
+        me = runtime.identity.id
+        disks = {member.record.node for member in self._table if member.record.durable}
+        if me in disks:
+            return bool(spaces.unheard()) or any(map(spaces.counts, disks - {me}))
+        has_discovered = self._joining.met_at is None and runtime.dialer.has_silent_address()
+        return self._joins or has_discovered or not all(map(spaces.is_retired, disks))
 
     def is_dialing(self) -> bool:
-        """Whether it has not met the mesh, and knows an address that has not failed."""
         dialer = self._runtime.dialer
-        if len(self._table) == 1:
-            return dialer.is_trying()
-        return self._met_at is None and dialer.awaits(self._table.__contains__, after_timeout=False)
+        if self.knows_member():
+            return dialer.awaits(self._table.__contains__, after_timeout=False)
+        return dialer.is_trying()
+
+    def is_linked(self) -> bool:
+        return bool(self._runtime.neighbours)
+
+    def rtt_s(self) -> float:
+        return max(map(self._runtime.stack.swim.rtt_ns, self._runtime.neighbours), default=0) / SECOND
+
+    def has_compared(self) -> bool:
+        return self._runtime.has_compared()
+
+    def announced(self) -> dict[Slot, int]:
+        return {slot: max(claims.values()) for slot, claims in self._runtime.stack.logs.lacking.items()}
+
+    def lacks(self, slot: Slot, seq: int) -> bool:
+        logs = self._runtime.stack.logs
+        return slot in logs.lacking and logs.head(slot).seq < seq
+
+    # -- meeting the mesh --------------------------------------------------------------------------------------------
 
     def _on_members(self) -> None:
-        if self._met_at is None and len(self._table) > 1 and self._timer is None:
+        if self._joining.met_at is None and len(self._table) > 1 and self._timer is None:
             self._look()
 
     def _look(self) -> None:
-        was_asking, runtime, now = self._timer is not None, self._runtime, self._clock()
+        was_asking, runtime, now = self._timer is not None, self._runtime, self.clock()
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
-        is_open = now < self._alone_at and not self._is_established and all(map(self._takes_part, self._table))
+        is_open = self._joining.is_in_time(now) and not self._is_established and all(map(self._takes_part, self._table))
         waits = is_open and runtime.dialer.awaits(self._table.__contains__, after_timeout=True)
         goes_on = waits or (is_open and any(now < at + SILENT_S for at in self._waiting.values()))
         if goes_on or was_asking:
@@ -134,10 +130,10 @@ class Search:
                 if (member := self._table.get(peer)) is not None and self._takes_part(member):
                     self._send(peer, WAITS if waits else ASKS)
         if goes_on:
-            self._met_at = None
+            self._joining.met_at = None
             self._timer = runtime.env.call_at(runtime.env.mono() + int(ASK_S * SECOND), self._look)
         else:
-            self._met_at = now
+            self._joining.met_at = now
             self._waiting.clear()
             self.on_met()
 
@@ -147,7 +143,10 @@ class Search:
         return guard is None or guard.allows(record.node, request_need(NOTE))
 
     def _on_note(self, peer: NodeId, body: bytes) -> None:
-        is_settled = not self.is_joining(SETTLE_S) if self._met_at is None else not self.is_looking()
+        joining = self._joining
+        met_at = joining.met_at
+        has_just_met = met_at is not None and joining.is_in_time(met_at) and joining.has_met_within(SETTLE_S)
+        is_settled = not (joining.patience_s or has_just_met)
         if body == ESTABLISHED:
             self._is_established = True
             if self._timer is not None:
@@ -155,8 +154,8 @@ class Search:
         elif self._is_established or is_settled:
             self._send(peer, ESTABLISHED)
         elif body == WAITS:
-            self._waiting[peer] = self._clock()
-            self._alone_at = self._began + JOIN_S
+            self._waiting[peer] = self.clock()
+            joining.prolong()
             if self._timer is None and len(self._table) > 1:
                 self._look()
         else:

@@ -10,6 +10,7 @@ from mesh.base.errors import Closed, MeshError, NotConfirmed, NotHandedOver, Spa
 from mesh.base.messages import REPLICAS_MAX
 from mesh.protocol.effects import TRANSIENT
 from mesh.protocol.generations import read_stream
+from mesh.protocol.joining import UNREACHED
 from mesh.state.base.services import Services
 from mesh.state.holders.directory import SPACE as DIRECTORY
 from mesh.state.holders.directory import may_be_partial
@@ -47,6 +48,7 @@ class OpenSpaces:
         self._holders, self._audience, self._holdings = holders, holders.audience, holders.holdings
         self._decisions, self._quorum, self._confirmations = decisions, quorum, confirmations
         self._spaces: dict[str, Space] = {}
+        self._has_logged_offline = False
         self._closing: set[str] = set()  # names whose ``close`` waits to learn whether they are partial
         self._asked: dict[str, int] = {}  # the ``replicas`` with which the program has opened a name
         self._awaited: list[Space] = []  # their ``ready`` waits for the first news of the mesh
@@ -136,15 +138,18 @@ class OpenSpaces:
         def knows_drops() -> bool:
             self._decisions.look()
             space._replica.writer.check_open()
-            return network.is_informed() and not network.lacks(DECISIONS)
+            return network.joining.is_informed() and not network.lacks(DECISIONS)
 
-        if not network.is_informed() and not space._replica.doc.clock:
+        if not network.joining.is_informed() and not space._replica.doc.clock:
             self._awaited.append(space)
             try:
                 await self._holders.until(lambda: bool(space._replica.doc.clock) or knows_drops(), deadline)
             finally:
                 self._awaited.remove(space)
         await self._holders.ready(space._replica, deadline)
+        if network.joining.state == "unreached" and not self._has_logged_offline:
+            self._has_logged_offline = True
+            logger.warning("space %r has only what this node knows, since %s", space.name, UNREACHED)
 
     async def release(self, space: Space, replica: Replica, timeout_s: float | None) -> None:
         if replica.writer.is_closed:
@@ -177,7 +182,7 @@ class OpenSpaces:
         is_known = await self._holders.until(is_done, deadline_ns)
         if has_written:
             writer.check_open()
-            if not is_known and (network.table.others or network.is_dialing()):
+            if not is_known and (network.table.others or network.joining.is_dialing()):
                 raise NotHandedOver(name, [], has_disk=replica not in self._holders.only_here())
         return name in self._closing and not writer.is_closed
 
@@ -187,26 +192,39 @@ class OpenSpaces:
         logs = [log for log in replica.logs.values() if log.slot.origin.node == own and log.saved.seq]
         if level not in LEVELS:
             raise ValueError(f"the level of confirm() must be one of {', '.join(map(repr, LEVELS))}, not {level!r}")
-        deadline, network = self._deadline(timeout_s), self._services.network
-        if logs and level != "one" and network.is_stranded() and may_be_partial(replica.name):
-            # It would count itself as the whole mesh, and the writes would end with it.
-            def has_joined() -> bool:
-                return replica.writer.is_closed or (not network.is_stranded() and network.is_informed())
+        deadline = self._deadline(timeout_s)
+        network = self._services.network
+        joining = network.joining
 
-            await self._holders.until(has_joined, deadline)
+        def is_in_doubt() -> bool:
+            """Whether the members that it knows may not be the mesh."""
             replica.writer.check_open()
-            if network.is_stranded():
-                raise NotConfirmed(replica.title, level, 2, [own], [], network.table.name_of)
-        is_early = bool(logs) and level != "one" and network.is_looking()
-        for log in logs:  # mostly one; more after a restored backup or a disk that refused
-            await self._confirmations.confirm(log, level, deadline)
-        if is_early:  # those were the members known so far
-            await self._holders.until(lambda: replica.writer.is_closed or not network.is_looking(), deadline)
-            replica.writer.check_open()
-            if network.is_looking() and network.is_dialing():
-                raise NotConfirmed(replica.title, level, 2, [own], [], network.table.name_of)
-            for log in logs:
+            return joining.is_new() or self._is_stranded(replica)
+
+        async def ask_members() -> None:
+            for log in logs:  # mostly one; more after a restored backup or a disk that refused
                 await self._confirmations.confirm(log, level, deadline)
+
+        was_new = joining.is_new()
+        try:
+            await ask_members()
+            while logs and level != "one" and (was_new or self._is_stranded(replica)):
+                was_new = False
+                is_sure = await self._holders.until(lambda: not is_in_doubt(), deadline)
+                if not is_sure and (joining.is_dialing() or self._is_stranded(replica)):
+                    raise NotConfirmed(replica.title, level, 2, [own], [], network.table.name_of)
+                await ask_members()
+        except NotConfirmed as error:
+            raise joining.explained(error) from None
+
+    def _is_stranded(self, replica: Replica) -> bool:
+        """Whether this node would count itself as the whole mesh, although that is forbidden or it has no disk."""
+        network = self._services.network
+        if network.table.others or not may_be_partial(replica.name):
+            return False
+        me = network.table.get(self._services.identity.id)
+        has_disk = me is None or me.record.durable
+        return network.joining.insists() or (not has_disk and network.joining.misses_mesh())
 
     # -- dropping ------------------------------------------------------------------------------------------------------
 
@@ -235,14 +253,14 @@ class OpenSpaces:
             if self._services.journal.is_closed:
                 raise Closed("node.drop_space()")
             if not network.table.others:
-                return not network.is_looking()
+                return not (network.joining.is_new() or network.joining.insists())
             self._decisions.look()
             stream = self._decisions.generations.stream_of(name)
             is_coming = stream not in self._replicas and network.lacks(stream)
-            return network.is_informed() and not network.lacks(DECISIONS) and not is_coming
+            return network.joining.is_informed() and not network.lacks(DECISIONS) and not is_coming
 
         if not await self._holders.until(is_known, self._deadline(BORROW_S)):
-            raise SpaceNotReady(name, [])
+            raise network.joining.explained(SpaceNotReady(name, []))
 
     @contextlib.contextmanager
     def dropping(self, name: str) -> Iterator[bool]:
@@ -269,5 +287,5 @@ class OpenSpaces:
     def _is_outdated(self, space: Space) -> bool:
         """Whether it was opened before this node met the mesh, which had dropped it."""
         replica, network = space._replica, self._services.network
-        is_early = space in self._awaited or (bool(network.table.others) and not network.is_informed())
+        is_early = space in self._awaited or (bool(network.table.others) and not network.joining.is_informed())
         return is_early and may_be_partial(replica.name) and self._decisions.generations.is_over(replica.name)

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from mesh import Agent, Node, NotConfirmed
-from mesh.core.search import DISCOVERY_S, JOIN_S
+from mesh.protocol.joining import DISCOVERY_S, JOIN_S
 from mesh.work.quotas.quota import Quota
 from sim import World
 from sim.node import SimNode

@@ -17,6 +17,7 @@ from mesh.consensus.group.disk import LOST
 from mesh.consensus.group.machine import GENERATION_BITS, GENERATION_STEP
 from mesh.consensus.group.wire import Charter, Report, Roster, node_of
 from mesh.core.extension import Context
+from mesh.protocol.joining import CHECK_MESH, UNREACHED
 
 T = TypeVar("T")
 NO_ROSTER = Roster(0, (), (), {})
@@ -116,6 +117,8 @@ class Directory:
 
     def obstacle(self) -> tuple[str, str]:
         """Why there is no single ``group``, and the remedy."""
+        if not self.groups and self._context.joining.misses_mesh():
+            return UNREACHED, CHECK_MESH
         if not self.groups:
             return "this mesh has none yet", (
                 "Found them once with `gossamer voters found NAME NAME NAME`. "

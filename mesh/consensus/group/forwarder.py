@@ -11,6 +11,7 @@ from msgspec import Struct
 
 from mesh.base.errors import AccessDenied, Closed
 from mesh.consensus.base.errors import ConsensusFull, NoQuorum, no_quorum
+from mesh.consensus.base.names import SPACE
 from mesh.consensus.group.directory import Directory
 from mesh.consensus.group.machine import VALUE_BYTES_MAX
 from mesh.consensus.group.wire import Batch, Note, Opened, Probe, Refused, Report, Results, batches, node_of
@@ -172,7 +173,9 @@ class Forwarder:
 
     def has_no_hope(self, waited_s: float) -> bool:
         """Whether it is useless to wait for a single group."""
-        return bool(self._directory.groups) or (waited_s >= FOUNDING_S and not self._context.is_joining(FOUNDING_S))
+        joining = self._context.joining
+        is_early = waited_s < FOUNDING_S or joining.may_appear(SPACE) or joining.insists()
+        return bool(self._directory.groups) or not is_early
 
     # -- answers
 

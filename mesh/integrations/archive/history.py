@@ -20,6 +20,7 @@ from mesh.integrations.archive.interface import TIME_MS_MAX, ArchiveQuery, Archi
 from mesh.integrations.archive.items import encode
 from mesh.integrations.archive.visibility import Find, hidden_from, visible
 from mesh.integrations.archive.wire import FIND, KNOWN, messages
+from mesh.protocol.joining import UNKNOWN_MEMBERS
 from mesh.storage.records.extension import RecordsExtension
 from mesh.transport.identity import NodeId
 
@@ -132,12 +133,14 @@ class Search:
 
     async def run(self, query: ArchiveQuery) -> ArchiveList:
         context = self._context
-        await context.wait_for_mesh()
+        misses_mesh = not await context.reach_mesh()
         self._members = [id for id, each in context.peers.items() if each.is_present]
         found = await read_pages(query, self._find, self._shown)
         members = RecordsExtension.of(context.node).records.members
         away = (members.name(each) for each in members.away() if NodeId(each) not in self._members)
         found.silent, found.archives = tuple(self._silent | dict.fromkeys(away)), len(self._members)
+        if misses_mesh and not found.silent:
+            found.silent = (UNKNOWN_MEMBERS,)
         return found
 
     async def _find(self, query: ArchiveQuery) -> list[ArchiveRow]:

@@ -12,7 +12,6 @@ from mesh.base.errors import MeshError
 from mesh.core.extension import Context, Peer
 from mesh.transport.identity import NodeId
 
-JOINED_S = 2.0  # the shared spaces arrive within this time after the first member, as the list of agents does
 SPREAD_S = 0.5  # a write has reached the other members by then; a guess, far above the time on a LAN
 LOOK_S = 0.05  # between two looks at the table during these times
 CHECK_S = 1.0  # between two repairs of the table
@@ -62,7 +61,7 @@ class RouteTable:
         """Take a rank behind the nodes that run the route. Return when this node is known to be the first, or as soon
         as another one is: that one forwards what arrives meanwhile, so this one must not keep it."""
         context, began_ms = self._context, self._context.now_ms()
-        while context.is_joining(JOINED_S) and not self._ranks(route):  # noqa: ASYNC110 - for seconds, once
+        while self._is_early() and not self._ranks(route):  # noqa: ASYNC110 - for seconds, once
             await asyncio.sleep(LOOK_S)
         self.update(route, rank=max([began_ms, *(rank + 1 for rank, _ in self._ranks(route))]))
         until = context.clock() + SPREAD_S
@@ -77,6 +76,9 @@ class RouteTable:
         """The rows of the other nodes that have the route."""
         return [row for peer, name, row in self.rows() if name == route and peer.id != self._context.id]
 
+    def _is_early(self) -> bool:
+        return self._context.joining.may_appear(self._context.title(self._space))
+
     def _ranks(self, route: str) -> list[tuple[int, NodeId]]:
         return [(row.rank, peer.id) for peer, name, row in self.rows() if name == route and row.rank]
 
@@ -84,7 +86,7 @@ class RouteTable:
         """Remove the rows of members that are down. One that was only cut off writes its own again, as here."""
         while True:
             self._write()
-            if self._own and not self._context.is_joining(JOINED_S):
+            if self._own and not self._is_early():
                 with suppress(MeshError):  # writing to disk failed: retry in the next round
                     for key in self._keys():
                         if (peer := self._peer(key)) is None or peer.has_ended:

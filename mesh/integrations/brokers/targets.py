@@ -17,13 +17,13 @@ from mesh.integrations.brokers.broker import Record
 from mesh.integrations.brokers.ends import Ends
 from mesh.integrations.brokers.errors import NotNow, Unusable
 from mesh.integrations.brokers.events import RouteNotDurable
-from mesh.integrations.brokers.table import JOINED_S, LOOK_S
+from mesh.integrations.brokers.table import LOOK_S
 from mesh.messaging.content.received import Encoded, Forwarded
 from mesh.messaging.content.spans import Parent
 from mesh.messaging.topics.pattern import Pattern, check_topic
 from mesh.storage.records.extension import RecordsExtension
 from mesh.transport.codec import encode_value
-from mesh.work.agents.extension import AgentsExtension
+from mesh.work.agents.extension import SPACE, AgentsExtension
 from mesh.work.agents.records import Capability
 from mesh.work.tasks.extension import TasksExtension
 from mesh.work.tasks.journal.errors import KeyTaken
@@ -103,7 +103,7 @@ class TaskTarget(_Function):
     async def deliver(self, records: Sequence[Record]) -> Sequence[Publication]:
         (record,), end = records, self._end
         # With a retry instead, a later record could stop the route while this one pauses.
-        while (shape := self._shape()) is None and self._context.is_joining(JOINED_S):  # noqa: ASYNC110
+        while (shape := self._shape()) is None and self._context.joining.may_appear(SPACE):  # noqa: ASYNC110
             await asyncio.sleep(LOOK_S)
         (arguments,) = bodies.decode(records, shape)
         if shape is not None:

@@ -18,6 +18,7 @@ from mesh.core.diagnosis import diagnose
 from mesh.core.node import CoreNode
 from mesh.observe.web.excerpts import excerpt
 from mesh.observe.web.extension import WebExtension
+from mesh.protocol.joining import UNREACHED
 from mesh.state.space import Space
 from mesh.work.tasks.control import task_fields
 from mesh.work.tasks.extension import TasksExtension
@@ -58,7 +59,9 @@ class Readiness(ControlQuery, frozen=True, tag="readiness"):
             return "the node is stopping"
         if not context.can_write:
             return "the node cannot write to its disk"
-        return "the node is looking for other members" if context.is_joining(0.0) else ""
+        if context.joining.patience_s:
+            return "the node is looking for other members"
+        return UNREACHED if context.joining.insists() else ""
 
 
 class Questions(ControlQuery, frozen=True, tag="questions"):

@@ -9,6 +9,7 @@ from mesh.base.messages import LinkMessage
 from mesh.base.state_config import StateConfig
 from mesh.protocol.effects import Event, Slot
 from mesh.protocol.facts import Dropped, Fact
+from mesh.protocol.joining import Joining
 from mesh.protocol.members import MemberTable
 from mesh.protocol.reasons import DropReason
 from mesh.state.base.early_frames import Allowance
@@ -32,10 +33,7 @@ class Network:
     arriving: Callable[[], list[NodeId]]  # members whose frames or snapshot are being taken in
     withhold: Callable[[str], None]  # the overlay forgets this stream
     lacks: Callable[[str], bool]  # whether a neighbour has more of this ordinary space
-    is_informed: Callable[[], bool]  # this node has learned the members and the directory, or has found no member
-    is_looking: Callable[[], bool]  # it has just started, and may be about to learn of members
-    is_dialing: Callable[[], bool]  # it has not met the mesh, and knows an address that has not failed
-    is_stranded: Callable[[], bool]  # it has no disk, was given addresses, and has met no member
+    joining: Joining
 
 
 @dataclass(slots=True, kw_only=True)

@@ -279,25 +279,23 @@ class Holders:
 
         def is_ready() -> bool:
             replica.writer.check_open()
+            if network.joining.insists():
+                return False
             if (holding := self.holdings.get(replica.name)) is not None:
                 return holding.is_ready
-            return self.has_caught_up(replica.name)
+            return network.joining.is_informed() and not network.lacks(replica.name)
 
         if not await self.until(is_ready, deadline_ns):
             holding = self.holdings.get(replica.name)
-            raise SpaceNotReady(replica.title, [] if holding is None else holding.awaited(), network.table.name_of)
-
-    def has_caught_up(self, stream: str) -> bool:
-        """Whether this node has the directory, and what its neighbours have listed of the ordinary ``stream``."""
-        network = self._services.network
-        return network.is_informed() and not network.lacks(stream)
+            missing = [] if holding is None else holding.awaited()
+            raise network.joining.explained(SpaceNotReady(replica.title, missing, network.table.name_of))
 
     def may_turn_partial(self, stream: str) -> bool:
         """Whether this node takes ``stream`` for an ordinary space, and is about to learn if that is true."""
         network = self._services.network
         if stream in self.holdings or not may_be_partial(stream):
             return False
-        return not network.is_informed() if network.table.others else network.is_looking()
+        return not network.joining.is_informed() if network.table.others else network.joining.is_new()
 
     def written(self) -> list[Replica]:
         """The program's spaces to which this node has written, as far as it takes them for ordinary ones."""

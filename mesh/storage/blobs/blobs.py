@@ -13,9 +13,11 @@ from functools import partial
 from itertools import count
 from typing import TypeAlias
 
+from mesh.base.callbacks import log
 from mesh.base.durations import to_seconds
 from mesh.core.node import CoreNode
 from mesh.core.stale_handles import require_current
+from mesh.protocol.joining import UNREACHED
 from mesh.storage.blobs.chunks import Fingerprint, is_name
 from mesh.storage.blobs.download import Download
 from mesh.storage.blobs.extension import LIST
@@ -69,7 +71,7 @@ class Blobs:
 
     async def _wait_for_mesh(self) -> None:
         require_current(self._context, self._taken_for)
-        await self._context.wait_for_mesh()
+        await self._context.reach_mesh()
         require_current(self._context, self._taken_for)  # the mesh may have brought the news
 
     # -- putting -----------------------------------------------------------------------------------------------------
@@ -193,6 +195,10 @@ class Blobs:
 
     async def __aiter__(self) -> AsyncIterator[BlobRef]:
         await self._wait_for_mesh()
+        if self._context.joining.misses_mesh():
+            if not self._context.may_be_alone:
+                raise KeepersUnreachable("the list of blobs", [], UNREACHED)
+            log.warning("the list of blobs may be incomplete, since %s", UNREACHED)
         headers, _ = await list_all(self._context, LIST, BLOB)
         for header in headers:
             if header.closed_ms:

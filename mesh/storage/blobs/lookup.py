@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from mesh.protocol.joining import UNREACHED
 from mesh.storage.blobs.log import is_complete, is_tombstone, supersedes
 from mesh.storage.blobs.shard import Shard
 from mesh.storage.blobs.wire import COPIES, Answer, Header, Read
@@ -72,4 +73,6 @@ async def locate(shard: Shard, id: str) -> Header:
     if unreached := found.silent or placement.away:
         raise KeepersUnreachable(id, unreached)
     placement.require_members(id)
+    if shard.context.joining.misses_mesh():
+        raise KeepersUnreachable(id, [], UNREACHED)
     raise UnknownBlob(id, "" if best is None else "it was not sent to its end")

@@ -26,12 +26,14 @@ from mesh.base.values.plain import plain
 from mesh.core.extension import Context
 from mesh.messaging.content.part import is_parts
 from mesh.messaging.content.received import Encoded
+from mesh.protocol.joining import CATCH_UP_S, JOIN_S
 from mesh.transport.backoff import pause_after
 from mesh.transport.identity import NodeId, fingerprint
 from mesh.trust.policy import Need
 from mesh.work.agents.conversation import Conversation
 from mesh.work.agents.directory import Directory, Offer
 from mesh.work.agents.errors import NoProvider, ProvidersBusy
+from mesh.work.agents.extension import SPACE
 from mesh.work.agents.large_values import Transfer, Transfers, as_message, pack
 from mesh.work.agents.metrics import AgentMetrics
 from mesh.work.agents.provider_choice import LIMIT_USUAL, SECOND, Provider, Scheduler
@@ -43,7 +45,7 @@ ASKED_MAX = 8  # providers that one call asks, refusals included
 SUBSET_ABOVE = 64  # of more providers, a node prefers a subset of its own
 COMPARED_MAX = 16  # providers whose scores one call compares, so that it costs the same however many there are
 WAIT_S, WAIT_MAX_S = 0.05, 1.0  # before providers that were full are retried; doubled each time
-DIRECTORY_S, DIRECTORY_LOOK_S = 2.0, 0.01  # the list of agents arrives within this time after the first member
+DIRECTORY_LOOK_S = 0.01  # while a new node waits for the list of agents
 RETRIES = 2  # of a call whose answer was lost, when running it twice does no harm
 SAFE = (NotReached, Busy, NoHandler, UnknownMember)  # the function did not run
 
@@ -179,7 +181,7 @@ class Caller:
 
     @property
     def _is_new(self) -> bool:
-        return self._context.is_joining(DIRECTORY_S)
+        return self._context.joining.may_appear(SPACE) or self._context.joining.insists()
 
     def stream(self, selector: Selector, arguments: Any, returns: Any = None) -> Answers:
         """Return the items that one provider yields."""
@@ -226,7 +228,9 @@ class Caller:
             offers = self._directory.offers(selector.namespace, selector.capability, selector.agent)
             if not offers:
                 self._metrics.no_provider += 1
-                raise NoProvider(selector.capability, selector.namespace, selector.agent)
+                raise self._context.joining.explained(
+                    NoProvider(selector.capability, selector.namespace, selector.agent)
+                )
             reasons = tries.refusals or [self._reason_unusable(selector, each) for each in offers]
             self._metrics.providers_busy += 1
             raise ProvidersBusy(selector.capability, reasons)
@@ -431,7 +435,7 @@ class Answers:
         """Wait until a provider accepts or refuses the call. Raises an error if no other one may be tried."""
         caller, tries = self._caller, self._tries
         if self._items is None:
-            await caller._wait_for_directory(self._selector, None)
+            await caller._wait_for_directory(self._selector, JOIN_S + CATCH_UP_S)
             self._offer = node, entry, capability = caller._next(self._selector, tries)
             name = handler_name(entry.namespace, entry.name, capability.name)
             self._transfer = caller._transfers.open()

@@ -122,9 +122,3 @@ class PrivateContext(Context):
 
     def on_members(self, callback: Callable[[], object]) -> Callable[[], None]:
         return self._on_members.add(callback)
-
-    def is_joining(self, settle_s: float) -> bool:
-        return self.root.is_joining(settle_s)
-
-    async def wait_for_mesh(self) -> None:
-        await self.root.wait_for_mesh()

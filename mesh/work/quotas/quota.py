@@ -190,6 +190,8 @@ class Quota:
         """Return when this node has ``units`` free. There is no await between that and their use."""
         if self.free >= units and not self._returning:  # those must not undo a later take
             return
+        if self._context.joining.insists():
+            await self._context.reach_mesh()
         await self._catch_up()
         if self._quotas.is_closed:
             raise Closed("the wait for a quota", "the node stopped")
@@ -199,7 +201,7 @@ class Quota:
                 if self.free < units and await self.reclaimer.run():
                     await self._ask_holders(units)
         if (free := self.free) < units:
-            raise QuotaExceeded(self.key, units, free, self._holders(), self._name_of)
+            raise self._context.joining.explained(QuotaExceeded(self.key, units, free, self._holders(), self._name_of))
 
     async def _catch_up(self) -> None:
         await self._context.catch_up(SPACE)

@@ -15,6 +15,7 @@ from mesh.base.errors import MeshError
 from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, Name, Priority
 from mesh.core.membership import Member
 from mesh.core.node import CoreNode
+from mesh.protocol.joining import UNKNOWN_MEMBERS
 from mesh.trust.policy import READ_TASKS, WRITE_RECORDS, Need
 from mesh.trust.statements import Access
 from mesh.work.tasks.api.handle import TaskHandle
@@ -121,7 +122,10 @@ class TaskList(ControlQuery, frozen=True, tag="task-list"):
             is_asking=self.is_asking,
         )
         rows = [{**task.as_dict(), "node": _node_name(node, task.node)} for task in tasks]
-        return {"tasks": rows, "silent": [member.name for member in tasks.silent], "has_more": tasks.has_more}
+        silent = [member.name for member in tasks.silent]
+        if not silent and node.join_state == "unreached":
+            silent = [UNKNOWN_MEMBERS]
+        return {"tasks": rows, "silent": silent, "has_more": tasks.has_more}
 
 
 class TaskShow(ControlQuery, frozen=True, tag="task-show"):

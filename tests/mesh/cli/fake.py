@@ -128,6 +128,7 @@ class FakeNode:
     spaces: dict[str, FakeSpace] = field(default_factory=dict)
     sent: list[Any] = field(default_factory=list)
     cut: list[NodeId] | None = None
+    join_state: str = "joined"
     is_loopback_only: bool = True
     bug: Exception | None = None
     _extensions: dict[type, Any] = field(default_factory=lambda: dict.fromkeys(EXTENSIONS))

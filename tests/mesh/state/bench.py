@@ -109,16 +109,20 @@ class Peer:
                 tell=self.facts.append, feed=self._feed, send=self._send, reach=self._reach, on_fault=self._on_fault,
             )
         )  # fmt: skip
-        member = SimpleNamespace(record=SimpleNamespace(version=PROTOCOL_VERSION, status=""))
+        member = SimpleNamespace(record=SimpleNamespace(version=PROTOCOL_VERSION, status="", durable=True))
         members = SimpleNamespace(
             get=lambda node: member, is_present=table.peers.__contains__, others=0, name_of=lambda node: node.short
         )
         services.network = SimpleNamespace(  # type: ignore[assignment]
             table=members,
             post=self._reach,
-            is_looking=lambda: False,
-            is_informed=lambda: True,
-            is_stranded=lambda: False,
+            joining=SimpleNamespace(
+                is_new=lambda: False,
+                is_informed=lambda: True,
+                insists=lambda: False,
+                misses_mesh=lambda: False,
+                explained=lambda error: error,
+            ),
         )
         self.spaces.comparisons.send_snapshot = partial(table.send_snapshot, self)
         self.spaces.read()

@@ -99,7 +99,7 @@ function Frame({ session }) {
           ${status.error ? "Not connected" : status.data ? html`Live from <bdi>${status.data.name}</bdi>` : "Connecting…"}
         </p>
         <p class="wide">
-          ${[session.caller, session.may_write ? "may write" : "read-only", status.data?.version].filter(Boolean).join(" · ")}
+          ${[status.data?.join_state, session.caller, session.may_write ? "may write" : "read-only", status.data?.version].filter(Boolean).join(" · ")}
         </p>
         <${ThemeButton} />
         ${hasToken() && html`<button class="quiet" onClick=${() => setToken("")}>Sign out</button>`}

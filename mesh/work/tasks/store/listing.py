@@ -65,7 +65,7 @@ class TaskList(builtins.list[TaskSummary]):
 
     ``silent`` has the members that did not answer. Tasks that only they know are missing from the list.
     ``has_more`` is true if older tasks match too, and were left out because of ``limit``.
-    ``is_complete`` is true if neither is the case, and this node has heard of all members since it started.
+    ``is_complete`` is true if neither is the case, and this node reaches its mesh and has heard of all members.
     """
 
     silent: tuple[Member, ...] = ()
@@ -114,6 +114,7 @@ async def list_tasks(
         with_sealed=not is_open and (state is None or state in ENDED),
         is_asking=is_asking,
     )
+    misses_mesh = not await store.reach_mesh()
     while True:
         tasks, silent, is_truncated = await store.list(query)
         found = []
@@ -131,7 +132,7 @@ async def list_tasks(
     listed = TaskList(found[:limit])
     listed.silent = tuple(member for member in members() if member.id in silent)
     listed.has_more = len(found) > len(listed)
-    listed.is_complete = not silent and not listed.has_more
+    listed.is_complete = not (silent or listed.has_more or misses_mesh)
     return listed
 
 

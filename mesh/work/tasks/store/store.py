@@ -13,6 +13,7 @@ from mesh.audit.extension import AuditExtension
 from mesh.base.errors import MeshError
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
+from mesh.protocol.joining import UNREACHED
 from mesh.storage.blobs.extension import BlobsExtension
 from mesh.storage.errors import KeepersUnreachable, UnknownRecord
 from mesh.storage.records.labels import Query
@@ -158,10 +159,14 @@ class TaskStore:
         if not is_valid:
             raise UnknownRecord(str(id))
         found = await self._search(id)
+        if found.header is None and self._context.joining.insists() and await self.reach_mesh():
+            found = await self._search(id)
         if found.header is None:
             # A silent member may have it, so the caller must not conclude that there is no such task.
             if found.silent:
                 raise self.records.members.unreachable(id, found.silent)
+            if self._context.joining.misses_mesh():
+                raise KeepersUnreachable(id, [], UNREACHED)
             raise UnknownRecord(id)
         source = self._source(found.header)
         await source.poll()
@@ -170,6 +175,10 @@ class TaskStore:
         if not head or not self._may_see(decode_head(head)):
             raise UnknownRecord(id)
         return source
+
+    async def reach_mesh(self) -> bool:
+        """See ``Context.reach_mesh``."""
+        return await self._context.reach_mesh()
 
     def _may_see(self, head: Head) -> bool:
         """Whether both the caller and this node may see the task.
