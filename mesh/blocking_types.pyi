@@ -54,6 +54,7 @@ from mesh.messaging.topics.subscription import TopicMessage
 from mesh.node import A
 from mesh.node import Node
 from mesh.protocol.facts import Fact
+from mesh.protocol.joining import JoinState
 from mesh.shared_methods import T
 from mesh.state.members.quorum import Level
 from mesh.state.replica.rejected_writes import LostWrite
@@ -407,6 +408,8 @@ class BlockingNode:
     def sign_token(self, token: str) -> bytes: ...
     @property
     def mesh_name(self) -> str: ...
+    @property
+    def join_state(self) -> JoinState: ...
     @property
     def addresses(self) -> tuple[str, ...]: ...
     def metrics(self) -> str: ...

@@ -106,12 +106,12 @@ def diagnose(
     met = _met(explained, {each["id"]: each["state"] for each in others}, status.get("addresses", ()))
     findings += _dials(met, explained, found_somebody=bool(alive))
     findings += _sources(explained, found_somebody=bool(others), refused=any(key[1] in REFUSALS for key in met))
-    findings += _joining(status.get("join_state", "joined"))
     findings += _adapters(status.get("adapters", ()))
     findings += _noticed(explained)
     findings += [each for row in explained if row["kind"] == "trust" for each in _trust(row)]
     findings += _keepers(explained)
     findings += _etcd(etcd, groups) if etcd else _voters(groups)
+    findings += _joining(status.get("join_state", "joined"))
     return findings
 
 

@@ -30,7 +30,11 @@ from mesh.messaging.content.handler import RequestHandler
 from mesh.messaging.content.spans import Spans, outside_spans
 from mesh.protocol.effects import Announce
 from mesh.protocol.facts import Fact
+from mesh.protocol.joining import CATCH_UP_S as CATCH_UP_S
+from mesh.protocol.joining import CHECK_MESH as CHECK_MESH
 from mesh.protocol.joining import JOIN_S as JOIN_S
+from mesh.protocol.joining import UNKNOWN_MEMBERS as UNKNOWN_MEMBERS
+from mesh.protocol.joining import UNREACHED as UNREACHED
 from mesh.protocol.members import MemberState
 from mesh.protocol.record import Status
 from mesh.state.space import Space

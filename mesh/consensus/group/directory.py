@@ -16,8 +16,7 @@ from mesh.consensus.base.names import SPACE
 from mesh.consensus.group.disk import LOST
 from mesh.consensus.group.machine import GENERATION_BITS, GENERATION_STEP
 from mesh.consensus.group.wire import Charter, Report, Roster, node_of
-from mesh.core.extension import Context
-from mesh.protocol.joining import CHECK_MESH, UNREACHED
+from mesh.core.extension import CHECK_MESH, UNREACHED, Context
 
 T = TypeVar("T")
 NO_ROSTER = Roster(0, (), (), {})

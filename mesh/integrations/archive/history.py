@@ -15,12 +15,11 @@ from msgspec.structs import replace
 
 from mesh.base.durations import seconds
 from mesh.base.errors import AnswerLost, MeshError
-from mesh.core.extension import Context
+from mesh.core.extension import UNKNOWN_MEMBERS, Context
 from mesh.integrations.archive.interface import TIME_MS_MAX, ArchiveQuery, ArchiveRow, valid_time
 from mesh.integrations.archive.items import encode
 from mesh.integrations.archive.visibility import Find, hidden_from, visible
 from mesh.integrations.archive.wire import FIND, KNOWN, messages
-from mesh.protocol.joining import UNKNOWN_MEMBERS
 from mesh.storage.records.extension import RecordsExtension
 from mesh.transport.identity import NodeId
 

@@ -15,10 +15,10 @@ from mesh.control.node_requests import Explain, Members, Status
 from mesh.control.state_requests import Key, SpaceQuery
 from mesh.core.control_request import ControlQuery, NotSo
 from mesh.core.diagnosis import diagnose
+from mesh.core.extension import UNREACHED
 from mesh.core.node import CoreNode
 from mesh.observe.web.excerpts import excerpt
 from mesh.observe.web.extension import WebExtension
-from mesh.protocol.joining import UNREACHED
 from mesh.state.space import Space
 from mesh.work.tasks.control import task_fields
 from mesh.work.tasks.extension import TasksExtension

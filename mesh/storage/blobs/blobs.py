@@ -15,9 +15,9 @@ from typing import TypeAlias
 
 from mesh.base.callbacks import log
 from mesh.base.durations import to_seconds
+from mesh.core.extension import UNREACHED
 from mesh.core.node import CoreNode
 from mesh.core.stale_handles import require_current
-from mesh.protocol.joining import UNREACHED
 from mesh.storage.blobs.chunks import Fingerprint, is_name
 from mesh.storage.blobs.download import Download
 from mesh.storage.blobs.extension import LIST

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from mesh.protocol.joining import UNREACHED
+from mesh.core.extension import UNREACHED
 from mesh.storage.blobs.log import is_complete, is_tombstone, supersedes
 from mesh.storage.blobs.shard import Shard
 from mesh.storage.blobs.wire import COPIES, Answer, Header, Read

@@ -23,10 +23,9 @@ from mesh.base.errors import (
     UnknownMember,
 )
 from mesh.base.values.plain import plain
-from mesh.core.extension import Context
+from mesh.core.extension import CATCH_UP_S, JOIN_S, Context
 from mesh.messaging.content.part import is_parts
 from mesh.messaging.content.received import Encoded
-from mesh.protocol.joining import CATCH_UP_S, JOIN_S
 from mesh.transport.backoff import pause_after
 from mesh.transport.identity import NodeId, fingerprint
 from mesh.trust.policy import Need

@@ -13,9 +13,9 @@ from msgspec import Meta
 
 from mesh.base.errors import MeshError
 from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, Name, Priority
+from mesh.core.extension import UNKNOWN_MEMBERS
 from mesh.core.membership import Member
 from mesh.core.node import CoreNode
-from mesh.protocol.joining import UNKNOWN_MEMBERS
 from mesh.trust.policy import READ_TASKS, WRITE_RECORDS, Need
 from mesh.trust.statements import Access
 from mesh.work.tasks.api.handle import TaskHandle

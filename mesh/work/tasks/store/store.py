@@ -11,9 +11,8 @@ from msgspec.structs import replace
 
 from mesh.audit.extension import AuditExtension
 from mesh.base.errors import MeshError
-from mesh.core.extension import Context
+from mesh.core.extension import UNREACHED, Context
 from mesh.core.node import CoreNode
-from mesh.protocol.joining import UNREACHED
 from mesh.storage.blobs.extension import BlobsExtension
 from mesh.storage.errors import KeepersUnreachable, UnknownRecord
 from mesh.storage.records.labels import Query
