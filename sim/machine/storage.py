@@ -89,6 +89,11 @@ class Disk:
         self.commits = 0
         self.keys: dict[str, bytes] = {}  # key files, by directory: written once, so never torn
 
+    def size(self) -> int:
+        """The bytes of all keys and records."""
+        tables = (table for directory in self._directories.values() for table in directory.values())
+        return sum(len(key) + len(record or b"") for table in tables for key, record in table.records.items())
+
     def open(self, directory: str | None) -> SimStorage:
         """The records under ``directory``, alone; ``None``: some that vanish with the process."""
         if directory is None:

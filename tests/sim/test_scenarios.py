@@ -8,6 +8,7 @@ import pytest
 
 from sim.base.plan import load
 from sim.scenario import find, scenario, shipped
+from sim.scenarios import site
 from sim.scenarios.chaos import told
 from sim.world import World
 
@@ -17,7 +18,7 @@ SLOW = {
     "agents", "blobs", "bursts", "clients", "consensus-chaos", "crowd", "few-subscribers", "keepers", "newcomers",
     "partial-spaces", "private-namespace", "quota-retired", "quota-retired-too-early", "quota-scale-down", "quotas",
     "ring", "rollout", "size", "task-deploy", "task-on-both-sides", "task-once", "task-scale-down", "task-schedule",
-    "tasks",
+    "site", "tasks",
 }  # fmt: skip
 STORIES = sorted(set(shipped()) - {*CHAOS, "hour", "hundred", "mass-failure", "thousand"})  # these take long
 
@@ -34,6 +35,12 @@ def test_a_shipped_story_holds(name: str, seed: int) -> None:
 @pytest.mark.parametrize("name", CHAOS)
 def test_chaos_holds(name: str, seed: int) -> None:
     find(name)(seed)
+
+
+@pytest.mark.soak
+def test_a_site_holds_for_ten_times_as_long():
+    with World(seed=0) as world:
+        site.live(world, 10 * site.DAYS)
 
 
 @scenario(nodes=5)
