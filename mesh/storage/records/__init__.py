@@ -6,6 +6,8 @@ finds records. ``reconciler`` brings a copy up to date, and ``repair`` replaces 
 
 keeper       A member that stores a copy of the record and votes: an acceptor in Paxos. A record names up to three.
 coordinator  The first keeper that can vote. It begins changes of the keepers. Nodes may disagree on which one it is.
+stand-in     A member without a disk that holds a copy while the last keepers with one are stopped. It does not vote.
+kept copy    The copy of a former keeper that no member has replaced. It does not vote, and no task runs from it.
 id, key      The id names the task, and can be used again. The key adds a creation stamp, and names one record.
 line         An entry of the log.
 header       The state of one copy, without its lines.

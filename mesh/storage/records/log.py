@@ -13,7 +13,7 @@ Source: Raft (Ongaro and Ousterhout 2014, sections 5 and 6), with three differen
    writer with a majority continues after them.
 
 Keepers change by joint consensus. A change takes effect with its line, and is undone with it. ``repair`` has the
-three cases in which keepers change without a majority.
+cases in which keepers change without a majority.
 """
 
 from __future__ import annotations
@@ -236,7 +236,10 @@ def is_doubted(config: Config, answers: Answers) -> bool:
     Such a copy is neither spread nor continued, since its task could repeat steps that have run.
     """
     holders = {member for member, answer in answers.items() if answer.header is not None}
-    others = [member for member in config.members if member not in holders]
+    # Writers send nothing to a kept copy, so it shows only how far the task was when its node stopped.
+    if holders.isdisjoint(config.members):
+        return True
+    others = [member for member in config.voters if member not in holders]
     codes = {code_of(member, answers) for member in others}
     # The damaged copy may have been part of a majority that went further. If its keeper fetched an older copy, that
     # one would have a majority too.

@@ -6,7 +6,7 @@ This is one node's view, and other nodes may have another. So it only proposes k
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from math import inf
 from typing import NamedTuple
 
@@ -23,6 +23,7 @@ UNKNOWN_S = 10.0  # or this long after the start of its node, for keepers that i
 REPLACE_S = 60.0  # a keeper that is silent, or cannot write, is replaced after this long
 RESTART_S = 5.0  # one whose process ended after this long, if another member can take its place
 GROUPS_MAX = 4096  # sets of keepers whose state is cached
+STAND_INS_SINCE = 3  # the version of the protocol from which members know ``Config.stand_ins``
 NAMES_MAX = 8  # in an error
 
 
@@ -44,6 +45,7 @@ class Members:
         self._full_since: dict[NodeId, float] = {}
         self._waiting: dict[asyncio.Future[None], None] = {}
         self._groups: dict[tuple[bytes, ...], _Group] = {}  # a cache, since many records have the same keepers
+        self.runs_tasks: Callable[[NodeId], bool] = lambda member: False  # it has an agent with a task function
         self.close = context.on_members(self._on_members)
 
     def _on_members(self) -> None:
@@ -89,6 +91,11 @@ class Members:
         """Whether its process is known to have ended. One that is only silent may still run."""
         peer = self.peer(member)
         return peer is not None and peer.has_ended
+
+    def has_disk(self, member: bytes) -> bool:
+        """Whether it is known to have one."""
+        peer = self.peer(member)
+        return peer is not None and peer.has_disk
 
     # -- texts for errors --------------------------------------------------------------------------------------------
 
@@ -243,6 +250,22 @@ class Members:
         # A change to that set could not be committed, and would block the record. So absent keepers are dropped early.
         return able or keepers
 
+    def stand_ins(self, id: str, config: Config) -> tuple[bytes, ...]:
+        """Return the stand-ins that a record should have now: none unless the last members with a disk are stopping."""
+        if not self._would_lose_disks(config.keepers):
+            return ()
+        if any(member in self.usable for member in config.stand_ins):
+            return config.stand_ins
+        if any(peer.is_present and peer.version < STAND_INS_SINCE for peer in self._context.peers.values()):
+            return ()
+        # Copies cost memory and delay the stop, and a script or a gateway could do nothing with them.
+        workers = [member for member in self.usable if self.runs_tasks(member) and member not in config.keepers]
+        return tuple(_by_hash(id, workers, COPIES))
+
+    def should_keep_copy(self, config: Config) -> bool:
+        """Whether this node keeps its copy of a record that no longer names it, since no member has taken its place."""
+        return len(config.voters) < COPIES and self.has_disk(self.me) and self._context.may_keep(self._context.id)
+
     def _is_waited_for(self, keeper: bytes, *, has_spare: bool, is_urgent: bool) -> bool:
         """Whether a keeper that is not usable stays for now, so that a short fault does not move all its records."""
         if self.is_retired(keeper):
@@ -292,7 +315,19 @@ class Members:
         able = list(filter(self.is_able, config.members))
         if is_majority(config, able):
             return []
-        return [member for member in config.members if member not in able]
+        return [member for member in config.voters if member not in able]
+
+    def are_all_retired(self, config: Config) -> bool:
+        """Whether all keepers were declared lost, so that only a kept copy or a stand-in can continue the record."""
+        return all(map(self.is_retired, config.voters))
+
+    def reaches_most_holders(self, config: Config) -> bool:
+        """Whether most of the members are present that may have a kept copy of a record, or are its stand-ins."""
+        peers = [peer for peer in self._permitted_peers() if peer.state != "left"]
+        holders = [peer.id for peer in peers if peer.has_disk or (peer.id in config.stand_ins and not peer.has_ended)]
+        holders += filter(self._context.may_write, self._context.unheard())
+        remaining = [holder for holder in holders if not self.is_retired(holder)]
+        return is_majority_of(remaining, self.present())
 
     def minority_wait_s(self, config: Config) -> float:
         """Return for how long the able keepers still wait before they continue as a minority; infinity for a majority.

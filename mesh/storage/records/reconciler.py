@@ -68,6 +68,9 @@ class Reconciler:
             # Right after a start no other member is present, so this copy would pass for the best.
             await self._context.wait_for_mesh()
         keepers = () if row is None else row.header.config.members
+        if keepers and not any(map(self._members.is_present, keepers)):
+            # This is a kept copy. Its keepers may have handed the record to any member since.
+            hints = self._members.present()
         answers = await self._client.survey(key, [me, *hints, *keepers], from_all=True)
         copies = copies_in(answers)
         best = best_of(copies)
@@ -94,6 +97,27 @@ class Reconciler:
                 await self._report_duplicate(best.id)
         return await self._conclude(key, answers)
 
+    async def prepare_take_over(self, key: str) -> bool:
+        """Fetch the newest copy of a record whose keepers are all retired. Return whether this node continues it."""
+        members = self._members
+        await self._context.wait_for_mesh()
+        # A record does not name the members that have kept a copy.
+        present = members.present()
+        answers = await self._client.poll(present, Read(key))
+        copies = copies_in(answers)
+        best = best_of(copies)
+        if best is None or best.is_sealed or not members.are_all_retired(best.config):
+            return False
+        if not all(_has_answered(member, answers) for member in present):
+            return False
+        # The order must not depend on the lines, which may still grow on stand-ins: two members could come first.
+        holders = [member for member, copy in copies.items() if members.are_all_retired(copy.config)]
+        able = filter(members.is_able, holders)
+        first = min(able, key=lambda member: (not members.has_disk(member), member), default=None)
+        if first != members.me:
+            return False
+        return await self._fetch(key, next(iter(copies)))
+
     async def _report_duplicate(self, id: str) -> None:
         # The first pages of a creation that was given up are no task.
         complete = [header for header in await self._store.find(id) if header.head]
@@ -106,8 +130,13 @@ class Reconciler:
         """Whether this node should neither keep nor fetch the record."""
         members = self._members
         if members.me not in best.config.members and not is_learner:
+            if not has_copy:
+                return True
             # A change that is not committed can be undone, and the record would then need this copy again.
-            return not has_copy or best.is_sealed or best.is_config_committed
+            if not best.is_sealed and not best.is_config_committed:
+                return False
+            if not members.should_keep_copy(best.config):
+                return True
         if best.is_sealed:
             return False
         # It may be losing a race for its id. Fetching it would be a second vote, and both records could win.
@@ -232,7 +261,7 @@ class Reconciler:
 
         others = [member for member in mine.config.members if member != me]
         heard = [member for member in others if _has_answered(member, answers)]
-        silent = [member for member in others if member not in heard]
+        silent = [member for member in others if member not in heard and member in mine.config.voters]
         is_partly_fetched = mine.seq < mine.config.seq
         is_current = not is_partly_fetched and all(rank(copy) <= rank(mine) for copy in copies.values())
         is_waiting = key in keeper.unverified and self._should_wait_for(key, silent)
@@ -254,7 +283,8 @@ class Reconciler:
 
         # A former keeper can miss the commit of its replacement, and an abandoned creation never changes again. Without
         # further rounds both copies would stay for good.
-        may_become_unwanted = me not in mine.config.members or not mine.head
+        may_be_replaced = me not in mine.config.members and any(map(self._members.is_present, mine.config.voters))
+        may_become_unwanted = may_be_replaced or not mine.head
         return is_current and not is_waiting and not behind and not may_become_unwanted
 
     def _learn_from(self, copies: dict[bytes, Header], row: Row) -> None:

@@ -3,7 +3,8 @@
 An open record is compared with its other copies a moment after it changed, and when one of its keepers returns. One
 that does not change costs nothing. Its coordinator changes its keepers, with a majority.
 
-Keepers change without a majority in three cases: see ``_is_last_of_two``, ``_may_finish_growing`` and ``_survivors``.
+Keepers change without a majority in four cases: see ``_is_last_of_two``, ``_may_finish_growing``, ``_survivors`` and
+``_take_over``.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from mesh.storage.batcher import ANSWERED_S
 from mesh.storage.records.client import Client
 from mesh.storage.records.events import MajorityOverridden
 from mesh.storage.records.keeper import Keeper
-from mesh.storage.records.log import extended, next_ballot, provisional_term
+from mesh.storage.records.log import NONCE_BITS, extended, next_ballot, provisional_term
 from mesh.storage.records.members import REPLACE_S
 from mesh.storage.records.reconciler import Reconciler
 from mesh.storage.records.retention import Retention
@@ -56,6 +57,7 @@ class Repair:
         self._keeper = keeper
         self._watches = watches
         self._writer = writer
+        self._rng = context.rng("records")
         self._members = client.members
         self._store = keeper.store
         self._reconciler = Reconciler(context, client, keeper)
@@ -223,10 +225,17 @@ class Repair:
             header = row.header
             config = header.config
             is_change_contested = bool(config.joining) and header.is_contested
-            situation = (config.keepers, config.joining, header.is_config_committed, is_change_contested)
+            situation = (
+                config.keepers,
+                config.joining,
+                config.stand_ins,
+                header.is_config_committed,
+                is_change_contested,
+            )
             should_change = verdicts.get(situation)
             if should_change is None:
-                should_change = self._is_coordinator(config) and self._should_change(header)
+                is_due = self._is_coordinator(config) and self._should_change(header)
+                should_change = is_due or self._may_take_over(config)
                 verdicts[situation] = should_change
             if should_change:
                 self._queue[key] = None
@@ -243,7 +252,13 @@ class Repair:
         # The writer of a change may have failed. Until it is finished, the former keepers cannot drop their copies.
         if config.joining or not header.is_config_committed:
             return True
-        return self._members.target(header.id, config.keepers) != config.keepers
+        if self._members.target(header.id, config.keepers) != config.keepers:
+            return True
+        return self._members.stand_ins(header.id, config) != config.stand_ins
+
+    def _may_take_over(self, config: Config) -> bool:
+        # Without the second condition, both sides of a partition would continue.
+        return self._members.are_all_retired(config) and self._members.reaches_most_holders(config)
 
     def _survivors(self, config: Config) -> tuple[bytes, ...] | None:
         """Return the keepers that may continue although they are no majority, or None if they have to wait."""
@@ -252,8 +267,8 @@ class Repair:
             return (members.me,)
         # Retired keepers were declared lost for good, so the record would wait without end. This is not safe: lines
         # that only they had are lost, and ``MajorityOverridden`` reports that.
-        remaining = tuple(member for member in config.members if not members.is_retired(member))
-        if not remaining or remaining == config.members:
+        remaining = tuple(member for member in config.voters if not members.is_retired(member))
+        if not remaining or remaining == config.voters:
             return None
         # Those that remain need a majority among themselves, or both sides of a partition would continue.
         if members.missing(Config(remaining)):
@@ -267,7 +282,7 @@ class Repair:
         it is unverified until it has heard from this one. Silence is not enough, since both see that in a partition.
         """
         me = self._members.me
-        others = [member for member in config.members if member != me]
+        others = [member for member in config.voters if member != me]
         # A set without this keeper could have committed lines without it.
         is_in_both_sets = me in config.keepers and me in (config.joining or config.keepers)
         return is_in_both_sets and len(others) == 1 and self._members.has_ended(others[0])
@@ -321,6 +336,8 @@ class Repair:
         if hints is not None:
             is_done = await self._reconciler.reconcile(key, hints, is_learner=key in self._learning_until)
         row = self._store.open.get(key)
+        if row is not None and row.header.head and self._may_take_over(row.header.config):
+            return await self._take_over(key)
         if row is None or not self._may_move(row.header):
             return is_done
         header = row.header
@@ -348,19 +365,23 @@ class Repair:
             self.compare(header.key)
             return
         target = config.joining or self._members.target(header.id, config.keepers)
+        stand_ins = self._members.stand_ins(header.id, config)
         # Fetching can take long. It comes before the claim, which interrupts the task's own writer.
         if not config.joining:
             await writer.prepare(target)
+            await writer.copy_to(stand_ins)
         await writer.claim()
         if writer.header.config != config:
             return
         writer.assume_current()
-        if target == config.keepers:
+        if target != config.keepers:
+            await writer.change_keepers(target)
+        elif stand_ins != config.stand_ins:
+            await writer.change_stand_ins(stand_ins)
+        else:
             # The last change is not known to be committed. Only a line of this ballot can commit those before it.
             await writer.append([(Kind.EMPTY, b"")])
             writer.commit()
-        else:
-            await writer.change_keepers(target)
 
     async def _finish_growing(self, key: str) -> None:
         async with self._keeper.changing():
@@ -388,7 +409,7 @@ class Repair:
             survivors = self._survivors(row.header.config)
             if survivors is None:
                 return
-            lost = [member for member in row.header.config.members if member not in survivors]
+            lost = [member for member in row.header.config.voters if member not in survivors]
             are_retired = all(map(members.is_retired, lost))
             # The other of two keepers may have continued alone while this one was down. Retired keepers are the
             # exception, since they will never answer to verify this copy.
@@ -402,6 +423,30 @@ class Repair:
             keeper.unverified.discard(key)
         if are_retired:
             self._context.emit(MajorityOverridden(row.header.id, tuple(map(NodeId, lost))))
+
+    async def _take_over(self, key: str) -> bool:
+        """Become the keeper of a record whose keepers are all retired, unless another member does. Return which it was.
+
+        This is not safe: what they wrote after the newest remaining copy is lost. ``MajorityOverridden`` reports that.
+        """
+        keeper = self._keeper
+        if not await self._reconciler.prepare_take_over(key):
+            return False
+        async with keeper.changing():
+            row = self._store.open.get(key)
+            if row is None or not self._may_take_over(row.header.config):
+                return False
+            lost = row.header.config.voters
+            # A member that is stopped now may do the same later. Its different line must not get the same term.
+            ballot = next_ballot([row.header], self._rng.getrandbits(NONCE_BITS))
+            row = self._append_config_here(row, regular_term(ballot), (self._members.me,))
+            keeper.commit(row, row.header.seq)
+            keeper.unverified.discard(key)
+            keeper.doubted.discard(key)
+        self._context.emit(MajorityOverridden(row.header.id, tuple(map(NodeId, lost))))
+        # This adds further keepers.
+        self.compare(key)
+        return True
 
     def _append_config_here(self, row: Row, term: Term, keepers: tuple[bytes, ...]) -> Row:
         """Add a line that names ``keepers`` to this node's copy alone."""
@@ -434,7 +479,7 @@ class Repair:
                 log.warning("%d tasks were not handed over, and stay on this node's disk until it returns", left)
                 break
             await asyncio.sleep(SETTLE_S + left * HAND_OVER_PAUSE_PER_RECORD_S)
-        still_kept = sum(self._members.me in row.header.config.members for row in self._store.open.values())
+        still_kept = sum(self._members.me in row.header.config.voters for row in self._store.open.values())
         if still_kept and not self._members.usable and not self._context.peers[self._context.id].has_disk:
             log.warning(
                 "this node has no disk, and no member stays: its open and failed tasks (%d) are lost; use `data=`",
@@ -447,10 +492,14 @@ class Repair:
     def _delays_stop(self, header: Header) -> bool:
         """Whether an open record may still need this node's vote in order to move."""
         members = self._members
-        if not members.successors or not self._may_move(header):
+        if not self._may_move(header):
             return False
         has_majority = not members.missing(header.config)
-        if members.me in header.config.members:
+        if not members.successors:
+            stand_ins = members.stand_ins(header.id, header.config)
+            is_naming = stand_ins != header.config.stand_ins or header.key in self._running
+            return has_majority and bool(stand_ins) and is_naming
+        if members.me in header.config.voters:
             return has_majority or self._survivors(header.config) is not None
         # A writer that has just prepared this node is about to name it, and counts on its vote.
         learning_until = self._learning_until.get(header.key, 0.0)

@@ -265,7 +265,7 @@ class SealedRecords:
             return False
         members = self._members
         target = members.target(header.id, header.config.keepers)
-        config = replace(header.config, keepers=target, joining=())
+        config = replace(header.config, keepers=target, joining=(), stand_ins=())
         offered = Row(replace(header, config=config), row.lines)
         offer = Offer(offered, self._keeper.keep_ms(header))
         others = [member for member in target if member != members.me]

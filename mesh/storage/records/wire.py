@@ -75,14 +75,23 @@ class Line(Struct, array_like=True, frozen=True, gc=False):
 
 class Config(Struct, array_like=True, frozen=True, gc=False):
     """The keepers of a record from line ``seq`` on. While they change, ``joining`` is the next set, and a write needs a
-    majority of both sets."""
+    majority of both sets.
+
+    ``stand_ins`` receive all lines and have no vote. They let a task continue provisionally while no keeper is present.
+    """
 
     keepers: Annotated[tuple[Member, ...], Meta(min_length=1, max_length=8)]
     joining: Members = ()
     seq: Number = 0
+    stand_ins: Members = ()
 
     @property
     def members(self) -> tuple[bytes, ...]:
+        """All that should have a copy: the voters, and then the stand-ins."""
+        return self.voters + self.stand_ins
+
+    @property
+    def voters(self) -> tuple[bytes, ...]:
         """The keepers of both sets, each once."""
         if not self.joining:
             return self.keepers

@@ -37,6 +37,7 @@ from mesh.storage.records.wire import (
     Header,
     Kind,
     Line,
+    Read,
     Term,
     encode,
     regular_term,
@@ -187,7 +188,11 @@ class Writer(Reader):
         if not is_majority(Config(tuple(keepers)), learners + members_with(Code.DONE, self._answers)):
             self._ask_to_fetch(self._answers)
             raise NotWritten
-        question = Fetch(self.header.key, config.members, is_new=True)
+        await self.copy_to(learners)
+
+    async def copy_to(self, learners: Sequence[bytes]) -> None:
+        """Return when these members, which the record is about to name, have a verified copy. Raises ``NotWritten``."""
+        question = Fetch(self.header.key, self.header.config.members, is_new=True)
         for pause in (*CATCH_UP_S, 0.0):
             answers = await self._client.poll(learners, question)
             if any(code_of(learner, answers) is Code.REFUSED for learner in learners):
@@ -204,10 +209,7 @@ class Writer(Reader):
         Call ``prepare`` and ``claim`` first. Raises ``NotWritten``.
         """
         config = self.header.config
-        # The previous change must be committed first. Otherwise two sets that are two steps apart could both be in use,
-        # and their majorities need not overlap. Any line that this writer has appended has committed it.
-        if not self.header.is_config_committed and self.term != self.own_term:
-            await self.append([(Kind.EMPTY, b"")])
+        await self._commit_last_change()
         if not config.joining:
             joint = Config(config.keepers, joining=keepers)
             await self.append([(Kind.CONFIG, encode(joint))])
@@ -215,3 +217,23 @@ class Writer(Reader):
         final = Config(config.joining or keepers)
         await self.append([(Kind.CONFIG, encode(final))])
         self.commit()
+
+    async def change_stand_ins(self, stand_ins: tuple[bytes, ...]) -> None:
+        """Name other stand-ins, or none. Call ``copy_to`` and ``claim`` first. Raises ``NotWritten``."""
+        await self._commit_last_change()
+        # The majorities stay the same, so one line is enough.
+        config = Config(self.header.config.keepers, stand_ins=stand_ins)
+        await self.append([(Kind.CONFIG, encode(config))])
+        self.commit()
+        # The keepers are about to leave, and a stand-in that is behind can fetch only from them.
+        for pause in CATCH_UP_S:
+            answers = await self._client.poll(stand_ins, Read(self.header.key))
+            if all(copy.config == self.header.config for copy in copies_in(answers).values()):
+                return
+            await asyncio.sleep(pause)
+
+    async def _commit_last_change(self) -> None:
+        # Otherwise two sets that are two steps apart could both be in use, and their majorities need not overlap. Any
+        # line that this writer has appended has committed it.
+        if not self.header.is_config_committed and self.term != self.own_term:
+            await self.append([(Kind.EMPTY, b"")])
