@@ -190,8 +190,13 @@ class Records:
             answers |= await self._client.poll(others, question, _complete_copies, with_grace=everywhere)
         unanswered = [member for member in members.present() if code_of(member, answers) is not Code.DONE]
         successors = self._absent_successors(answers)
+        header = _preferred(answers)
+        if header is not None and not header.is_sealed and not any(map(members.is_present, header.config.members)):
+            # This is a kept copy. It may be outdated, but it shows that the id is in use, and where the record went.
+            successors = list(header.config.voters)
+            header = None
         return Found(
-            header=_preferred(answers),
+            header=header,
             has_old=any(answer.has_old for answer in answers.values()),
             silent=list(dict.fromkeys(unanswered + members.away() + successors)),
             sole_holders=successors
@@ -452,8 +457,13 @@ def _have_stored(answers: Answers) -> list[bytes]:
 
 
 def _complete_copies(answers: Answers) -> list[Header]:
-    """Return the copies in these answers to a ``Find``, except those that are still being created."""
-    return [header for answer in answers.values() for header in answer.found if header.head]
+    """Return the copies in these answers to a ``Find``, except kept copies and those that are still being created."""
+    return [
+        header
+        for member, answer in answers.items()
+        for header in answer.found
+        if header.head and (header.is_sealed or member in header.config.members)
+    ]
 
 
 def _is_found_by_enough(answers: Answers) -> bool:

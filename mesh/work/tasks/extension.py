@@ -111,6 +111,7 @@ class TasksExtension(Extension):
             node = context.node
             directory = AgentsExtension.of(node).host.directory
             records = context.extension(RecordsExtension).records
+            records.members.runs_tasks = lambda member: any(agent.tasks for agent in directory.on_node(member))
             metrics = TasksExtension.of(node)._metrics
             self._engine = Engine(node, context, records, directory, metrics, _engine_of)
         return self._engine
