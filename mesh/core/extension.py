@@ -168,7 +168,7 @@ class Context:
     ``may_write``, ``member``, ``mesh``, ``namespace``, ``on_rights``, ``principal``, ``private``, ``query``,
     ``require``, ``require_clearance``, ``require_open``, ``require_still_inside``, ``rights_changed``, ``root``,
     ``search``, ``sees_less_than_caller``, ``send``, ``spans``, ``table``, ``title``, ``trust``, ``unheard``,
-    ``voters``, ``wait_for_mesh``, ``within``, ``is_partial``, ``may_be_alone``.
+    ``voters``, ``wait_for_mesh``, ``within``, ``is_partial``, ``left_behind``, ``may_be_alone``.
     """
 
     namespace: str | None = None  # the private one that it serves: see ``mesh/work/private/context.py``
@@ -191,6 +191,7 @@ class Context:
         self.joins = joins
         self.may_be_alone = node._may_be_alone
         self.root = self
+        self.left_behind: list[str] = []  # what its stop could not hand over: see ``hand_over.py``
         self.private: dict[str, Context] = {}  # of the private namespaces that this node is in
         self.entered: set[str] = set()  # those that it has been in since it started
         self.on_rights = Callbacks[Callable[[], object]]()  # see ``rights_changed``

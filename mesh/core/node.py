@@ -337,6 +337,8 @@ class CoreNode(SharedState, Messenger, Membership):
         limit_s = deadline - self._context.clock() + OVERDUE_S
         busy = [each for each in self._extensions.values() if not each.is_idle]
         await asyncio.gather(*(_contained(each, each.hand_over, deadline, within_s=limit_s) for each in busy))
+        if self._context.left_behind:
+            log.warning("this node stops, and %s", ". Also, ".join(self._context.left_behind))
 
     def _extension(self, kind: type[E]) -> E:
         """See ``Extension.of``."""
