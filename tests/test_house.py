@@ -53,7 +53,7 @@ CORES = (
     "mesh/trust/principal.py", "mesh/trust/statements.py",
     "mesh/work/agents/cron.py",
     "mesh/observe/tracing/tree.py", "mesh/storage/records/log.py", "mesh/storage/records/wire.py",
-    *(f"mesh/storage/blobs/{each}.py" for each in ("wire", "log", "chunks")), "mesh/storage/placement.py",
+    *(f"mesh/storage/blobs/{each}.py" for each in ("wire", "log", "chunks")), "mesh/base/placement.py",
     "mesh/state/base/records.py", "mesh/state/base/early_frames.py", "mesh/state/disk/pieces.py",
     *(f"mesh/state/replica/{each}.py" for each in ("state", "actions", "log", "fork_proof", "snapshot", "replay")),
     *(f"mesh/state/replica/{each}.py" for each in ("forks", "backup", "own_log", "retirement", "rejected_writes")),

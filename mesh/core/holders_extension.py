@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from mesh.base.callbacks import log
 from mesh.core.extension import Context, Extension
+from mesh.core.hand_over import Round, hand_over
 from mesh.core.runtime import Runtime
 from mesh.core.search import SETTLE_S
-from mesh.transport.base import SECOND
+
+PAUSE_S = 0.01  # between counts of the spaces that are left
 
 
 class HoldersExtension(Extension):
@@ -46,11 +48,22 @@ class HoldersExtension(Extension):
         await self._runtime.topics.direct.hand_over()
         if self._runtime.spaces.holders.holdings:
             self.context.announce("stopping")
-        for failure in await self._runtime.spaces.holders.hand_over(int(deadline * SECOND), joins=self.context.joins):
-            log.warning("this node stops, and %s", failure)
+        self._runtime.spaces.holders.begin_hand_over()
+        await hand_over(self.context, self, deadline)
         if unsent := self._unsent():
             log.warning(
                 "this node stops without having met a member, and has no disk: its writes to %s are lost. "
                 "Check that a member can be reached, or give it a data directory",
                 ", ".join(map(repr, unsent)),
             )
+
+    async def move(self) -> Round:
+        """Count the spaces that are left. Each sends itself to its keepers."""
+        holders = self._runtime.spaces.holders
+        left = holders.count_unconfirmed()
+        if not left:
+            await holders.wait_for_last_writes()
+        return Round(left, PAUSE_S)
+
+    def left_behind(self) -> list[str]:
+        return [str(failure) for failure in self._runtime.spaces.holders.left_behind(joins=self.context.joins)]

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from mesh.base.placement import rank
 from mesh.storage.blobs.extension import BlobsExtension
-from mesh.storage.placement import ranked
 from sim.base.verdict import Violated
 from sim.scenario import scenario
 from sim.scenarios.split import everybody_sees_everybody
@@ -48,4 +48,4 @@ def is_settled(world: World, id: str) -> bool:
     """Whether the blob is on its keepers, and nowhere else."""
     nodes = [host.node for host in world.nodes]
     holders = {node.id for node in nodes if id in BlobsExtension.of(node).shard.store.sizes}
-    return holders == {*ranked(id, [(node.id, True) for node in nodes], COPIES)}
+    return holders == {*rank(id, [node.id for node in nodes])[:COPIES]}

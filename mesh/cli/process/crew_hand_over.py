@@ -23,7 +23,6 @@ from mesh.storage.records.extension import RecordsExtension
 CREW_S = 600.0  # for the first node of the crew, whose program may load a large model
 MEMBERS_S = 60.0  # for each further stage
 POLL_S = 0.05
-STORES = ("gossamer.records", "gossamer.keepers")  # these loggers warn of what a stop has not handed over
 _REMEDY = "its data is unchanged, and it tries again when the crew starts again"
 
 
@@ -39,12 +38,9 @@ async def run(options: UpOptions, lines: EventLines) -> None:
     handle_signals(over.set)
     node, data = await start_node(replace(options, join=(*options.join, *addresses_of(crew))))
     gc.enable()
-    records, warnings = RecordsExtension.of(node).records, list[logging.LogRecord]()
-
-    def keep(warning: logging.LogRecord) -> bool:
-        warnings.append(warning)
-        return True
-
+    extension = RecordsExtension.of(node)
+    records = extension.records
+    context = extension.context
     try:
         lines.say("this node is no longer part of the crew, and hands over its tasks, blobs and state")
         # A task moves only with a majority of its keepers, which may all be leaving.
@@ -52,13 +48,10 @@ async def run(options: UpOptions, lines: EventLines) -> None:
         await records.keeper.loaded.wait()
         await _until(lambda: over.is_set() or not (records.keeper.unverified or records.keeper.doubted), MEMBERS_S)
         is_whole = not over.is_set() and await _is_state_copied(node, crew.staying)
-        for name in STORES:
-            logging.getLogger(name).setLevel(logging.WARNING)
-            logging.getLogger(name).addFilter(keep)
     finally:
         await stop_node(node, options, lines)
     kept = [row for row in records.keeper.store.open.values() if records.members.me in row.header.config.members]
-    if not is_whole or kept or warnings or over.is_set():
+    if not is_whole or kept or context.left_behind or over.is_set():
         raise ControlError(f"not all that is in {data} was handed over", _REMEDY)
     (data / HANDED_OVER).touch()
     lines.say(f"handed over; private records and unsent messages stay in {escape(str(data))}")

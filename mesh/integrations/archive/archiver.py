@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from mesh.base.errors import StorageFault
 from mesh.base.urls.errors import AdapterError
 from mesh.core.extension import Context
+from mesh.core.hand_over import Round, fate, hand_over
 from mesh.integrations.archive.collector import Collector
 from mesh.integrations.archive.hand_over import HandOver
 from mesh.integrations.archive.history import Question, Reply, newest, read_pages
@@ -42,6 +43,8 @@ class Archiver:
         self.local = LocalArchive(path, target=str(target.url) if target else "", is_simulated=context.is_simulated)
         context.on_exit(self.local.close)
         self.collector = Collector(context, self.local, self.losses)
+        self._has_tried_database = False  # in the hand-over
+        self._why_left = "the time was over"  # unless the hand-over ends before its deadline
         self.transfer = HandOver(context, self.local, self.collector)
         self.database: Database | None = None
         self.forwarder: Forwarder | None = None
@@ -119,16 +122,27 @@ class Archiver:
 
     async def hand_over(self, deadline: float) -> None:
         """Write all that waits. What the database does not get goes to members that stay."""
+        await hand_over(self._context, self, deadline)
+
+    async def move(self) -> Round:
+        """Try one set of heirs. The archive counts as one item."""
         try:
-            async with asyncio.timeout(deadline - self._context.clock()):
-                await self._flush()
-                if self.database is not None:
-                    await self._last_writes(self.database)
-                await self.transfer.give()
-                await self.collector.flush()
-        except (StorageFault, TimeoutError) as failed:
-            reason = str(failed) or "the time for it was over"
-            log.warning("the archive was not handed over in full, and stays on this node's disk: %s", reason)
+            await self._flush()
+            if self.database is not None and not self._has_tried_database:
+                self._has_tried_database = True
+                await self._last_writes(self.database)
+            if await self.transfer.give():
+                return Round(1)
+            await self.collector.flush()
+            self._why_left = "no member took them" if self.transfer.was_refused else ""
+        except StorageFault as fault:
+            self._why_left = str(fault)
+        return Round(0)
+
+    def left_behind(self) -> list[str]:
+        if not self._why_left:
+            return []
+        return [f"rows of its archive were not handed over ({self._why_left}): {fate(self._context)}"]
 
     async def _last_writes(self, database: Database) -> None:
         is_done = asyncio.Event()

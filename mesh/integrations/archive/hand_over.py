@@ -7,7 +7,6 @@ one of those two has it. All other items are offered to two members, which fetch
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import AsyncIterator
 from contextlib import aclosing, suppress
 
@@ -15,6 +14,7 @@ import msgspec
 from msgspec import Struct
 from msgspec.structs import replace
 
+from mesh.base import placement
 from mesh.base.errors import MeshError
 from mesh.core.extension import Context, Peer
 from mesh.integrations.archive.collector import Collector
@@ -27,9 +27,6 @@ from mesh.transport.identity import NodeId
 COPIES = 2
 ASK_S = 3.0
 OFFER_S = 20.0
-TRIES = 5  # each begins with other members, if one of them has stopped or failed
-
-log = logging.getLogger("gossamer.archive")
 
 
 class Offer(Struct, array_like=True, frozen=True):
@@ -44,25 +41,31 @@ class HandOver:
 
     def __init__(self, context: Context, local: LocalArchive, collector: Collector) -> None:
         self._context, self._local, self._collector = context, local, collector
+        self._failed: set[NodeId] = set()  # heirs that did not take a page
 
-    async def give(self) -> None:
-        """Return when the items are on members that stay, or no such member is left. Raises ``StorageFault``."""
-        failed = set[NodeId]()
-        for _ in range(TRIES):
-            staying = await self._staying(failed) if self._local.exists else []
-            if not staying and not failed:
-                return
-            if staying and not (refusing := await self._offer_all(staying)):
-                return
-            if not staying:
-                break
-            failed |= refusing
-        if any(self._context.is_present(each) and not self._context.peers[each].status for each in failed):
-            log.warning("no member took this node's archive, so a part of the history stays on its disk")
+    async def give(self) -> bool:
+        """Offer the items to the best heirs. Return whether others should be tried. Raises ``StorageFault``."""
+        staying = await self._staying() if self._local.exists else []
+        if not staying:
+            return False
+        refusing = await self._offer_all(staying)
+        if refusing:
+            self._failed |= refusing
+        else:
+            self._failed.clear()
+        return bool(refusing)
 
-    async def _staying(self, failed: set[NodeId]) -> list[NodeId]:
-        """The best heirs come first: those with a disk, among them those that may see the most, and then those that a
-        scale-down removes last."""
+    @property
+    def was_refused(self) -> bool:
+        """Whether items are left although a member stays."""
+        return any(peer.id in self._failed for peer in self._successors())
+
+    def _successors(self) -> list[Peer]:
+        peers = self._context.peers
+        return placement.successors(peers[self._context.id], peers.values(), keeps_original=True)
+
+    async def _staying(self) -> list[NodeId]:
+        """The best heirs come first: those with a disk, and among them those that may see the most."""
         context = self._context
 
         async def stays(peer: Peer) -> bool:
@@ -70,9 +73,8 @@ class HandOver:
                 return await context.query(peer.id, STAYS, timeout=ASK_S) is True
             return False
 
-        peers = [each for each in context.peers.values() if each.is_present and not each.status]
-        peers = [each for each in peers if each.id != context.id and each.id not in failed]
-        peers.sort(key=lambda each: (not each.has_disk, len(hidden_from(context, each.id)), len(each.name), each.name))
+        peers = [peer for peer in self._successors() if peer.id not in self._failed]
+        peers.sort(key=lambda peer: (not peer.has_disk, len(hidden_from(context, peer.id))))
         return [each.id for each, does in zip(peers, await asyncio.gather(*map(stays, peers)), strict=True) if does]
 
     async def _offer_all(self, staying: list[NodeId]) -> set[NodeId]:

@@ -332,23 +332,34 @@ class Holders:
         name_of = self._services.network.table.name_of
         return NotHandedOver(holding.replica.title, holding.unconfirmed(), name_of, has_disk=holding.has_disk)
 
-    async def hand_over(self, deadline_ns: int, *, joins: bool) -> list[NotHandedOver]:
-        """The node stops: wait until the keepers that stay have all that it holds. Returns what they do not have.
-        ``joins``: it was given addresses to join, so it is not the last member just because it knows no other."""
-        table, holdings = self._services.network.table, self.holdings.values()
-
-        def is_done() -> bool:
-            done = (each.is_excluded or (each.is_placed and not each.unconfirmed()) for each in holdings)
-            return not table.others or all(done)
-
+    def begin_hand_over(self) -> None:
+        """The node stops: refuse further writes, and send all that it holds to the keepers that stay."""
         self._is_stopping = True
         for holding in self.holdings.values():
             holding.stop()
             holding.place()
             holding.wake()
-        await self.until(is_done, deadline_ns)
-        last_ns = min(deadline_ns, self._env.mono() + LAST_WRITES_NS)
-        await self.until(lambda: not any(each.awaits_last_writes for each in holdings), last_ns)
+
+    def count_unconfirmed(self) -> int:
+        """Return how many spaces those keepers have not confirmed yet."""
+        if not self._services.network.table.others:
+            return 0
+        holdings = [holding for holding in self.holdings.values() if not holding.is_excluded]
+        return sum(not holding.is_placed or bool(holding.unconfirmed()) for holding in holdings)
+
+    async def wait_for_last_writes(self) -> None:
+        """If all keepers stop, let the holders without a disk give their writes to those with one."""
+        holdings = self.holdings.values()
+        deadline_ns = self._env.mono() + LAST_WRITES_NS
+        await self.until(lambda: not any(holding.awaits_last_writes for holding in holdings), deadline_ns)
+
+    def left_behind(self, *, joins: bool) -> list[NotHandedOver]:
+        """Return what the keepers that stay do not have.
+
+        ``joins``: this node was given addresses, so it is not the last member just because it knows no other.
+        """
+        table = self._services.network.table
+        holdings = self.holdings.values()
         others = map(table.get, self._quorum.counted())
         stays = any(each is None or each.record.status != "stopping" for each in others)
         is_last = not stays and not (joins and len(table) == 1)

@@ -1,14 +1,14 @@
-"""Chooses the keepers of a partial space, by rendezvous hashing (Thaler and Ravishankar 1998).
+"""Chooses the keepers of a partial space, in the order of ``mesh.base.placement``.
 
-Unlike in the paper, a keeper stays one when a member of higher rank joins: a space may be large, and joins frequent.
+A keeper stays one when a member of higher rank joins: a space may be large, and joins frequent.
 """
 
 from __future__ import annotations
 
 import heapq
 from collections.abc import Callable, Collection
-from hashlib import blake2b
 
+from mesh.base.placement import score
 from mesh.protocol.members import Member, MemberTable
 from mesh.transport.identity import NodeId
 
@@ -28,7 +28,7 @@ def choose_keepers(
 
     def rank(member: Member) -> tuple[bool, bool, bytes]:
         node = member.record.node
-        return member.record.durable, node in keepers, blake2b(stream.encode(), digest_size=8, key=node).digest()
+        return member.record.durable, node in keepers, score(stream, node)
 
     able = [each for node in keepers if (each := table.get(node)) is not None and each.record.durable and is_able(each)]
     if len(able) < replicas:

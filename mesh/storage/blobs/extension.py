@@ -77,7 +77,7 @@ class BlobsExtension(Extension):
 
     async def hand_over(self, deadline: float) -> None:
         if self._shard is not None:
-            await self._shard.hand_over(deadline - self.context.clock())
+            await self._shard.hand_over(deadline)
 
     def close(self) -> None:
         if self._shard is not None:

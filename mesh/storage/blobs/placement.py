@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from mesh.base import placement
 from mesh.base.callbacks import Callbacks
 from mesh.core.extension import Context, Peer
 from mesh.storage.errors import KeepersUnreachable
-from mesh.storage.placement import ranked
 from mesh.transport.identity import NodeId
 
 REMEMBERED_MAX = 10_000  # blobs whose keepers are cached, until a member joins or leaves
@@ -42,9 +42,8 @@ class Placement:
         for id, each in here.items():
             if id not in self._here or self._here[id].incarnation != each.incarnation:
                 self._joined_at[id] = now
-        able = [each for each in here.values() if self._context.may_keep(each.id)]
-        able = [each for each in able if each.has_disk] or able
-        self._pool = {each.id: each for each in [each for each in able if each.status != "stopping"] or able}
+        able = placement.eligible(peer for peer in present if self._context.may_keep(peer.id))
+        self._pool = {peer.id: peer for peer in placement.staying(able) or able}
         self._here, self._keepers, self._is_current = here, {}, True
 
     # -- members -----------------------------------------------------------------------------------------------------
@@ -69,12 +68,11 @@ class Placement:
 
         A member that left gracefully has handed its copies over, but not to members without a disk.
         """
-        context, peers = self._context, self._context.peers
-        away = [each.id for each in peers.values() if each.state in ("suspect", "down")]
-        away += context.unheard()
-        if not any(each.has_disk for each in self.pool.values()):
-            away += [each.id for each in peers.values() if each.state == "left" and each.has_disk]
-        return [each for each in away if context.may_write(each) and not context.is_retired(each)]
+        context = self._context
+        # A present disk that may keep no blobs has taken none from those that left.
+        peers = [peer for peer in context.peers.values() if peer.state != "alive" or context.may_keep(peer.id)]
+        away = [peer.id for peer in placement.away(peers)] + context.unheard()
+        return [member for member in away if context.may_write(member) and not context.is_retired(member)]
 
     def has_disk(self, member: NodeId) -> bool:
         """Whether ``member``, online or not, has a disk."""
@@ -103,8 +101,7 @@ class Placement:
 
     def order(self, id: str) -> list[NodeId]:
         """The pool, by its rank for ``id``."""
-        pool = self.pool
-        return ranked(id, [(each, True) for each in pool], len(pool))
+        return placement.rank(id, self.pool)
 
     def keepers(self, id: str, copies: int) -> list[NodeId]:
         """Return the members that receive new copies of ``id``, by rank."""
@@ -123,8 +120,9 @@ class Placement:
             return keepers
         since = self._context.clock() - UNSETTLED_S
         self._joined_at = {node: at for node, at in self._joined_at.items() if at > since}
-        sides: tuple[list[tuple[NodeId, bool]], ...] = [], []
-        for each in self._here.values():
-            sides[each.id in self._joined_at].append((each.id, each.has_disk))
-        others = ranked(id, sides[0], copies) + ranked(id, sides[1], copies)
+        old = [peer for peer in self._here.values() if peer.id not in self._joined_at]
+        new = [peer for peer in self._here.values() if peer.id in self._joined_at]
+        others: list[NodeId] = []
+        for side in (old, new):
+            others += placement.rank(id, [peer.id for peer in placement.eligible(side)])[:copies]
         return [*dict.fromkeys(keepers + others)]

@@ -11,6 +11,7 @@ import asyncio
 import math
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import suppress
 from copy import copy
 from dataclasses import dataclass, field
 from enum import Enum, auto
@@ -19,6 +20,7 @@ from msgspec.structs import replace
 
 from mesh.base.errors import HandlerFailed, MeshError, StorageFault
 from mesh.core.extension import Context
+from mesh.core.hand_over import Round, fate, hand_over
 from mesh.storage.blobs.keeper import PAGE_BYTES_MAX, Keeper
 from mesh.storage.blobs.log import (
     FIRST,
@@ -96,6 +98,7 @@ class Repair:
         self._due = self._paused_until = 0.0
         self._backoff = Backoff(*RETRY_S, context.rng("backoff"))
         self._progress = 0  # grows with each page that is known to have arrived
+        self._left: dict[str, int] = {}  # the sizes of the records that a hand-over still has to move
 
     # -- one record --------------------------------------------------------------------------------------------------
 
@@ -293,31 +296,40 @@ class Repair:
 
     # -- when it stops -----------------------------------------------------------------------------------------------
 
-    async def sizes(self) -> dict[str, int]:
-        """Return the sizes of the records that a hand-over has to move."""
-        headers = self._store.headers()
-        return {each.id: each.size async for each in headers if not _is_upload(each) and not self._is_over(each)}
+    async def hand_over(self, deadline: float) -> None:
+        """Send one copy of each record to the remaining members, and then the other copies."""
+        async for header in self._store.headers():
+            if not _is_upload(header) and not self._is_over(header):
+                self._left[header.id] = header.size
+        with suppress(TimeoutError, MeshError):
+            await hand_over(self._context, self, deadline, patience_s=STALLED_S)
+            async with asyncio.timeout(deadline - self._context.clock()):
+                await self._replicate()
 
-    async def hand_over(self, left: dict[str, int]) -> None:
-        """Send each record in ``left`` to one remaining member, and remove it from ``left`` once that is confirmed."""
-        progress_at, failures = self._context.clock(), 0
-        while left and self._placement.is_leaving:
-            before, sweep = (self._progress, len(left)), Sweep(is_hand_over=True)
-            async for walks in self._walks(lambda header: header.id in left):
-                await self._place(walks, sweep)
-                for each in walks:
-                    if each.held:
-                        left.pop(each.header.id, None)
-            for id in [id for id in left if id not in self._store.damaged and not await self._store.header(id)]:
-                del left[id]  # it has expired
-            if before != (self._progress, len(left)):
-                progress_at, failures = self._context.clock(), 0
-            elif (failures := failures + 1) >= FAILURES_MAX and self._context.clock() - progress_at >= STALLED_S:
-                return
-            if left:
-                await asyncio.sleep(HAND_OVER_PAUSE_S)
+    async def move(self) -> Round:
+        """Send each record that is left to one remaining member."""
+        left = self._left
+        if not left or not self._placement.is_leaving:
+            return Round(0)
+        progress_before = self._progress
+        sweep = Sweep(is_hand_over=True)
+        async for walks in self._walks(lambda header: header.id in left):
+            await self._place(walks, sweep)
+            for walk in walks:
+                if walk.held:
+                    left.pop(walk.header.id, None)
+        for id in [id for id in left if id not in self._store.damaged and not await self._store.header(id)]:
+            del left[id]  # it has expired
+        return Round(len(left), HAND_OVER_PAUSE_S, has_progressed=self._progress > progress_before)
 
-    async def replicate(self) -> None:
+    def left_behind(self) -> list[str]:
+        do_all_stop = not self._placement.is_leaving and not self._placement.away
+        if do_all_stop or not self._left:
+            return []
+        blobs = f"{len(self._left)} of its blobs ({sum(self._left.values())} bytes)"
+        return [f"no member that stays has confirmed {blobs}: {fate(self._context)}"]
+
+    async def _replicate(self) -> None:
         """Send the other copies too, after a hand-over. The remaining members repair what this misses."""
         sweep = Sweep()
         async for walks in self._walks(_copies):

@@ -55,12 +55,12 @@ class Shard:
         self._writing.cancel()
         self._upkeep.cancel()
 
-    async def hand_over(self, timeout_s: float) -> None:
+    async def hand_over(self, deadline: float) -> None:
         """Announce that the node stops, and send its blobs to the remaining members.
 
         One copy of each is sent first, then the others. Call this while the node still answers requests.
 
-        It returns at once if no member remains, and gives up when it makes no progress or after ``timeout_s``. All
+        It returns at once if no member remains, and gives up when it makes no progress or at ``deadline``. All
         copies also stay on this node. A warning counts those that no other member has confirmed.
         """
         self.context.announce("stopping")
@@ -71,18 +71,7 @@ class Shard:
         self._upkeep.cancel()  # it would send the same copies
         with suppress(StorageFault):  # those changes were not acknowledged
             await self.store.buffer.written()
-        left = await self.repair.sizes()
-        with suppress(TimeoutError, MeshError):
-            async with asyncio.timeout(timeout_s):
-                await self.repair.hand_over(left)
-                await self.repair.replicate()
-        if not placement.is_leaving and not placement.away:
-            return  # the others have begun to stop too
-        has_disk = self.context.peers[self.context.id].has_disk
-        fate = "they stay on its disk until it starts again" if has_disk else "it has no disk, so they may be lost"
-        if left:
-            text = "this node stops, and no member that stays has confirmed %d of its blobs (%d bytes): %s"
-            log.warning(text, len(left), sum(left.values()), fate)
+        await self.repair.hand_over(deadline)
 
     async def answer(self, request: Request[bytes]) -> bytes:
         """Answer the questions of another node."""

@@ -10,9 +10,9 @@ from collections.abc import Callable, Collection, Iterable
 from math import inf
 from typing import NamedTuple
 
+from mesh.base import placement
 from mesh.core.extension import Context, Peer
 from mesh.storage.errors import KeepersUnreachable
-from mesh.storage.placement import ranked
 from mesh.storage.records.log import is_majority, is_majority_of
 from mesh.storage.records.wire import Config
 from mesh.transport.identity import NodeId
@@ -141,13 +141,13 @@ class Members:
         peers = self._permitted_peers()
         has_any_disk = any(peer.has_disk for peer in peers)
         silent = []
-        for peer in peers:
+        for peer in placement.away(peers):
             # A member without a disk keeps records only if none has one, and loses them when its process ends.
             may_hold_records = peer.has_disk or not (has_any_disk or peer.has_ended)
-            if peer.state in ("suspect", "down") and may_hold_records and not self.is_retired(peer.id):
+            if may_hold_records and not self.is_retired(peer.id):
                 silent.append(bytes(peer.id))
         unheard = [bytes(node) for node in self._context.unheard() if self._context.may_write(node)]
-        return list(dict.fromkeys(silent + unheard + self.last_disks()))
+        return list(dict.fromkeys(silent + unheard))
 
     def last_disks(self) -> list[bytes]:
         """Return the members with a disk that have left or crashed, if only members without one are present.
@@ -196,17 +196,17 @@ class Members:
             now = self._context.clock()
             full = [peer.id for peer in peers.values() if peer.status == "full"]
             self._full_since = {node: self._full_since.get(node, now) for node in full}
-            present = [peer for peer in peers.values() if peer.is_present]
-            staying = [peer for peer in present if peer.status != "stopping" and self._context.may_keep(peer.id)]
-            # Full disks and suspected members still count here, or a short fault would put new records in memory only.
-            candidates = [peer for peer in staying if peer.has_disk] or staying
+            permitted = [peer for peer in peers.values() if self._context.may_keep(peer.id)]
+            candidates = placement.eligible(placement.staying(permitted))
             self._usable = [peer.id for peer in candidates if peer.status != "full" and peer.state == "alive"]
         return self._usable
 
     @property
     def successors(self) -> list[NodeId]:
         """The members to which this node hands over when it stops."""
-        return [] if self._would_lose_disks((self.me,)) else self.usable
+        peers = self._context.peers
+        usable = [peers[member] for member in self.usable]
+        return [peer.id for peer in placement.successors(peers[self._context.id], usable)]
 
     def _would_lose_disks(self, keepers: tuple[bytes, ...]) -> bool:
         """Whether one of ``keepers`` may have a disk, and the usable members have none.
@@ -256,6 +256,8 @@ class Members:
             return ()
         if any(member in self.usable for member in config.stand_ins):
             return config.stand_ins
+        if not any(self.is_stopping(keeper) and self.has_disk(keeper) for keeper in config.keepers):
+            return ()
         if any(peer.is_present and peer.version < STAND_INS_SINCE for peer in self._context.peers.values()):
             return ()
         # Copies cost memory and delay the stop, and a script or a gateway could do nothing with them.
@@ -355,8 +357,7 @@ class Members:
 
 def _by_hash(id: str, nodes: Iterable[NodeId], count: int) -> list[bytes]:
     """Return the first ``count`` of ``nodes`` by rendezvous hash, on which all nodes with the same view agree."""
-    # The caller has already chosen by disks, so all pass as having one.
-    return list(map(bytes, ranked(id, [(node, True) for node in nodes], count)))
+    return list(map(bytes, placement.rank(id, nodes)[:count]))
 
 
 def _has_crashed(peer: Peer) -> bool:

@@ -10,13 +10,13 @@ Keepers change without a majority in four cases: see ``_is_last_of_two``, ``_may
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any
 
 from mesh.base.errors import MeshError, StorageFault
 from mesh.core.extension import Context
+from mesh.core.hand_over import Round, fate, hand_over
 from mesh.storage.batcher import ANSWERED_S
 from mesh.storage.records.client import Client
 from mesh.storage.records.events import MajorityOverridden
@@ -43,8 +43,6 @@ QUEUED_MAX = 100_000  # records that wait for that, beyond the number of open on
 LEARNING_S = 5.0  # a copy that does not name this node yet is kept for this long after the last request
 LEARNING_AT_STOP_S = 1.0  # and delays a stop for this long
 STALLED_S = ANSWERED_S + 5.0  # a hand-over ends after this long without progress, so it outlasts a lost request
-
-log = logging.getLogger("gossamer.records")
 
 
 class Repair:
@@ -460,42 +458,43 @@ class Repair:
 
         Many nodes may stop at once, and each set of keepers needs its old majority in order to change.
         """
-        fewest_left = None
-        progress_at = self._context.clock()
         await self._keeper.loaded.wait()
         # Successors of an earlier stop that are still remembered may have records that no other member has.
         successors = dict.fromkeys([*self._store.successors, *map(bytes, self._members.successors)])
         self._store.set_successors(list(successors)[:SUCCESSORS_MAX])
-        while True:
-            left = await self._sealed.hand_over(deadline)
-            left += sum(self._delays_stop(row.header) for row in self._store.open.values())
-            if not left:
-                break
-            now = self._context.clock()
-            if fewest_left is None or left < fewest_left:
-                fewest_left = left
-                progress_at = now
-            if now > min(deadline, progress_at + STALLED_S):
-                log.warning("%d tasks were not handed over, and stay on this node's disk until it returns", left)
-                break
-            await asyncio.sleep(SETTLE_S + left * HAND_OVER_PAUSE_PER_RECORD_S)
-        still_kept = sum(self._members.me in row.header.config.voters for row in self._store.open.values())
-        if still_kept and not self._members.usable and not self._context.peers[self._context.id].has_disk:
-            log.warning(
-                "this node has no disk, and no member stays: its open and failed tasks (%d) are lost; use `data=`",
-                still_kept,
-            )
+        await hand_over(self._context, self, deadline, patience_s=STALLED_S)
         self._keeper.has_handed_over = True
         with suppress(StorageFault):
             await self._store.buffer.written()
 
-    def _delays_stop(self, header: Header) -> bool:
-        """Whether an open record may still need this node's vote in order to move."""
+    async def move(self) -> Round:
+        """Copy sealed records. Open ones are only counted, since their coordinators move them."""
+        await self._sealed.hand_over()
+        left = self._count_left()
+        return Round(left, pause_s=SETTLE_S + left * HAND_OVER_PAUSE_PER_RECORD_S)
+
+    def left_behind(self) -> list[str]:
+        members = self._members
+        if left := self._count_left():
+            return [f"{left} tasks were not handed over: {fate(self._context)}"]
+        still_kept = sum(members.me in row.header.config.voters for row in self._store.open.values())
+        if still_kept and not members.usable and not members.has_disk(members.me):
+            lost = f"its open and failed tasks ({still_kept}) are lost"
+            return [f"it has no disk, and no member stays: {lost}; use `data=`"]
+        return []
+
+    def _count_left(self) -> int:
+        has_successors = bool(self._members.successors)
+        delaying = sum(self._delays_stop(row.header, has_successors) for row in self._store.open.values())
+        return self._sealed.left + delaying
+
+    def _delays_stop(self, header: Header, has_successors: bool) -> bool:
+        """Whether an open record may still need this node's vote in order to move, or to name stand-ins."""
         members = self._members
         if not self._may_move(header):
             return False
         has_majority = not members.missing(header.config)
-        if not members.successors:
+        if not has_successors:
             stand_ins = members.stand_ins(header.id, header.config)
             is_naming = stand_ins != header.config.stand_ins or header.key in self._running
             return has_majority and bool(stand_ins) and is_naming

@@ -57,6 +57,7 @@ class SealedRecords:
         self._stays: dict[bytes, bool] = {}  # what the other keepers have answered to ``Stays``
         self._handed_over: set[tuple[bytes, ...]] = set()  # the records of these keepers are safe, except ``_added``
         self._added: list[tuple[str, Entry]] = []
+        self.left = 0  # records that are not known to be on a member that stays, also if ``hand_over`` is cancelled
 
     def on_members(self, returned: set[bytes]) -> None:
         """Plan a sweep after a change of members, and a refill for those that have ``returned``."""
@@ -161,15 +162,17 @@ class SealedRecords:
 
     # -- hand-over ---------------------------------------------------------------------------------------------------
 
-    async def hand_over(self, deadline: float) -> int:
-        """Copy the records that may be on no member that stays. Return how many are left for the next call."""
+    async def hand_over(self) -> None:
+        """Copy the records that may be on no member that stays. Call it again while any are ``left``."""
         if not self._members.successors:
-            return 0
+            self.left = 0
+            return
         index = self._index
         index.on_added = self._on_added
         with suppress(StorageFault):
-            while not index.is_counted and self._context.clock() < deadline:
+            while not index.is_counted:
                 index.count()
+                self.left = sum(index.by_keepers.values())
                 await asyncio.sleep(0)
         # Gossip is too slow here: keepers that stop at once would each count on the others. A node asks only when it
         # is stopping, so of two such keepers at least one learns of the other.
@@ -177,34 +180,33 @@ class SealedRecords:
         answers = await self._client.poll(unasked, Stays())
         for keeper in unasked:
             self._stays[keeper] = code_of(keeper, answers) is Code.DONE
-        left = await self._hand_over_indexed(deadline)
-        if left:
-            return left
-        return await self._hand_over_added()
+        self.left = await self._hand_over_indexed()
+        if not self.left:
+            self.left = await self._hand_over_added()
 
-    async def _hand_over_indexed(self, deadline: float) -> int:
+    async def _hand_over_indexed(self) -> int:
         """Make one pass for the sets of keepers that still need one. Return how many records are left."""
         wanted = set(filter(self._is_at_risk, self._index.by_keepers)) - self._handed_over
         if not wanted:
             return 0
-        left = sum(self._index.by_keepers[keepers] for keepers in wanted)
+        self.left = sum(self._index.by_keepers[keepers] for keepers in wanted)
         # They are marked before the pass, so that ``_added`` gets the records that are sealed during it.
         self._handed_over |= wanted
         position = FIRST
         has_failed = False
         with suppress(StorageFault):
-            while position != END and self._context.clock() < deadline:
+            while position != END:
                 page = self._index.page(position)
                 position = page.last
                 entries = [(name, entry) for name, entry in page.entries if entry.keepers in wanted]
                 safe = await self._make_safe(entries)
-                left -= safe
+                self.left -= safe
                 if safe < len(entries):
                     has_failed = True
         if has_failed or position != END:
             self._handed_over -= wanted
             # The count misses records that were sealed meanwhile, and 0 would end the hand-over.
-            return max(1, left)
+            return max(1, self.left)
         return 0
 
     async def _hand_over_added(self) -> int:

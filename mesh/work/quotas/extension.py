@@ -82,7 +82,7 @@ class QuotaExtension(Extension):
             if self._quotas is not None or self.has_data:
                 if self.quotas.is_returning:
                     await self.context.catch_up(SPACE)
-                await self.quotas.hand_over.run()
+                await self.quotas.hand_over.run(deadline)
 
     def close(self) -> None:
         """The node ends."""

@@ -7,13 +7,14 @@ disk. So the heir knows that rights are in flight. If it begins to stop meanwhil
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING
 
+from mesh.base import placement
 from mesh.base.errors import MeshError
 from mesh.core.extension import Context
+from mesh.core.hand_over import Round, fate, hand_over
 from mesh.state.space import Space
 from mesh.transport.identity import NodeId
 from mesh.work.quotas.extension import INHERIT, RELEASE, SPACE
@@ -25,8 +26,6 @@ HAND_OVER_S = 5.0  # in all. Docker allows a stop 10 s
 HEIR_S = 2.0  # for one member to take the rights: three commits and two round trips
 HOLDS_S = 2.0  # guess: for running ``hold()`` blocks to end
 POLL_S = 0.01
-
-log = logging.getLogger("gossamer.agents")
 
 
 async def until(condition: Callable[[], object]) -> None:
@@ -48,6 +47,8 @@ class HandOver:
         self._context, self._quotas = context, quotas
         self._space = context.space(SPACE)
         self._incoming = 0
+        self._failed: set[NodeId] = set()  # heirs that did not take the rights
+        self._holds_end = 0.0
         self.has_begun = False
 
     @contextmanager
@@ -59,40 +60,48 @@ class HandOver:
         finally:
             self._incoming -= 1
 
-    async def run(self) -> None:
+    async def run(self, deadline: float) -> None:
         """Hand over all rights but those of ``hold()`` blocks that do not end in time."""
         self.has_begun = True
         self._context.announce("stopping")
         self._settled()
-        holds_end, failed = self._context.clock() + HOLDS_S, set[NodeId]()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(HAND_OVER_S):
-                while (heir := self._choose_heir(failed)) is not None:
-                    quotas = self._settled()
-                    if any(each.movable for each in quotas):
-                        if not await self._offer(heir):
-                            failed.add(heir)
-                    elif (
-                        self._incoming
-                        or any(each.reclaimer.is_running for each in quotas)
-                        or (self._context.clock() < holds_end and any(each.ledger.counter.rights for each in quotas))
-                    ):
-                        await asyncio.sleep(POLL_S)
-                    else:
-                        break
-        self._report_losses()
+        now = self._context.clock()
+        self._holds_end = now + HOLDS_S
+        await hand_over(self._context, self, min(deadline, now + HAND_OVER_S))
 
-    def _report_losses(self) -> None:
-        """Without a disk, the rights that remain end with this node. That is no loss if the whole mesh ends with it."""
+    async def move(self) -> Round:
+        """Offer the rights to one heir, or wait for those that are about to become movable."""
+        heirs = [heir for heir in self._successors() if heir not in self._failed]
+        if not heirs:
+            return Round(0)
+        quotas = self._settled()
+        if movable := [quota for quota in quotas if quota.movable]:
+            if not await self._offer(heirs[0]):
+                self._failed.add(heirs[0])
+            return Round(len(movable))
+        awaited = self._incoming + sum(quota.reclaimer.is_running for quota in quotas)
+        if self._context.clock() < self._holds_end:
+            awaited += sum(quota.ledger.counter.rights > 0 for quota in quotas)
+        return Round(awaited, POLL_S)
+
+    def left_behind(self) -> list[str]:
         context = self._context
-        others = [peer for peer in context.peers.values() if peer.id != context.id]
-        lasting = [peer for peer in others if peer.has_disk or (peer.state != "left" and peer.status != "stopping")]
-        if context.peers[context.id].has_disk or not (lasting if others else context.joins):
-            return
-        for each in self._quotas():
-            if units := each.ledger.counter.rights:
-                text = "this node stops and has no disk, and no member has taken its %d units of the quota %r"
-                log.warning(text + ": they are lost. Give it a data directory", units, each.key)
+        if context.peers[context.id].has_disk:
+            is_missed = bool(self._successors())
+            outcome = fate(context)
+        else:
+            # The rights that remain end with this node. That is no loss if the whole mesh ends with it.
+            others = [peer for peer in context.peers.values() if peer.id != context.id]
+            lasting = [peer for peer in others if peer.has_disk or (peer.state != "left" and peer.status != "stopping")]
+            is_missed = bool(lasting) if others else context.joins
+            outcome = "they are lost, since it has no disk. Give it a data directory"
+        if not is_missed:
+            return []
+        return [
+            f"no member has taken its {units} units of the quota {quota.key!r}: {outcome}"
+            for quota in self._quotas()
+            if (units := quota.ledger.counter.rights)
+        ]
 
     def _settled(self) -> list[Quota]:
         quotas = self._quotas()
@@ -100,17 +109,9 @@ class HandOver:
             each.settle()
         return quotas
 
-    def _choose_heir(self, failed: set[NodeId]) -> NodeId | None:
-        """The member that is most likely to stay: one with a disk, and of those the one that has been alive longest.
-
-        Rights are safer on this node's disk than in the memory of a member, which loses them when it exits last.
-        """
+    def _successors(self) -> list[NodeId]:
         peers = self._context.peers
-        me = peers[self._context.id]
-        others = (peer for peer in peers.values() if peer.id != me.id and (peer.has_disk or not me.has_disk))
-        able = [peer for peer in others if peer.is_present and peer.status == "" and peer.id not in failed]
-        able.sort(key=lambda peer: (peer.state != "alive", not peer.has_disk, peer.since, peer.id))
-        return able[0].id if able else None
+        return [peer.id for peer in placement.successors(peers[self._context.id], peers.values())]
 
     async def _offer(self, heir: NodeId) -> bool:
         """Whether ``heir`` took the rights."""

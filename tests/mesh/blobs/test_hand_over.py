@@ -32,6 +32,13 @@ def stop(world: World, delays: dict[SimNode[Any], float]) -> float:
     return took
 
 
+def hand_over(world: World, node: SimNode[Any], seconds: float) -> list[str]:
+    """Hand the blobs over without ending the node, and return the report."""
+    shard = blob_shard(node.node)
+    world.run_in(node, shard.hand_over(shard.context.clock() + seconds))
+    return shard.context.left_behind
+
+
 def warnings(caplog: pytest.LogCaptureFixture) -> list[str]:
     return [each.getMessage() for each in caplog.records if "this node stops" in each.getMessage()]
 
@@ -88,7 +95,7 @@ def test_a_stop_is_quick_if_all_stop_or_nothing_has_to_move(world: World, count:
 
 
 @pytest.mark.parametrize("obstacle", ["no room", "failing disk", "frozen", "slow"])
-def test_what_cannot_be_handed_over_stays_and_is_counted(world: World, obstacle: str, caplog) -> None:
+def test_what_cannot_be_handed_over_stays_and_is_counted(world: World, obstacle: str) -> None:
     (leaving,) = world.spawn(1)
     ref = world.run(leaving.node.blobs.put(noise(1, 2_000_000)))
     limit = 1 << 20 if obstacle == "no room" else 1 << 30
@@ -98,22 +105,21 @@ def test_what_cannot_be_handed_over_stays_and_is_counted(world: World, obstacle:
         obstacle, lambda: None
     )()
     began = world.now
-    world.run_in(leaving, blob_shard(leaving.node).hand_over(8.0))
+    (warning,) = hand_over(world, leaving, 8.0)
     assert world.now - began < (6.0 if obstacle in ("no room", "failing disk") else 8.1)
-    (warning,) = warnings(caplog)
     assert "1 of its blobs (2000013 bytes): they stay on its disk" in warning
     assert len(world.run(leaving.node.blobs.get(ref))) == 2_000_000
 
 
-def test_a_slow_hand_over_continues_while_it_makes_progress(world: World, caplog) -> None:
+def test_a_slow_hand_over_continues_while_it_makes_progress(world: World) -> None:
     (leaving,) = world.spawn(1)
     world.run(leaving.node.blobs.put(data := noise(1, 4_000_000)))
     (other,) = world.spawn(1)
     world.run(leaving.node.wait_for_members(2))
     other.slow_disk(0.5)
     began = world.now
-    world.run_in(leaving, blob_shard(leaving.node).hand_over(120.0))
-    assert world.now - began > 6.0 and holders([other], data) and not warnings(caplog)
+    assert not hand_over(world, leaving, 120.0)
+    assert world.now - began > 6.0 and holders([other], data)
 
 
 def test_copies_that_are_damaged_in_different_places_are_handed_over(world: World) -> None:

@@ -165,7 +165,7 @@ def test_without_the_last_disks_steps_continue_and_decisions_wait(world: World, 
 
 @pytest.mark.parametrize("seed", [*range(3), *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(3, 100))])
 def test_no_order_of_stops_and_starts_loses_a_task_or_repeats_a_once(seed: int) -> None:
-    """In the end all stop, and one disk is lost. Only a ``once`` that ran while that disk was the only one may repeat."""
+    """In the end all stop, and one disk is lost. Only a ``once`` that ran while that disk was alone may repeat."""
     rng = Random(seed)
     bank = Instalments()
     with World(seed) as world:

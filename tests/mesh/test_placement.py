@@ -3,16 +3,28 @@
 from __future__ import annotations
 
 from collections import Counter
+from types import SimpleNamespace
 
 from hypothesis import given
 from hypothesis import strategies as st
 
 from mesh import NodeId
-from mesh.storage.placement import ranked
+from mesh.base.placement import eligible, rank
 
 NODES = [NodeId(bytes([each]) * 32) for each in range(12)]
 members = st.lists(st.tuples(st.sampled_from(NODES), st.booleans()), unique_by=lambda each: each[0], min_size=1)
 ids = st.text(min_size=1, max_size=20)
+
+
+def ranked(id: str, known: list[tuple[NodeId, bool]], copies: int) -> list[NodeId]:
+    peers = [SimpleNamespace(id=node, has_disk=has_disk, is_present=True) for node, has_disk in known]
+    return rank(id, [peer.id for peer in eligible(peers)])[:copies]
+
+
+def test_the_order_is_that_of_the_previous_release() -> None:
+    """These orders were computed by 0.3."""
+    assert [node[0] for node in rank("order-7", NODES)] == [7, 11, 4, 2, 1, 6, 5, 9, 0, 3, 8, 10]
+    assert [node[0] for node in rank("größe", NODES)] == [2, 11, 4, 9, 1, 3, 5, 8, 10, 7, 0, 6]
 
 
 @given(ids, members, st.randoms(use_true_random=False))

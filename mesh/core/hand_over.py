@@ -1,0 +1,66 @@
+"""The loop in which a node that stops gives its tasks, blobs, partial spaces, quotas and archive to other members.
+
+All kinds of data move at the same time, until the same deadline. The node then logs one warning for what is left.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from math import inf
+from typing import NamedTuple, Protocol
+
+from mesh.core.extension import Context
+
+IDLE_ROUNDS_MIN = 3  # before it gives up, since one lost request can make a round outlast the patience
+
+
+class Round(NamedTuple):
+    """The outcome of one ``Share.move``."""
+
+    left: int  # items that need another round; 0 also if no member could take them
+    pause_s: float = 0.0  # before that round
+    has_progressed: bool = False  # even if no fewer items are left
+
+
+class Share(Protocol):
+    """This node's share of one kind of data."""
+
+    async def move(self) -> Round:
+        """Try once to move what is left. It is cancelled at the deadline."""
+
+    def left_behind(self) -> list[str]:
+        """Return what no member has taken and what becomes of it, as clauses of the warning."""
+
+
+async def hand_over(context: Context, share: Share, deadline: float, *, patience_s: float = inf) -> None:
+    """Move ``share`` until nothing is left, until ``deadline``, or until nothing has moved for ``patience_s``."""
+    try:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(deadline - context.clock()):
+                await _move_all(context, share, patience_s)
+    finally:
+        context.left_behind.extend(share.left_behind())
+
+
+async def _move_all(context: Context, share: Share, patience_s: float) -> None:
+    fewest_left = inf
+    progress_at = context.clock()
+    idle_rounds = 0
+    while (outcome := await share.move()).left:
+        if outcome.has_progressed or outcome.left < fewest_left:
+            fewest_left = outcome.left
+            progress_at = context.clock()
+            idle_rounds = 0
+        else:
+            idle_rounds += 1
+        if idle_rounds >= IDLE_ROUNDS_MIN and context.clock() - progress_at >= patience_s:
+            return
+        await asyncio.sleep(outcome.pause_s)
+
+
+def fate(context: Context) -> str:
+    """Return what becomes of items that no member has taken."""
+    if context.peers[context.id].has_disk:
+        return "they stay on its disk until it starts again"
+    return "it has no disk, so they may be lost"
