@@ -70,14 +70,13 @@ def test_one_warning_at_one_deadline_lists_all_that_is_left(world: World, caplog
     data = Data(world, leaving)
     other.restart()
     world.run(leaving.node.wait_for_members(2))
-    other.pause()
-    stop = leaving.begin_stop()
-    world.run_until(lambda: reports(caplog), within=1.5)
-    world.run_until(stop.done)
+    with other.pause():
+        stop = leaving.begin_stop()
+        world.run_until(lambda: reports(caplog), within=1.5)
+        world.run_until(stop.done)
     (report,) = reports(caplog)
     for kind in ("1 tasks", "1 of its blobs", "space 'orders'", "7 units of the quota", "its archive"):
         assert kind in report
-    other.kill()
     leaving.exit()
     leaving.restart()
     world.run_for(15.0)

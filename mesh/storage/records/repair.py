@@ -475,13 +475,15 @@ class Repair:
 
     def left_behind(self) -> list[str]:
         members = self._members
-        if left := self._count_left():
-            return [f"{left} tasks were not handed over: {fate(self._context)}"]
         still_kept = sum(members.me in row.header.config.voters for row in self._store.open.values())
         if still_kept and not members.usable and not members.has_disk(members.me):
             lost = f"its open and failed tasks ({still_kept}) are lost"
             return [f"it has no disk, and no member stays: {lost}; use `data=`"]
-        return []
+        left = self._count_left()
+        # Members that are silent do not delay the stop, but they may still run, and miss these tasks.
+        if not left and members.away():
+            left = sum(row.header.config.voters == (members.me,) for row in self._store.open.values())
+        return [f"{left} tasks were not handed over: {fate(self._context)}"] if left else []
 
     def _count_left(self) -> int:
         has_successors = bool(self._members.successors)
