@@ -6,13 +6,13 @@ This is one node's view, and other nodes may have another. So it only proposes k
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from math import inf
 from typing import NamedTuple
 
+from mesh.base import placement
 from mesh.core.extension import Context, Peer
 from mesh.storage.errors import KeepersUnreachable
-from mesh.storage.placement import ranked
 from mesh.storage.records.log import is_majority, is_majority_of
 from mesh.storage.records.wire import Config
 from mesh.transport.identity import NodeId
@@ -23,6 +23,7 @@ UNKNOWN_S = 10.0  # or this long after the start of its node, for keepers that i
 REPLACE_S = 60.0  # a keeper that is silent, or cannot write, is replaced after this long
 RESTART_S = 5.0  # one whose process ended after this long, if another member can take its place
 GROUPS_MAX = 4096  # sets of keepers whose state is cached
+STAND_INS_SINCE = 3  # the version of the protocol from which members know ``Config.stand_ins``
 NAMES_MAX = 8  # in an error
 
 
@@ -44,6 +45,7 @@ class Members:
         self._full_since: dict[NodeId, float] = {}
         self._waiting: dict[asyncio.Future[None], None] = {}
         self._groups: dict[tuple[bytes, ...], _Group] = {}  # a cache, since many records have the same keepers
+        self.runs_tasks: Callable[[NodeId], bool] = lambda member: False  # it has an agent with a task function
         self.close = context.on_members(self._on_members)
 
     def _on_members(self) -> None:
@@ -90,6 +92,11 @@ class Members:
         peer = self.peer(member)
         return peer is not None and peer.has_ended
 
+    def has_disk(self, member: bytes) -> bool:
+        """Whether it is known to have one."""
+        peer = self.peer(member)
+        return peer is not None and peer.has_disk
+
     # -- texts for errors --------------------------------------------------------------------------------------------
 
     def name(self, member: bytes) -> str:
@@ -134,13 +141,13 @@ class Members:
         peers = self._permitted_peers()
         has_any_disk = any(peer.has_disk for peer in peers)
         silent = []
-        for peer in peers:
+        for peer in placement.away(peers):
             # A member without a disk keeps records only if none has one, and loses them when its process ends.
             may_hold_records = peer.has_disk or not (has_any_disk or peer.has_ended)
-            if peer.state in ("suspect", "down") and may_hold_records and not self.is_retired(peer.id):
+            if may_hold_records and not self.is_retired(peer.id):
                 silent.append(bytes(peer.id))
         unheard = [bytes(node) for node in self._context.unheard() if self._context.may_write(node)]
-        return list(dict.fromkeys(silent + unheard + self.last_disks()))
+        return list(dict.fromkeys(silent + unheard))
 
     def last_disks(self) -> list[bytes]:
         """Return the members with a disk that have left or crashed, if only members without one are present.
@@ -189,17 +196,17 @@ class Members:
             now = self._context.clock()
             full = [peer.id for peer in peers.values() if peer.status == "full"]
             self._full_since = {node: self._full_since.get(node, now) for node in full}
-            present = [peer for peer in peers.values() if peer.is_present]
-            staying = [peer for peer in present if peer.status != "stopping" and self._context.may_keep(peer.id)]
-            # Full disks and suspected members still count here, or a short fault would put new records in memory only.
-            candidates = [peer for peer in staying if peer.has_disk] or staying
+            permitted = [peer for peer in peers.values() if self._context.may_keep(peer.id)]
+            candidates = placement.eligible(placement.staying(permitted))
             self._usable = [peer.id for peer in candidates if peer.status != "full" and peer.state == "alive"]
         return self._usable
 
     @property
     def successors(self) -> list[NodeId]:
         """The members to which this node hands over when it stops."""
-        return [] if self._would_lose_disks((self.me,)) else self.usable
+        peers = self._context.peers
+        usable = [peers[member] for member in self.usable]
+        return [peer.id for peer in placement.successors(peers[self._context.id], usable)]
 
     def _would_lose_disks(self, keepers: tuple[bytes, ...]) -> bool:
         """Whether one of ``keepers`` may have a disk, and the usable members have none.
@@ -242,6 +249,24 @@ class Members:
             return target
         # A change to that set could not be committed, and would block the record. So absent keepers are dropped early.
         return able or keepers
+
+    def stand_ins(self, id: str, config: Config) -> tuple[bytes, ...]:
+        """Return the stand-ins that a record should have now: none unless the last members with a disk are stopping."""
+        if not self._would_lose_disks(config.keepers):
+            return ()
+        if any(member in self.usable for member in config.stand_ins):
+            return config.stand_ins
+        if not any(self.is_stopping(keeper) and self.has_disk(keeper) for keeper in config.keepers):
+            return ()
+        if any(peer.is_present and peer.version < STAND_INS_SINCE for peer in self._context.peers.values()):
+            return ()
+        # Copies cost memory and delay the stop, and a script or a gateway could do nothing with them.
+        workers = [member for member in self.usable if self.runs_tasks(member) and member not in config.keepers]
+        return tuple(_by_hash(id, workers, COPIES))
+
+    def should_keep_copy(self, config: Config) -> bool:
+        """Whether this node keeps its copy of a record that no longer names it, since no member has taken its place."""
+        return len(config.voters) < COPIES and self.has_disk(self.me) and self._context.may_keep(self._context.id)
 
     def _is_waited_for(self, keeper: bytes, *, has_spare: bool, is_urgent: bool) -> bool:
         """Whether a keeper that is not usable stays for now, so that a short fault does not move all its records."""
@@ -292,7 +317,19 @@ class Members:
         able = list(filter(self.is_able, config.members))
         if is_majority(config, able):
             return []
-        return [member for member in config.members if member not in able]
+        return [member for member in config.voters if member not in able]
+
+    def are_all_retired(self, config: Config) -> bool:
+        """Whether all keepers were declared lost, so that only a kept copy or a stand-in can continue the record."""
+        return all(map(self.is_retired, config.voters))
+
+    def reaches_most_holders(self, config: Config) -> bool:
+        """Whether most of the members are present that may have a kept copy of a record, or are its stand-ins."""
+        peers = [peer for peer in self._permitted_peers() if peer.state != "left"]
+        holders = [peer.id for peer in peers if peer.has_disk or (peer.id in config.stand_ins and not peer.has_ended)]
+        holders += filter(self._context.may_write, self._context.unheard())
+        remaining = [holder for holder in holders if not self.is_retired(holder)]
+        return is_majority_of(remaining, self.present())
 
     def minority_wait_s(self, config: Config) -> float:
         """Return for how long the able keepers still wait before they continue as a minority; infinity for a majority.
@@ -320,8 +357,7 @@ class Members:
 
 def _by_hash(id: str, nodes: Iterable[NodeId], count: int) -> list[bytes]:
     """Return the first ``count`` of ``nodes`` by rendezvous hash, on which all nodes with the same view agree."""
-    # The caller has already chosen by disks, so all pass as having one.
-    return list(map(bytes, ranked(id, [(node, True) for node in nodes], count)))
+    return list(map(bytes, placement.rank(id, nodes)[:count]))
 
 
 def _has_crashed(peer: Peer) -> bool:
