@@ -168,7 +168,7 @@ class Context:
     ``may_write``, ``member``, ``mesh``, ``namespace``, ``on_rights``, ``principal``, ``private``, ``query``,
     ``require``, ``require_clearance``, ``require_open``, ``require_still_inside``, ``rights_changed``, ``root``,
     ``search``, ``sees_less_than_caller``, ``send``, ``spans``, ``table``, ``title``, ``trust``, ``unheard``,
-    ``voters``, ``wait_for_mesh``, ``within``, ``is_partial``, ``may_be_alone``.
+    ``voters``, ``wait_for_mesh``, ``within``, ``is_partial``, ``may_be_alone``, ``absences``.
     """
 
     namespace: str | None = None  # the private one that it serves: see ``mesh/work/private/context.py``
@@ -480,6 +480,11 @@ class Context:
         """The ``voters`` with a disk that are not in ``peers``: this node has not heard of them since it started."""
         return self._runtime.spaces.unheard()
 
+    def absences(self) -> dict[NodeId, float]:
+        """The members with a disk that are down, or stopped together with this node, each with the seconds of its
+        absence over all runs of this node."""
+        return self._runtime.spaces.absences()
+
     def on_members(self, callback: Callable[[], object]) -> Callable[[], None]:
         """Call ``callback`` when ``peers`` or ``is_retired`` may have changed. It runs inside a step of the node, so it
         should only set a flag. Returns a function that ends this."""
@@ -491,6 +496,8 @@ class Context:
 
     def announce(self, status: Status) -> None:
         """Show ``status`` to all members, in ``Peer.status``. A node that is stopping stays so."""
+        if status == "stopping":
+            self._runtime.spaces.on_stopping()
         if self.peers[self.id].status != "stopping":
             self._runtime.feed(Announce(status))
 

@@ -20,7 +20,11 @@ REMEMBERED_MAX = 4096  # that are known from disk or by hearsay alone: a member 
 KEPT_EVERY_NS = 60 * SECOND  # how often it is written down for how long members have been away
 TOLD_MAX = 32  # members that others know to be away as well: of these, who has been away longest
 DURABLE, MET = 1, 2  # bits of the first byte on disk
+WAS_PARTED = 4
 PRESENT = ("alive", "suspect")
+# The state of a member with a disk that left while this node was stopping too. It does not count. But it could hand
+# nothing over to this node, so it is remembered: see ``absences``.
+PARTED = "parted"
 
 
 class Standing(Struct, frozen=True, gc=False):
@@ -56,6 +60,7 @@ class Quorum:
         self._kept: dict[NodeId, tuple[int, int]] = {}  # on disk: the bits, and seconds away
         self._timer: Timer | None = None
         self._is_closed = False
+        self._is_stopping = False
 
     def __contains__(self, node: NodeId) -> bool:
         return node in self._members or node == self._services.identity.id
@@ -66,7 +71,8 @@ class Quorum:
         for key, value in self._services.storage.scan(records.COUNTED, b""):
             node = NodeId(key)
             self._kept[node] = bits, away_s = value[0], int.from_bytes(value[1:], "big")  # 0.1 kept the bits alone
-            self._members[node] = Standing(node, "down", bool(bits & DURABLE), now - away_s * SECOND, bool(bits & MET))
+            state = PARTED if bits & WAS_PARTED else "down"
+            self._members[node] = Standing(node, state, bool(bits & DURABLE), now - away_s * SECOND, bool(bits & MET))
             self._unheard.add(node)
         self._look_later()
 
@@ -80,6 +86,8 @@ class Quorum:
                 held = members.pop(node, None)  # they are kept in this order
                 if held is not None and held.state == state == "down":
                     since = min(since, held.since_ns)  # it was away already when this process first heard of it
+                if self._is_stopping and durable and state == "left" and held is not None and held.state != "left":
+                    state = PARTED
                 is_present = state in PRESENT
                 if is_present and (held is None or held.state not in PRESENT):
                     came.append(node)
@@ -98,7 +106,7 @@ class Quorum:
     def _counts(self, each: Standing) -> bool:
         if each.state == "alive":
             return True
-        if each.state == "left" or (not _is_present(each) and self._is_retired(each.node)):
+        if each.state in ("left", PARTED) or (not _is_present(each) and self._is_retired(each.node)):
             return False
         return self._services.env.mono() - each.since_ns <= self._lease_ns(each)
 
@@ -117,7 +125,7 @@ class Quorum:
         for node, each in self._members.items():
             if each.state == "left":
                 continue
-            bits = DURABLE * each.durable | MET * each.met
+            bits = DURABLE * each.durable | MET * each.met | WAS_PARTED * (each.state == PARTED)
             away_s = 0 if each.state in PRESENT else min(self._away_ns(each), self._lease_ns(each) + SECOND) // SECOND
             held = self._kept.get(node)
             if held is None or held[0] != bits or away_s < held[1] or away_s >= held[1] + least_s:
@@ -151,6 +159,10 @@ class Quorum:
         self._look_later()
         self._recount()
 
+    def on_stopping(self) -> None:
+        """This node takes over no more data from members that leave."""
+        self._is_stopping = True
+
     def close(self) -> None:
         """Write down how long members have been away, to the second."""
         self._keep(1)
@@ -182,7 +194,7 @@ class Quorum:
         for key, durable, away_s in absent:
             node, since = NodeId(key), self._services.env.mono() - away_s * SECOND
             held = self._members.get(node)
-            if held is not None:
+            if held is not None and held.state != PARTED:
                 if held.state == "down" and not held.met and since < held.since_ns:
                     self._members[node], is_news = structs.replace(held, since_ns=since), True
             elif node != self._services.identity.id and len(self._members) < REMEMBERED_MAX:
@@ -216,6 +228,11 @@ class Quorum:
     def unheard(self) -> list[NodeId]:
         """Those of them with a disk that this node knows only from its own disk, or by hearsay."""
         return [node for node in sorted(self._unheard) if (each := self._members[node]).durable and self._counts(each)]
+
+    def absences(self) -> dict[NodeId, float]:
+        """The seconds for which each member with a disk has been down, also past its lease, unless it is retired."""
+        down = [member for member in self._members.values() if member.state in ("down", PARTED) and member.durable]
+        return {member.node: self._away_ns(member) / SECOND for member in down if not self._is_retired(member.node)}
 
     def shown_as(self, short: str) -> list[NodeId]:
         """Members that people know by these first letters (``NodeId.short``): an error may name one that is known from
