@@ -16,6 +16,7 @@ that reopens a failed task.
 
 from __future__ import annotations
 
+from enum import IntEnum
 from typing import Any, Literal, TypeAlias
 
 import msgspec
@@ -80,6 +81,14 @@ def shown(stored: Raw) -> Any:
     return msgspec.msgpack.decode(stored)
 
 
+class KeySearch(IntEnum):
+    """How far the submitter of a task has searched for another one with its key. See ``key_settlement``."""
+
+    NEEDLESS = 0  # the task has no key, consensus has registered its key, or an earlier release has submitted it
+    COMPLETE = 1
+    PARTIAL = 2
+
+
 class Entry(msgspec.Struct, frozen=True, array_like=True):
     """Base class of all entries."""
 
@@ -103,6 +112,7 @@ class Submitted(Entry, frozen=True, tag="submitted"):
     parent: str | None = None  # the id of the task that submitted it
     trace: str = ""  # the span in which it was submitted
     caller: Principal | None = None  # who submitted it, in a mesh by invitation
+    key_search: KeySearch = KeySearch.NEEDLESS
 
     @property
     def arguments(self) -> Any:
@@ -167,6 +177,16 @@ class TryFailed(Entry, frozen=True, tag="try"):
     at_ms: int
     duration_ms: int
     pause_ms: int
+
+
+class KeyAwaited(Entry, frozen=True, tag="key awaited"):
+    """A ``once`` or a child waits until the key of the task is settled."""
+
+    obstacle: str  # as text for people
+
+
+class KeySettled(Entry, frozen=True, tag="key settled"):
+    """This record is the task of its key. Any other one is dropped before its first ``once``."""
 
 
 class OnceStarted(Entry, frozen=True, tag="once"):
@@ -463,6 +483,8 @@ AnyEntry: TypeAlias = (
     | Filled
     | StepFailed
     | TryFailed
+    | KeyAwaited
+    | KeySettled
     | OnceStarted
     | Asked
     | AnswerSeen
@@ -499,10 +521,11 @@ _decode = msgspec.msgpack.Decoder(AnyEntry).decode
 
 def encode(value: Any) -> bytes:
     """Encode an entry, a part of one, or a head."""
-    if type(value) is StepCompleted and value.reading == "strict":
-        # The default is left out, so the usual step has the bytes that 0.3 writes.
-        fields_before_reading = msgspec.structs.astuple(value)[:-1]
-        return _encode((value.__struct_config__.tag, *fields_before_reading))
+    is_usual_step = type(value) is StepCompleted and value.reading == "strict"
+    if is_usual_step or (type(value) is Submitted and value.key_search is KeySearch.NEEDLESS):
+        # The default of the last field is left out, so the usual entry has the bytes that 0.3 writes.
+        fields_before_last = msgspec.structs.astuple(value)[:-1]
+        return _encode((value.__struct_config__.tag, *fields_before_last))
     return _encode(value)
 
 

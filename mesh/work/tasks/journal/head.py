@@ -72,6 +72,7 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     is_joining: bool = False  # the task waits for a child
     has_attached: bool = False  # it has children that must be canceled when it ends
     is_backing_off: bool = False
+    unsettled: bytes = b""  # the fingerprint of the arguments, while the key is not settled
 
 
 decode_head = msgspec.msgpack.Decoder(Head).decode

@@ -121,6 +121,7 @@ class Journal(ABC):
         self._pending: list[Write] = []
         self._sending: asyncio.Task[None] | None = None
         self._watching: asyncio.Task[None] | None = None
+        self._jobs: dict[str, asyncio.Task[None]] = {}  # see ``run_beside``
         self._timer: asyncio.TimerHandle | None = None
 
     @abstractmethod
@@ -240,6 +241,11 @@ class Journal(ABC):
         if self._watching is None and not self.is_lost:
             self._watching = start_later(self._guarded(self._watch), "commands for a task")
 
+    def run_beside(self, work: Callable[[], Any], name: str) -> None:
+        """Start ``work``, once for each name. It is cancelled with the journal, and ``on_lost`` gets its error."""
+        if name not in self._jobs and not self.is_lost:
+            self._jobs[name] = start_later(self._guarded(work), name)
+
     async def _guarded(self, work: Callable[[], Any]) -> None:
         try:
             await work()
@@ -262,11 +268,12 @@ class Journal(ABC):
         self.on_update = _nothing
         self.on_conflict = _nothing
         self.on_lost = _nothing
-        for job in (self._timer, self._sending, self._watching):
+        for job in (self._timer, self._sending, self._watching, *self._jobs.values()):
             if job is not None and job is not asyncio.current_task():
                 job.cancel()
         # The traceback of the cancelled watcher refers to this journal, which would be another cycle.
         self._watching = None
+        self._jobs.clear()
 
 
 def _nothing(*_: object) -> None:

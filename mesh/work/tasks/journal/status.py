@@ -37,6 +37,9 @@ from mesh.work.tasks.journal.entries import (
     Ended,
     Filled,
     Joined,
+    KeyAwaited,
+    KeySearch,
+    KeySettled,
     Migrated,
     OnceStarted,
     Overdue,
@@ -139,7 +142,7 @@ class Status:
     ``sealed_keep_ms``, ``head``, ``show``, ``refusal``, ``has_failed``, ``apply``, ``child_records``, ``attached``,
     ``retries``, ``failed_tries``, ``timed``, ``omitted``, ``omitted_owner``, ``is_joining``, ``is_stale``,
     ``digests``, ``is_backing_off``, ``is_queued``, ``retry_text``, ``overdue``, ``paces``, ``held_from``,
-    ``is_withheld``, ``onces``, ``results``.
+    ``is_withheld``, ``onces``, ``results``, ``is_key_settled``, ``key_obstacle``, ``may_lose_key``.
     """
 
     id: str
@@ -198,6 +201,8 @@ class Status:
     is_busy: bool = False
     is_backing_off: bool = False
     is_queued: bool = False
+    is_key_settled: bool = True  # see ``KeySettled``
+    key_obstacle: str = ""  # see ``KeyAwaited``
     is_paused: bool = False
     is_orphaned: bool = False  # its owner no longer runs it
     is_migrated: bool = False  # see ``Migrated``
@@ -250,6 +255,12 @@ class Status:
             return False
         # Sleeps and waits for children share the prefix, but only sleeps are in ``timers``.
         return any(operation.startswith(TIMER) and operation not in self.timers for operation in self.waits)
+
+    @property
+    def may_lose_key(self) -> bool:
+        """Whether this record can still be dropped for another one with its key."""
+        # An owner that runs 0.3 starts a ``once`` or a child without settling the key.
+        return not (self.is_key_settled or self.is_over or self.onces or self.child_records)
 
     @property
     def parent(self) -> str | None:
@@ -407,6 +418,7 @@ class Status:
             is_joining=self.is_joining,
             has_attached=bool(self.attached),
             is_backing_off=self.is_backing_off,
+            unsettled=b"" if self.is_key_settled else task.fingerprint,
         )
 
     def show(self, entry: AnyEntry, loaded: AnyEntry) -> None:
@@ -529,6 +541,7 @@ class Status:
         match entry:
             case Submitted():
                 self.task = entry
+                self.is_key_settled = entry.key_search is KeySearch.NEEDLESS
                 self.version = entry.version
                 self._event()
             case Started():
@@ -578,6 +591,11 @@ class Status:
                 self.filled[entry.name] = entry.stored
             case StateChanged():
                 self._on_state_changed(entry)
+            case KeyAwaited():
+                self.key_obstacle = entry.obstacle
+            case KeySettled():
+                self.is_key_settled = True
+                self.key_obstacle = ""
             case Overdue():
                 self.overdue = entry
             case Busy():
@@ -690,6 +708,7 @@ class Status:
         text = self.retry_text if self.is_retried else CAUSES.get(entry.cause, entry.cause)
         self.epoch = (entry.epoch, entry.node)
         self.starts += 1
+        self.key_obstacle = ""
         self.began_ms = self.began_ms or entry.at_ms
         self.version = entry.version or self.version or None
         self.keep_ms = entry.keep_ms

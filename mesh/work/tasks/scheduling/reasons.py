@@ -76,6 +76,8 @@ class Reasons:
                 return "its keepers were not asked yet"
             case "processing" | "scheduled" if status.is_queued:
                 return "it is ready to continue, and waits for a free slot of its agent on its node"
+            case "processing" | "scheduled" if status.key_obstacle:
+                return f"a `once` or a child waits until its key is settled: {status.key_obstacle}"
             case "processing" if status.is_joining and not status.is_busy:
                 return self._why_joining(status)
             case "waiting_input":
