@@ -59,6 +59,11 @@ class Reader:
         """Whether ``header`` has lines that were not read yet."""
         return self.seq != self.header.seq or self.term != self.header.term
 
+    @property
+    def is_on_all_keepers(self) -> bool:
+        """Whether each keeper is known to have all lines of ``header``."""
+        return all(keeper in self._sources for keeper in self.header.config.members)
+
     def move_to(self, seq: int, term: Term) -> None:
         """Continue after that line."""
         self.seq = seq

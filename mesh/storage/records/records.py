@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from enum import Enum, auto
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -18,6 +19,7 @@ from mesh.storage.errors import KeepersUnreachable
 from mesh.storage.records.client import NOT_SENT, Client
 from mesh.storage.records.clock import SharedClock
 from mesh.storage.records.duplicates import DuplicateCheck
+from mesh.storage.records.electorate import awaited
 from mesh.storage.records.errors import NoQuorum, NotWritten
 from mesh.storage.records.extension import ASK, STORE
 from mesh.storage.records.keeper import Keeper
@@ -89,6 +91,15 @@ class Found:
     has_old: bool  # one of the members that were asked stores records of format 2
     silent: list[bytes]
     sole_holders: list[bytes]
+    heard: Collection[bytes] = ()  # the members that gave a usable answer
+
+
+class Census(NamedTuple):
+    """What the members hold under the id of one record."""
+
+    copies: int  # of that record, on electors
+    rivals: list[Header]  # the best copy of each other record
+    missing: list[bytes]  # the electors without whose answers there may be further rivals
 
 
 class Created(NamedTuple):
@@ -96,6 +107,16 @@ class Created(NamedTuple):
 
     header: Header
     copies: int
+
+
+class _Verdict(Enum):
+    """What became of one page of a new record."""
+
+    STORED = auto()  # by a majority
+    UNKNOWN = auto()  # it may have a majority, or get one through repair
+    BEHIND = auto()  # a keeper is fetching the earlier pages
+    LOST = auto()  # another record has the id
+    REFUSED = auto()  # these keepers cannot take it
 
 
 class Records:
@@ -198,7 +219,23 @@ class Records:
             or members.last_disks()
             or members.crashed_keepers(id)
             or self._damaged(id, answers),
+            heard=members_with(Code.DONE, answers),
         )
+
+    async def census(self, own: Header, electorate: Collection[bytes]) -> Census:
+        """Ask all members for the records under the id of ``own``. Raises ``Closed``."""
+
+        def missing(answers: Answers) -> list[bytes]:
+            # The last members to stop may have the only copies, however few they are.
+            successors = [member for member in self._absent_successors(answers) if member in electorate]
+            return successors or awaited(electorate, members_with(Code.DONE, answers))
+
+        present = self.members.present()
+        answers = await self._client.poll(present, Find(own.id), lambda so_far: not missing(so_far), with_grace=True)
+        of_electors = {member: answer for member, answer in answers.items() if member in electorate}
+        copies = sum(copy.key == own.key for copy in _complete_copies(of_electors))
+        rivals = {copy.key: copy for copy in sorted(_complete_copies(answers), key=rank) if copy.key != own.key}
+        return Census(copies, list(rivals.values()), missing(answers))
 
     def _damaged(self, id: str, answers: Answers) -> list[bytes]:
         """Return the expected keepers of ``id`` that cannot read their copies, if they are a majority."""
@@ -377,29 +414,29 @@ class Records:
             asked = list(filter(self.members.is_present, config.keepers))
             answers = await self._client.poll(asked, question, has_majority, with_grace=True)
             stored = _have_stored(answers)
-            if is_majority(config, stored):
-                return len(stored)
             may_have_stored.update(keeper for keeper in asked if keeper in stored or keeper not in answers)
-            codes = {answer.code for answer in answers.values()}
-            has_lost_race = Code.OTHER in codes
             # A single copy beyond a cut is enough: it cannot be withdrawn, and repair spreads it to the other keepers.
             # That may have happened by the time that its keeper is back.
             for keeper in may_have_stored:
                 if answers.get(keeper, NOT_SENT) is NOT_SENT or not self.members.is_present(keeper):
                     may_have_spread = True
-            if is_majority(config, may_have_stored) or (may_have_spread and not has_lost_race):
+            verdict = _judge_page(config, answers, may_have_stored, may_have_spread=may_have_spread)
+            if verdict is _Verdict.STORED:
+                return len(stored)
+            if verdict is _Verdict.LOST:
+                await self._client.poll(asked, Withdraw(header.key))
+                return 0
+            if verdict is _Verdict.UNKNOWN:
                 # Only answers may have been lost. The task could be running, so the record must not be placed anew. It
                 # could even end and be removed before the next attempt arrives.
                 if isinstance(question, Create):
                     question = replace(question, is_repeat=True)
-            elif Code.BEHIND not in codes:
+            elif verdict is _Verdict.REFUSED:
                 # Repair would spread a copy that is left behind, and its task would run as a duplicate. But at a shared
                 # place the copies may be part of another creator's majority. Its chooser withdraws them, so this only
                 # checks that they are still in reach.
-                last = Withdraw(header.key) if has_lost_race or not is_shared else Read(header.key)
+                last = Read(header.key) if is_shared else Withdraw(header.key)
                 reached = await self._client.poll(asked, last)
-                if has_lost_race:
-                    return 0
                 # This place cannot be tried again either, since the withdrawal may still arrive.
                 if remaining := [keeper for keeper in stored if code_of(keeper, reached) is Code.REFUSED]:
                     raise self.no_quorum(header.id, remaining, "a new task", may_take_effect=True)
@@ -444,6 +481,21 @@ class Records:
             await self._client.poll(unasked, Note(header.key, name, kept))
             return kept
         raise KeepersUnreachable(header.id, [NodeId(member) for member in header.config.members])
+
+
+def _judge_page(
+    config: Config, answers: Answers, may_have_stored: Collection[bytes], *, may_have_spread: bool
+) -> _Verdict:
+    """Judge the answers to one page. ``may_have_spread``: a keeper that may have it has been out of reach."""
+    if is_majority(config, _have_stored(answers)):
+        return _Verdict.STORED
+    codes = {answer.code for answer in answers.values()}
+    has_lost_race = Code.OTHER in codes
+    if is_majority(config, may_have_stored) or (may_have_spread and not has_lost_race):
+        return _Verdict.UNKNOWN
+    if Code.BEHIND in codes:
+        return _Verdict.BEHIND
+    return _Verdict.LOST if has_lost_race else _Verdict.REFUSED
 
 
 def _have_stored(answers: Answers) -> list[bytes]:

@@ -41,7 +41,7 @@ def test_a_key_on_both_sides_of_a_cut(world: World, is_exclusive: bool) -> None:
         world.run_for(2.0)
     world.run_for(10.0)
     assert result_of(world, nodes[2], submit(world, nodes[2], key="k")) == result_of(world, nodes[0], task)
-    assert shop.ran == {"pay": 1 if is_exclusive else 2}
+    assert shop.ran == {"pay": 1}
 
 
 def test_the_side_with_the_voters_does_not_repeat_a_task_that_is_behind_the_cut(world: World) -> None:

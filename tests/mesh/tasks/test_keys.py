@@ -72,8 +72,8 @@ def test_a_key_is_found_after_other_members_have_come_and_free_after_its_time(wo
 
 
 @pytest.mark.parametrize(("size", "steps"), [(3, 20), (6, 20), (3, 0)])
-def test_a_key_on_both_sides_of_a_cut_is_reported(world: World, size: int, steps: int) -> None:
-    """With six nodes the two records have no keeper in common. Without steps both tasks end during the cut."""
+def test_a_key_on_both_sides_of_a_cut_pays_once_and_is_reported(world: World, size: int, steps: int) -> None:
+    """With six nodes the two records have no keeper in common. Without steps both reach the ``once`` in the cut."""
     nodes = start(world, size, shop := Shop())
     reported = events_named(nodes, "task.duplicated")
     with world.partition(nodes[: size // 2]):
@@ -82,7 +82,7 @@ def test_a_key_on_both_sides_of_a_cut_is_reported(world: World, size: int, steps
         world.run_for(2.0)
     assert [world.run(each.result(), 120.0) for each in tasks] == ["pay", "pay"]
     world.run_for(15.0)
-    assert shop.ran["pay"] == 2 and {each.task for each in reported} == {ID}
+    assert shop.ran["pay"] == 1 and {each.task for each in reported} == {ID}
 
 
 @pytest.mark.parametrize(

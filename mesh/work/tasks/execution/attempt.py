@@ -229,7 +229,7 @@ class Attempt:
 
     def _lacks_majority_to_clean_up(self) -> bool:
         is_waiting = any(operation.is_cleanup and operation.waits for operation in self._branches)
-        return is_waiting and self.journal.lacks_majority()
+        return is_waiting and (self.journal.lacks_majority() or bool(self.status.key_obstacle))
 
     def _on_time_over(self, was_cut_off: bool = False) -> None:
         """Stop waiting for an interrupted function, unless its clean-up was waiting for a majority."""
@@ -617,6 +617,21 @@ class Attempt:
         """Wait at most ``seconds`` until the condition ``holds``, and return whether it does."""
         with self.waiting(operation):
             return await self.own.wait(holds, seconds)
+
+    async def back_off(self, operation: Operation, holds: Callable[[], object], seconds: float | None = None) -> None:
+        """``wait``, and record that the task does not compute meanwhile."""
+        self.backoffs += 1
+        try:
+            await self.wait(operation, holds, seconds)
+        finally:
+            self.backoffs -= 1
+
+    async def wait_for_key(self, operation: Operation) -> None:
+        """Return when no other task with the same key can run a ``once``, or submit a child."""
+        while self.status.may_lose_key:
+            self.own.settle_key()
+            await self.back_off(operation, lambda: not self.status.may_lose_key)
+            await self.safe_point(operation)
 
     async def without_slot(self, work: Coroutine[Any, Any, T]) -> T:
         """Let the function wait without a slot for ``work``, which is no call of its context and is not recorded."""

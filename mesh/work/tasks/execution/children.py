@@ -114,6 +114,8 @@ class Children:
         self, attempt: Attempt, operation: Operation, name: str, submission: Submission, detached: bool
     ) -> None:
         """Begin or finish the creation of the child ``name``. One that exists is replaced."""
+        # Two parents with one key would each have a child of their own, and both children would run their ``once``.
+        await attempt.wait_for_key(operation)
         child = self._status.child_records.get(name)
         earlier = None if child is None or child.is_created else child.started
         # An earlier try may have succeeded unnoticed. With a new id there would be two children.

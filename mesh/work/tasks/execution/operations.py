@@ -206,15 +206,8 @@ class Step:
         await self._attempt.written(self._operation, self._attempt.journal.write(entry))
 
     async def _pause(self, seconds: float) -> None:
-        await self._back_off(lambda: False, seconds)
+        await self._attempt.back_off(self._operation, lambda: False, seconds)
         await self._attempt.safe_point(self._operation)
-
-    async def _back_off(self, holds: Callable[[], object], seconds: float | None = None) -> None:
-        self._attempt.backoffs += 1
-        try:
-            await self._attempt.wait(self._operation, holds, seconds)
-        finally:
-            self._attempt.backoffs -= 1
 
     def _log(self, error: Exception, suffix: str) -> None:
         task_id = self._attempt.status.id
@@ -229,9 +222,10 @@ class Step:
         """Call the function unless it may have run before, and record the outcome."""
         attempt = self._attempt
         operation = self._operation
+        await attempt.wait_for_key(operation)
         # Only a majority can commit the start. And the timeout of an enclosing step waits for each running ``once``,
         # so new ones could put it off for ever.
-        await self._back_off(lambda: not attempt.journal.lacks_majority() and not operation.is_in_overdue)
+        await attempt.back_off(operation, lambda: not attempt.journal.lacks_majority() and not operation.is_in_overdue)
         if self._name in attempt.status.begun:
             # A majority may hold a result that this node has not seen. Only without one is the step uncertain.
             await attempt.write(operation, None, decision=True)

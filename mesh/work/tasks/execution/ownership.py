@@ -15,6 +15,7 @@ from mesh.work.tasks.journal.entries import AnyEntry, Queued, StepCompleted, lar
 from mesh.work.tasks.journal.errors import Fatal
 from mesh.work.tasks.journal.interface import Journal
 from mesh.work.tasks.scheduling.slots import Slots
+from mesh.work.tasks.store.key_settlement import KeySettlement
 
 PRELOADED_BYTES_MAX = 64 << 20  # of the results that one task holds in memory for its replay
 AGAIN_S = 1.0  # between tries to load a value whose keepers are unreachable
@@ -27,8 +28,11 @@ class Ownership:
     ``wall_ms`` is this node's own clock, for the timeline. Times on which another node acts come from ``clock``.
     """
 
-    def __init__(self, journal: Journal, slots: Slots, clock: SharedClock, wall_ms: Callable[[], int]) -> None:
+    def __init__(
+        self, journal: Journal, key: KeySettlement, slots: Slots, clock: SharedClock, wall_ms: Callable[[], int]
+    ) -> None:
         self.journal = journal
+        self.key = key
         self.clock = clock
         self.wall_ms = wall_ms
         self.epoch = 0
@@ -85,6 +89,15 @@ class Ownership:
         for woken, holds in self._waiting.items():
             if holds():
                 _wake(woken)
+
+    def settle_key(self) -> None:
+        """Begin to settle the key of the task, unless that is under way. ``notify`` follows."""
+
+        async def settle() -> None:
+            await self.key.settle()
+            self.notify()
+
+        self.journal.run_beside(settle, "key of a task")
 
     # -- the slot ----------------------------------------------------------------------------------------------------
 

@@ -26,6 +26,7 @@ from mesh.work.tasks.journal.entries import Ended
 from mesh.work.tasks.journal.interface import Journal
 from mesh.work.tasks.journal.wire import FREE, HELD, OFFER, Free, Offer, Offers, Taken, Waiting
 from mesh.work.tasks.scheduling.slots import Slots
+from mesh.work.tasks.store.key_settlement import KeySettlement
 
 GATHER_S = 0.002  # slots that become free within this time are one message
 ANSWER_S = 1.0  # how long a coordinator may take to confirm that message
@@ -142,7 +143,8 @@ class Worker:
         is_granted = journal.status.count > 0
         # The slot is taken before the run begins, or the next offer of the same message would count it as free.
         slots.take()
-        own = Ownership(journal, slots, self._store.records.clock, self._context.now_ms)
+        key = KeySettlement(self._context, self._store.records, journal, self._store.journal)
+        own = Ownership(journal, key, slots, self._store.records.clock, self._context.now_ms)
         run = Run(self._node, self._context, self._engine, own, functions, offer, self._me)
         self.runs[offer.id] = run
         work = self._run(run, row.header, is_granted=is_granted, is_own=is_own)

@@ -177,7 +177,7 @@ class Schedule:
         """Whether the run of that time is still under way.
 
         A schedule waits for no member that is down. So a run counts as ended if no present member knows of it, or if it
-        stands still without a majority of its keepers.
+        stands still without a majority of its keepers, or until its key is settled.
         """
         task = self._tasks.task(id_of(self._namespace, self._name, when(at_ms)))
         try:
@@ -186,7 +186,7 @@ class Schedule:
             return False
         if status.is_over:
             return False
-        is_stalled = status.is_backing_off and task.missing_keepers()
+        is_stalled = status.is_backing_off and (status.key_obstacle or task.missing_keepers())
         return not is_stalled
 
     def _get(self, key: str) -> int | None:

@@ -1,4 +1,7 @@
-"""Several records of one task. They arise when members import it apart from each other, and ``importer`` keeps one."""
+"""Several records of one task.
+
+They arise when members that are apart import it, or accept its key. ``importer`` or ``key_settlement`` keeps one.
+"""
 
 from __future__ import annotations
 
@@ -30,9 +33,9 @@ class Record(NamedTuple):
         return head.at_ms == at_ms and not is_dropped(head)
 
 
-def dropped(now_ms: int) -> Ended:
+def dropped(now_ms: int, why: str = "it was imported twice, and the other copy counts") -> Ended:
     """Return the last entry of a duplicate."""
-    return Ended("canceled", now_ms, error="it was imported twice, and the other copy counts", keep_ms=DROPPED_KEEP_MS)
+    return Ended("canceled", now_ms, error=why, keep_ms=DROPPED_KEEP_MS)
 
 
 def is_dropped(end: Ended | Head) -> bool:

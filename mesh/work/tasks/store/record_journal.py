@@ -8,6 +8,7 @@ only if another node has started or ended the task.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
 from random import Random
 from typing import NamedTuple
@@ -95,6 +96,12 @@ class RecordJournal(Journal):
         self._has_news = False  # such entries were read, and ``on_update`` was not called yet
         self._woken: asyncio.Future[None] | None = None  # ends the current pause
         self.has_sent = False  # from then on a write may take effect, even if it seems to fail
+        # Called before the first write after the creation of the record, if every keeper has accepted that record.
+        self.on_unanimous: Callable[[], object] | None = None
+
+    def close(self) -> None:
+        super().close()
+        self.on_unanimous = None
 
     # -- reading -----------------------------------------------------------------------------------------------------
 
@@ -134,9 +141,14 @@ class RecordJournal(Journal):
         return self._writer.header.committed >= self._writer.header.seq
 
     @property
+    def header(self) -> Header:
+        """The best copy, as last seen."""
+        return max(self._seen, self._writer.header, key=rank)
+
+    @property
     def config(self) -> Config:
         """The keepers, as last seen."""
-        return max(self._seen, self._writer.header, key=rank).config
+        return self.header.config
 
     async def load(self, stored: Raw) -> bytes:
         return await self._source.load(stored)
@@ -241,6 +253,8 @@ class RecordJournal(Journal):
                 writer.fork()
             else:
                 await writer.claim()
+                if self.on_unanimous is not None and writer.header.term == CREATED and writer.is_on_all_keepers:
+                    self.on_unanimous()
         await self._catch_up()
         if self.is_lost:
             return

@@ -16,12 +16,13 @@ from mesh.work.tasks.journal import values
 from mesh.work.tasks.journal.entries import (
     AnyEntry,
     Ended,
+    Submitted,
     decode,
     large_of,
 )
-from mesh.work.tasks.journal.head import decode_head
+from mesh.work.tasks.journal.head import Head, decode_head
 from mesh.work.tasks.journal.interface import Source
-from mesh.work.tasks.store.duplicates import find_all, is_dropped
+from mesh.work.tasks.store.duplicates import Record, find_all, is_dropped
 
 GetBlob = Callable[[str], Awaitable[bytes]]
 
@@ -116,12 +117,27 @@ class RecordSource:
             return False
         records, _ = await find_all(self._records, header.id)
         for record in records:
-            if record.header.key != header.key and record.is_of(decode_head(header.head).at_ms):
+            if record.header.key != header.key and await self._replaces(record, decode_head(header.head)):
                 self.reader = self._records.reader(record.header)
                 self._first = []
                 self._has_moved = True
                 return True
         return False
+
+    async def _replaces(self, record: Record, own: Head) -> bool:
+        """Whether ``record`` holds the same task as the one with the head ``own``, which was dropped or removed."""
+        if not own.unsettled:
+            return record.is_of(own.at_ms)
+        has_expired = own.ended_ms is not None and not is_dropped(own)
+        if has_expired or not record.header.head or is_dropped(decode_head(record.header.head)):
+            return False
+        # With other arguments, the caller would take the result of different work for its own.
+        reader = self._records.reader(record.header)
+        entries = None
+        while not entries and reader.is_behind:
+            entries = await reader.page()
+        first = decode(entries[0].body) if entries else None
+        return isinstance(first, Submitted) and first.fingerprint == own.unsettled
 
     def holds_end(self) -> tuple[bool, bool]:
         header = self.reader.header

@@ -15,6 +15,7 @@ from mesh.core.extension import Context
 from mesh.core.node import CoreNode
 from mesh.storage.blobs.extension import BlobsExtension
 from mesh.storage.errors import KeepersUnreachable, UnknownRecord
+from mesh.storage.records.electorate import electors
 from mesh.storage.records.labels import Query
 from mesh.storage.records.records import CREATE_S, Found, Records
 from mesh.storage.records.wire import CREATED, Header, Place
@@ -22,7 +23,7 @@ from mesh.transport.backoff import Backoff
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import WRITE_RECORDS, Need
 from mesh.work.tasks.journal.audit_entries import audit_command
-from mesh.work.tasks.journal.entries import Command, Requested, Submitted, encode
+from mesh.work.tasks.journal.entries import Command, KeySearch, Requested, Submitted, encode
 from mesh.work.tasks.journal.head import Head, decode_head
 from mesh.work.tasks.journal.interface import Source, prepare
 from mesh.work.tasks.journal.status import Status
@@ -251,10 +252,6 @@ class TaskStore:
             place = None
             keepers = ()
         records = self.records
-        bodies: Bodies = []
-        status = Status(id)
-        status.apply(add_lines(bodies, write, 0, CREATED))
-        head = encode(status.head())
         deadline = self._context.clock() + CREATE_S
         backoff = Backoff(AGAIN_S, AGAIN_MAX_S, self._rng)
 
@@ -284,6 +281,13 @@ class TaskStore:
                     await wait_for_next_try()
                     continue
 
+            if found is not None and entry.fingerprint and registry is None:
+                is_complete = not found.sole_holders and set(found.heard).issuperset(electors(self._context))
+                write = prepare(replace(entry, key_search=KeySearch.COMPLETE if is_complete else KeySearch.PARTIAL))
+            bodies: Bodies = []
+            status = Status(id)
+            status.apply(add_lines(bodies, write, 0, CREATED))
+            head = encode(status.head())
             created = await records.create(id, bodies, head, is_unique=is_unique, place=place, keepers=keepers)
             if created is None:
                 # Another submitter was first, and the next search finds its task.

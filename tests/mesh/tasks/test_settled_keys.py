@@ -1,0 +1,215 @@
+"""A key or a schedule runs its ``once`` one time, also if it is submitted again while members are apart."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from contextlib import suppress
+from random import Random
+from typing import Any
+
+import pytest
+
+from mesh import Agent, MeshError, Node, TaskContext
+from mesh.storage.records.keeper import Keeper
+from sim import SimNode, World
+from sim.scenarios.split import everybody_sees_everybody
+from tests.mesh.tasks.support import SECRET, Shop, events_named, start, submit
+
+
+class Site:
+    """Nodes that repeat all orders at each start, and have a schedule. ``paid`` counts the calls of each ``once``."""
+
+    def __init__(self, world: World, rng: Random, size: int, *, alone: bool) -> None:
+        self.world = world
+        self.rng = rng
+        self.paid = Counter[str]()
+        self.orders = 0
+        self.nodes = world.spawn(size, program=self.program, alone=alone)
+        world.run_until(everybody_sees_everybody)
+
+    def program(self, name: str, **options: Any) -> Node:
+        node = Node(name, secret=SECRET, **options)
+        agent = Agent("till")
+
+        async def charge(what: str) -> None:
+            self.paid[what] += 1
+
+        @agent.task("pay")
+        async def pay(ctx: TaskContext, order: int) -> None:
+            await ctx.sleep(order % 4 * 3)
+            await ctx.once("charge", charge, f"order {order}")
+
+        @agent.task("delegate")
+        async def delegate(ctx: TaskContext, order: int) -> None:
+            child = await ctx.submit("pay", {"order": order})
+            await child
+
+        @agent.task("rent", cron="* * * * *")
+        async def rent(ctx: TaskContext) -> None:
+            await ctx.once("charge", charge, f"rent {ctx.id}")
+
+        node.add(agent)
+        return node
+
+    def order(self, host: SimNode, new: int = 2) -> None:
+        """Submit all orders so far, and ``new`` more."""
+        self.orders += new
+
+        async def try_to_submit(order: int) -> None:
+            with suppress(MeshError, TimeoutError):
+                await host.node.submit("pay" if order % 5 else "delegate", {"order": order}, key=str(order))
+
+        async def submit_all() -> None:
+            await asyncio.gather(*map(try_to_submit, range(self.orders)))
+
+        self.world.start_in(host, submit_all())
+
+    def shuffled(self) -> list[SimNode]:
+        return self.rng.sample(self.nodes, len(self.nodes))
+
+    def cut(self, seconds: float) -> None:
+        hosts = self.shuffled()
+        # The cut may fall between the search for a key and the creation of its task.
+        self.order(hosts[0])
+        self.world.run_for(self.rng.uniform(0.0, 0.02))
+        with self.world.partition(hosts[: self.rng.randrange(1, len(hosts))]):
+            for host in (hosts[-1], hosts[0], hosts[-1]):
+                self.order(host)
+                self.world.run_for(seconds / 3)
+
+    def power_cut(self, seconds: float) -> None:
+        for host in self.nodes:
+            host.crash()
+        self.boot(seconds)
+
+    def stop_in_turn(self, seconds: float) -> None:
+        for host in self.shuffled():
+            self.order(host)
+            self.world.run_for(self.rng.uniform(1.0, 12.0))
+            host.stop()
+        self.boot(seconds)
+
+    def stop_together(self, seconds: float) -> None:
+        stops = []
+        spread_s = self.rng.choice([0.0, 0.005, 0.05])
+        for host in self.shuffled():
+            stops.append(host.begin_stop())
+            self.world.run_for(self.rng.uniform(0.0, spread_s))
+        self.world.run_until(lambda: all(stop.done() for stop in stops), within=120.0)
+        self.boot(seconds)
+
+    def boot(self, seconds: float) -> None:
+        """After a night, start the nodes one by one. The last one starts ``seconds`` after the first."""
+        self.world.run_for(8 * 3600.0)
+        first, *others = self.shuffled()
+        first.restart()
+        self.order(first)
+        for host in others:
+            self.world.run_for(seconds / len(others))
+            host.restart()
+            self.order(host)
+
+
+FAULTS = [Site.cut, Site.power_cut, Site.stop_in_turn, Site.stop_together]
+
+
+def check_each_once_runs_once(seed: int, fault, size: int, seconds: float, *, alone: bool) -> None:
+    with World(seed=seed) as world:
+        site = Site(world, Random(seed), size, alone=alone)
+        site.order(site.nodes[0], new=8)
+        world.run_for(12.0)
+        fault(site, seconds)
+        world.run_until(everybody_sees_everybody, within=120.0)
+        site.order(site.nodes[0], new=0)
+        orders = {f"order {order}" for order in range(site.orders)}
+        world.run_until(lambda: orders <= site.paid.keys(), within=120.0)
+
+        def unfinished() -> list:
+            tasks = world.run(site.nodes[0].node.tasks())
+            return [task for task in tasks if task.state not in ("completed", "canceled")]
+
+        for _ in range(12):
+            if unfinished():
+                world.run_for(7.0)
+        assert [what for what, calls in site.paid.items() if calls > 1] == []
+        assert not unfinished()
+        assert seconds < 90.0 or site.paid.keys() - orders
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_no_once_runs_twice_in_a_short_absence(fault) -> None:
+    check_each_once_runs_once(1, fault, size=5, seconds=60.0, alone=True)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("fault", FAULTS)
+@pytest.mark.parametrize("seed", range(12))
+def test_no_once_runs_twice_while_absent_members_count(seed: int, fault) -> None:
+    seconds = [90.0, 420.0, 240.0, 12.0][seed % 4]
+    check_each_once_runs_once(seed, fault, size=[2, 3, 4, 5, 7][seed % 5], seconds=seconds, alone=seconds < 300.0)
+
+
+@pytest.mark.parametrize(("size", "closed"), [(3, 1), (5, 2)])
+def test_closed_laptops_do_not_delay_a_majority(world: World, size: int, closed: int) -> None:
+    nodes = start(world, size, Shop())
+    with world.partition(nodes[:closed]):
+        world.run_for(10.0)
+        for key in "abcdef":
+            assert world.run(submit(world, nodes[-1], key=key).result(), 1.0) == "pay"
+
+
+def test_a_single_server_waits_five_minutes_of_running_time_and_says_why(world: World) -> None:
+    server, laptop = start(world, 2, shop := Shop())
+    laptop.crash()
+    world.run_for(10.0)
+    task = submit(world, server, key="k", steps=1)
+    world.run_for(270.0)
+    world.run(task.refresh())
+    assert shop.ran == {"step 0": 1}
+    assert "its key" in task.reason and laptop.name in task.reason
+    server.stop()
+    server.restart()
+    assert world.run(server.node.task(task.id).result(), 45.0) == "pay"
+
+
+def test_a_node_that_is_never_alone_waits_until_the_member_is_retired(world: World) -> None:
+    server, laptop = world.spawn(2, alone=False)
+    shop = Shop()
+    shop(server.node.add(Agent("worker")))
+    world.run_until(everybody_sees_everybody)
+    laptop.crash()
+    world.run_for(10.0)
+    task = submit(world, server, key="k")
+    world.run_for(400.0)
+    assert not shop.ran
+    server.node.retire(laptop.name)
+    assert world.run(task.result(), 15.0) == "pay"
+
+
+def test_a_duplicate_with_other_arguments_does_not_get_the_result_of_the_winner(world: World) -> None:
+    a, b, _ = nodes = start(world, 3, shop := Shop())
+    reported = events_named(nodes, "task.duplicated")
+    with world.partition([a]):
+        world.run_for(10.0)
+        loser = submit(world, a, key="k", steps=1)
+        assert world.run(submit(world, b, key="k").result()) == "pay"
+    with pytest.raises(MeshError, match="its key was submitted twice"):
+        world.run(loser.result(), 60.0)
+    assert shop.ran["pay"] == 1 and reported
+
+
+def test_a_healthy_mesh_searches_for_a_key_once(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    nodes = start(world, 5, Shop())
+    searches = Counter[str]()
+    on_find = Keeper._on_find
+
+    async def count(keeper: Keeper, id: str):
+        searches[id] += 1
+        return await on_find(keeper, id)
+
+    monkeypatch.setattr(Keeper, "_on_find", count)
+    for key in "abcdefgh":
+        task = submit(world, nodes[0], key=key)
+        assert world.run(task.result()) == "pay"
+        assert searches[task.id] == len(nodes)
