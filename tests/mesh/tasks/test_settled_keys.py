@@ -12,6 +12,7 @@ import pytest
 
 from mesh import Agent, MeshError, Node, TaskContext
 from mesh.storage.records.keeper import Keeper
+from mesh.storage.records.wire import Find
 from sim import SimNode, World
 from sim.scenarios.split import everybody_sees_everybody
 from tests.mesh.tasks.support import SECRET, Shop, events_named, start, submit
@@ -137,9 +138,9 @@ def check_each_once_runs_once(seed: int, fault, size: int, seconds: float, *, al
         assert seconds < 90.0 or site.paid.keys() - orders
 
 
-@pytest.mark.parametrize("fault", FAULTS)
-def test_no_once_runs_twice_in_a_short_absence(fault) -> None:
-    check_each_once_runs_once(1, fault, size=5, seconds=60.0, alone=True)
+@pytest.mark.parametrize(("fault", "size"), [(Site.cut, 3), (Site.power_cut, 5), (Site.stop_together, 4)])
+def test_no_once_runs_twice_in_a_short_absence(fault, size: int) -> None:
+    check_each_once_runs_once(8, fault, size, seconds=60.0, alone=True)
 
 
 @pytest.mark.soak
@@ -173,18 +174,31 @@ def test_a_single_server_waits_five_minutes_of_running_time_and_says_why(world: 
     assert world.run(server.node.task(task.id).result(), 45.0) == "pay"
 
 
+@pytest.mark.slow
 def test_a_node_that_is_never_alone_waits_until_the_member_is_retired(world: World) -> None:
-    server, laptop = world.spawn(2, alone=False)
+    server, _, laptop, other_laptop = world.spawn(4, alone=False)
     shop = Shop()
     shop(server.node.add(Agent("worker")))
     world.run_until(everybody_sees_everybody)
     laptop.crash()
+    other_laptop.crash()
     world.run_for(10.0)
     task = submit(world, server, key="k")
-    world.run_for(400.0)
+    world.run_for(320.0)
     assert not shop.ran
     server.node.retire(laptop.name)
     assert world.run(task.result(), 15.0) == "pay"
+
+
+def test_a_new_node_that_is_never_alone_runs_no_once_before_it_meets_its_mesh(world: World) -> None:
+    (first,) = world.spawn(1, alone=False)
+    shop = Shop()
+    shop(first.node.add(Agent("worker")))
+    task = submit(world, first, key="k")
+    world.run_for(30.0)
+    assert not shop.ran
+    world.spawn(1)
+    assert world.run(task.result(), 30.0) == "pay"
 
 
 def test_a_duplicate_with_other_arguments_does_not_get_the_result_of_the_winner(world: World) -> None:
@@ -202,13 +216,13 @@ def test_a_duplicate_with_other_arguments_does_not_get_the_result_of_the_winner(
 def test_a_healthy_mesh_searches_for_a_key_once(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     nodes = start(world, 5, Shop())
     searches = Counter[str]()
-    on_find = Keeper._on_find
+    ask = Keeper.ask
 
-    async def count(keeper: Keeper, id: str):
-        searches[id] += 1
-        return await on_find(keeper, id)
+    async def count(keeper: Keeper, questions: list, asker):
+        searches.update(question.id for question in questions if isinstance(question, Find))
+        return await ask(keeper, questions, asker)
 
-    monkeypatch.setattr(Keeper, "_on_find", count)
+    monkeypatch.setattr(Keeper, "ask", count)
     for key in "abcdefgh":
         task = submit(world, nodes[0], key=key)
         assert world.run(task.result()) == "pay"

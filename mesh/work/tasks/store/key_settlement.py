@@ -12,6 +12,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from mesh.core.extension import Context
+from mesh.protocol.joining import UNREACHED
 from mesh.storage.errors import KeepersUnreachable, UnknownRecord
 from mesh.storage.records.electorate import ABSENT_S, awaited, electors, silent_max
 from mesh.storage.records.errors import NotWritten
@@ -84,6 +85,8 @@ class KeySettlement:
         missing = awaited(electorate, members.present())
         if missing:
             return self._describe(missing, has_limit=self._context.may_be_alone)
+        if self._context.joining.insists():
+            return UNREACHED
         census = await self._records.census(own, electorate)
         for rival in census.rivals:
             if not await self._eliminate(rival):

@@ -291,7 +291,8 @@ class TaskStore:
                     continue
 
             if found is not None and entry.fingerprint and registry is None:
-                is_complete = not found.sole_holders and set(found.heard).issuperset(electors(self._context))
+                may_be_hidden = found.sole_holders or self._context.joining.insists()
+                is_complete = not may_be_hidden and set(found.heard).issuperset(electors(self._context))
                 write = prepare(replace(entry, key_search=KeySearch.COMPLETE if is_complete else KeySearch.PARTIAL))
             bodies: Bodies = []
             status = Status(id)
