@@ -44,6 +44,9 @@ class StateConfig:
     # It is also compacted once those frames have this many bytes. In both cases they must be at least as large as the
     # last snapshot.
     fold_bytes: int = 1 << 20
+    # Bytes of a space's log beyond which compaction does not wait for offline members. They get a snapshot when they
+    # return. The default is between two and three times the size of `fold_frames` small frames.
+    absent_log_bytes_max: int = 512 << 10
     # A received snapshot is merged on the event loop if it and the local snapshot have at most this many bytes. Larger
     # ones are merged off the loop.
     join_inline_bytes: int = 128 << 10

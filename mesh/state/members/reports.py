@@ -8,6 +8,7 @@ from mesh.base.messages import Durable, DurableAsk, Have
 from mesh.protocol.effects import Head, Slot
 from mesh.state.base.services import Services
 from mesh.state.members.quorum import Quorum
+from mesh.state.replica.folding import is_overdue
 from mesh.state.replica.log import Log
 from mesh.state.replica.replica import Replica
 from mesh.transport.base import SECOND, Timer
@@ -26,7 +27,7 @@ class Reports:
     same: each waits a random part of ``durable_every_s``, and asks who was not heard of meanwhile; a question brings
     the asker's own report, so two members exchange one pair of small messages a fold. While that brings no fold (a
     disk is behind) the pause doubles up to ``durable_slow_s``; nobody is asked while a member is away whose last word
-    allows no cut.
+    allows no cut, until the logs are too long to wait for it.
     """
 
     def __init__(
@@ -42,6 +43,7 @@ class Reports:
         self._known: dict[NodeId, dict[Slot, Head]] = {}
         self._heard: dict[tuple[NodeId, str], int] = {}  # monotonic ns of a member's last report on a stream
         self._rounds: dict[str, _Round] = {}
+        self._has_met_member = False  # since this node started
 
     # -- what is known -----------------------------------------------------------------------------------------------
 
@@ -61,12 +63,32 @@ class Reports:
         head = self._known.get(node, {}).get(slot)
         return head is not None and head.seq >= seq
 
+    def _awaited(self, replica: Replica) -> list[NodeId]:
+        """Return the members that must have a frame on disk before it is folded. The others get a snapshot."""
+        counted = self.counted(replica.name)
+        if not is_overdue(replica.state):
+            return counted
+        if not self._has_met_member or replica.state.doubted:
+            # This disk may be a restored backup. Its writes must then be withdrawn, and folded ones cannot be.
+            return counted
+        present = [node for node in counted if self._quorum.is_present(node)]
+        rights = self._services.rights
+        if rights is None:
+            return present
+        side = [self._services.identity.id, *present]
+        # The snapshot of a reader is refused, so the absent members could never get what only readers have folded.
+        has_writer = any(rights.vouches(node, replica.title) for node in side)
+        # Rights are ended on the larger side of a cut. The other side must remain able to undo writes.
+        absent = len(counted) - len(present)
+        is_larger_side = len(side) > absent or absent == 1
+        return present if has_writer and is_larger_side else counted
+
     def stable(self, replica: Replica) -> dict[Origin, Head]:
-        """Up to where everyone who counts has each log on disk, when that is above its floor.
+        """Up to where every awaited member has each log on disk, when that is above its floor.
 
         Only a lower bound by sequence; that the histories are the same is the caller's to check, by the hashes.
         """
-        known = [self._known.get(node, {}) for node in self.counted(replica.name)]
+        known = [self._known.get(node, {}) for node in self._awaited(replica)]
         cut: dict[Origin, Head] = {}
         for log in replica.logs.values():
             heads = [each.get(log.slot) for each in known]
@@ -81,6 +103,10 @@ class Reports:
 
     def want(self, replica: Replica) -> None:
         """The space is worth folding, and what is known does not suffice: ask, soon."""
+        waiting = self._rounds.get(replica.name)
+        if waiting is not None and not waiting.is_overdue and is_overdue(replica.state):
+            # Its pause has grown while a member was absent, and the logs would grow for as long.
+            self.settled(replica)
         if replica.name not in self._rounds:
             self._rounds[replica.name] = each = _Round(replica, self._every_ns())
             self._arm(each, int(self._rng.random() * each.pause_ns))
@@ -111,6 +137,7 @@ class Reports:
         for key in [key for key in self._heard if key[0] not in self._quorum]:
             del self._heard[key]
         if any(came):
+            self._has_met_member = True
             for each in list(self._rounds.values()):
                 self.settled(each.replica)
                 self.want(each.replica)
@@ -127,11 +154,11 @@ class Reports:
             del self._rounds[replica.name]
             return
         logs = [log for log in replica.logs.values() if log.saved.seq > log.floor.seq]
-        counted = self.counted(replica.name)
-        hopeful = all(self._quorum.is_present(node) or self._allows(node, logs) for node in counted)
+        awaited = self._awaited(replica)
+        hopeful = all(self._quorum.is_present(node) or self._allows(node, logs) for node in awaited)
         if hopeful and logs:
             fresh = now - self._every_ns()
-            for node in counted:
+            for node in awaited:
                 heard = self._heard.get((node, replica.name))
                 lacks = any(not self.has(node, log.slot, log.saved.seq) for log in logs)
                 if lacks and self._quorum.is_present(node) and (heard is None or heard <= fresh):
@@ -164,10 +191,11 @@ class Reports:
 class _Round:
     """Questions about one space, until it is folded."""
 
-    __slots__ = ("pause_ns", "replica", "timer")
+    __slots__ = ("is_overdue", "pause_ns", "replica", "timer")
 
     def __init__(self, replica: Replica, pause_ns: int) -> None:
         self.replica, self.pause_ns = replica, pause_ns
+        self.is_overdue = is_overdue(replica.state)  # when the round began
         self.timer: Timer | None = None
 
 

@@ -1,5 +1,4 @@
-"""Folding: what all members that count have on disk leaves the logs for the base. Which logs, how far, and when that is
-worth it."""
+"""Folding: frames that the members have on disk leave the logs for the base. Which logs, how far, and when."""
 
 from __future__ import annotations
 
@@ -48,8 +47,13 @@ def is_worth(state: SpaceState, members: int, frames: int, size: int) -> bool:
     return True
 
 
+def is_overdue(state: SpaceState) -> bool:
+    """Whether the logs are too long to be kept for members that are absent."""
+    return state.bytes >= state.config.absent_log_bytes_max
+
+
 def fold_stable(state: SpaceState, cut: Mapping[Origin, Head], members: int) -> Actions:
-    """Fold the logs up to ``cut``, which every member that counts has on disk, if that is at least half of what would
+    """Fold the logs up to ``cut``, which every awaited member has on disk, if that is at least half of what would
     be worth it."""
     spans = spans_of(state, cut)
     frames = size = 0.0

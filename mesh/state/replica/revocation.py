@@ -2,7 +2,8 @@
 
 Unlike a retirement, such an end is not raised by a member that had accepted more: that member takes it back. What
 others have built on it stays, as after a fork. Only what was folded cannot be taken back. That needs the report of
-every member that counts, and the node that made the cut has no more than the cut.
+every member that counts, or of those on the larger side of a partition (``reports.py``), and the node that made the cut
+has no more than the cut.
 """
 
 from __future__ import annotations

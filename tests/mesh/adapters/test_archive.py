@@ -304,6 +304,23 @@ def test_a_burst_of_large_calls_is_written_early(world: World, monkeypatch: pyte
     assert len(history(world, node, kind="call")) == 5
 
 
+def test_a_mirror_gets_what_was_folded_in_its_absence(world: World, server: MemoryArchive) -> None:
+    start(world, 1, archive="test://", mirror="main")
+    start(world, 1, archive=False)
+    mirror, writer = world.nodes
+    writer.node.register("removed").set(1)
+    world.run_for(7)
+    with world.partition([mirror], [writer]):
+        world.run_for(30)
+        writer.node.space().delete("removed")
+        for value in [*(bytes([number]) * 50_000 for number in range(30)), "last"]:
+            writer.node.register("kept").set(value)
+            world.run_for(0.2)
+    world.run_until(lambda: mirror.node.register("kept").value == "last", within=120)
+    world.run_for(7)
+    assert {row.id: row.value for row in stored(world, server, "key") if row.state == "present"} == {"kept": "last"}
+
+
 def test_a_mirror_follows_its_space_through_faults(world: World, server: MemoryArchive) -> None:
     one, two, three = nodes = start(world, 3, archive="test://", mirror="main")
 
