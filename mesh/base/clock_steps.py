@@ -1,0 +1,106 @@
+"""Remembers how a wall clock was set, so that a duration that began before keeps its length.
+
+Deadlines are stored as wall times, since they must survive a restart. A *step* is a change of the wall clock's offset
+from the uptime, which counts a suspend too. The readings between two steps are an *era*. A duration that began in a
+former era is shifted by the steps since then.
+"""
+
+from __future__ import annotations
+
+from msgspec import Struct
+
+STEP_MS = 2000  # a smaller change is drift, or the delay of a message
+ERAS_MAX = 16  # of this run, and of all earlier runs; the oldest are forgotten
+PINS_MAX = 1024  # further durations are not pinned, and may end late
+UNSET_BEFORE_MS = 1_577_836_800_000  # 2020; machines without a clock chip start in 1970, 2000 or the year of their make
+
+
+def is_unset(wall_ms: int) -> bool:
+    """Whether no clock that was ever set can show this time."""
+    return wall_ms < UNSET_BEFORE_MS
+
+
+class Era(Struct, array_like=True):
+    """The clock showed the times from ``first_ms`` to ``last_ms``, and was set forward by ``shift_ms`` since."""
+
+    first_ms: int
+    last_ms: int
+    shift_ms: int = 0
+
+
+class History(Struct, array_like=True):
+    """What the next run of a node needs to know.
+
+    A machine may show the same wrong times after each boot, and a long duration would then begin anew each time. So
+    ``pins`` has the shifts that were already found, by the names of their durations.
+    """
+
+    eras: list[Era] = []
+    pins: dict[str, int] = {}
+
+
+class ClockSteps:
+    """The eras of one clock. ``is_changed`` is set when its ``history`` should be stored again."""
+
+    def __init__(self, wall_ms: int, uptime_ms: int, earlier_runs: History) -> None:
+        self._earlier_runs = earlier_runs
+        self._former: list[Era] = []
+        self._pins: dict[str, int] = {}
+        self._current = Era(wall_ms, wall_ms)
+        self._offset_ms = wall_ms - uptime_ms
+        self.is_changed = False
+
+    def observe(self, wall_ms: int, uptime_ms: int, unseen_ms: int = 0) -> None:
+        """Note a reading. The clock may have run like this for ``unseen_ms`` before."""
+        step_ms = wall_ms - uptime_ms - self._offset_ms
+        self._offset_ms += step_ms
+        if abs(step_ms) > STEP_MS:
+            self._begin_era(wall_ms, step_ms)
+        self._current.first_ms = min(self._current.first_ms, wall_ms - unseen_ms)
+        self._current.last_ms = wall_ms
+
+    def _begin_era(self, wall_ms: int, step_ms: int) -> None:
+        self._current.last_ms = wall_ms - step_ms
+        eras = [*self._former, self._current]
+        for era in eras:
+            era.shift_ms += step_ms
+        # A clock that jumps back and forth continues its eras, or these would displace all others.
+        resumed = [era.first_ms for era in eras if abs(era.shift_ms) <= STEP_MS]
+        self._former = [era for era in eras if abs(era.shift_ms) > STEP_MS][-ERAS_MAX:]
+        self._current = Era(min(resumed, default=wall_ms), wall_ms)
+        self._pins.clear()
+        self.is_changed = True
+
+    def shift_ms(self, began_ms: int, name: str = "") -> int:
+        """Return by how much the clock was set forward since it showed ``began_ms``, where 0 means unknown.
+
+        Give a ``name`` to a duration whose stored times are never corrected.
+        """
+        if not began_ms or not (self._former or self._earlier_runs.eras):
+            return 0
+        # No duration has begun in the future.
+        shift_max_ms = self._current.last_ms + STEP_MS - began_ms
+        pin = f"{name}/{began_ms}"
+        pinned_ms = self._earlier_runs.pins.get(pin)
+        if pinned_ms is not None and pinned_ms <= shift_max_ms:
+            return pinned_ms
+        eras = (*self._earlier_runs.eras, *self._former)
+        shifts = [0, *(era.shift_ms for era in eras if _may_have_shown(era, began_ms))]
+        # A clock may show one time twice. The later one counts, since what has ended early cannot be taken back.
+        shift_ms = max((shift for shift in shifts if shift <= shift_max_ms), default=0)
+        if name and shift_ms > 0 and pin not in self._pins and len(self._pins) < PINS_MAX:
+            self._pins[pin] = shift_ms
+            self.is_changed = True
+        return shift_ms
+
+    def history(self) -> History:
+        """Return what to give to the next run."""
+        eras = [*self._earlier_runs.eras, *self._former]
+        pins = [*self._earlier_runs.pins.items(), *self._pins.items()]
+        return History(eras[-ERAS_MAX:], dict(pins[-PINS_MAX:]))
+
+
+def _may_have_shown(era: Era, wall_ms: int) -> bool:
+    # An unset clock was just as wrong before the node started.
+    is_after_first = wall_ms >= era.first_ms - STEP_MS or is_unset(era.first_ms)
+    return is_after_first and wall_ms <= era.last_ms + STEP_MS
