@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeAlias, TypeVar
 from mesh.base.callbacks import Callbacks
 from mesh.base.errors import Closed, MeshError, RequestTimeout
 from mesh.base.messages import Note
+from mesh.base.uptime import uptime_ms
 from mesh.core.config import NodeConfig
 from mesh.core.handles import OWN_SPACES
 from mesh.core.membership import Member, member_of
@@ -168,7 +169,7 @@ class Context:
     ``may_write``, ``member``, ``mesh``, ``namespace``, ``on_rights``, ``principal``, ``private``, ``query``,
     ``require``, ``require_clearance``, ``require_open``, ``require_still_inside``, ``rights_changed``, ``root``,
     ``search``, ``sees_less_than_caller``, ``send``, ``spans``, ``table``, ``title``, ``trust``, ``unheard``,
-    ``voters``, ``wait_for_mesh``, ``within``, ``is_partial``, ``may_be_alone``.
+    ``voters``, ``wait_for_mesh``, ``within``, ``is_partial``, ``may_be_alone``, ``uptime_ms``.
     """
 
     namespace: str | None = None  # the private one that it serves: see ``mesh/work/private/context.py``
@@ -208,6 +209,10 @@ class Context:
     def now_ms(self) -> int:
         """Wall time of this machine, which may be wrong and may jump."""
         return self._env.now() // MILLISECOND
+
+    def uptime_ms(self) -> int:
+        """Monotonic time that also counts while the machine is suspended."""
+        return uptime_ms(self._env)
 
     def call_later(self, delay_s: float, callback: Callable[[], None]) -> Timer:
         """Call ``callback`` once, without a task. The extension cancels the timer when it closes."""

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from mesh.base.errors import StorageFault
 from mesh.core.extension import Context
 from mesh.state.store import Store
+from mesh.storage.clock_steps import KeeperClock
 from mesh.storage.records.log import extended, refusal, truncated
 from mesh.storage.records.members import UNKNOWN_S, Members
 from mesh.storage.records.store import RecordStore
@@ -89,6 +90,7 @@ class Keeper:
         self._members = members
         self._watches = watches
         self._has_old = has_old
+        self.clock = KeeperClock(context, "mesh.records")
         self.store = RecordStore(store, self._on_written, self._on_fault)
         self.on_change: Callable[[str], object] = lambda key: None  # a copy changed on disk, or was removed
         self.on_status: Callable[[str], object] = lambda key: None  # a copy was loaded, or may have been verified
@@ -236,7 +238,12 @@ class Keeper:
     def keep_ms(self, sealed: Header) -> int:
         """Return for how long this node still keeps a sealed record. Nodes exchange durations, since clocks differ."""
         # The receiver would take 0 for an open record.
-        return max(1, sealed.until_ms - self._context.now_ms())
+        return max(1, sealed.until_ms + self.clock.skipped_ms(sealed.kept_since_ms) - self.clock.now_ms())
+
+    def seal(self, header: Header, keep_ms: int) -> Header:
+        """Return the header of a sealed copy that is kept for ``keep_ms`` from now."""
+        now_ms = self.clock.now_ms()
+        return replace(header, until_ms=now_ms + keep_ms, kept_since_ms=now_ms)
 
     async def _why_absent(self, key: str) -> Code:
         # This comes first: ``was_removed`` has false positives, and ``GONE`` can make other keepers drop sound copies.
@@ -375,8 +382,8 @@ class Keeper:
         header = row.header
         if not keep_ms and seq <= header.committed:
             return
-        until_ms = self._context.now_ms() + keep_ms if keep_ms else 0
-        row = self.store.put(row, replace(header, committed=max(seq, header.committed), until_ms=until_ms))
+        committed = replace(header, committed=max(seq, header.committed), until_ms=0)
+        row = self.store.put(row, self.seal(committed, keep_ms) if keep_ms else committed)
         whole_record = row if keep_ms and row.lines else None
         # Readers need not wait for this disk, since the lines are on those of a majority.
         self._watches.fire(header.key, Watch.COMMIT, whole_record)
@@ -431,8 +438,7 @@ class Keeper:
         if self._is_stopping():
             return REFUSED
         if row is None and offer.row.lines:
-            until_ms = self._context.now_ms() + offer.keep_ms
-            self.store.put(None, replace(offered, until_ms=until_ms), offer.row.lines)
+            self.store.put(None, self.seal(offered, offer.keep_ms), offer.row.lines)
             return DONE
         # A large record comes without its lines, and an open copy here may have lines that must be replaced.
         self.on_behind(offered.key, (bytes(asker),), is_new=True)
