@@ -15,9 +15,11 @@ from typing import Protocol
 
 import msgspec
 
+from mesh.base.clock_steps import ClockSteps, History
 from mesh.base.dispatch import Handled
 from mesh.base.errors import MemberGone, NoSuchLetter, OutboxFull, StorageFailed
 from mesh.base.messages import Post, Receipt
+from mesh.base.uptime import uptime_ms
 from mesh.messaging.config import MessagingConfig
 from mesh.messaging.content.drops import Drops
 from mesh.messaging.content.failures import BUSY, NO_HANDLER
@@ -67,6 +69,7 @@ class Outbox:
         self.dead, self._drop = dead, drop
         self._rng = env.rng("outbox")
         self._life = env.entropy(LIFE_BYTES)
+        self._clock_steps = ClockSteps(env.now() // MILLISECOND, uptime_ms(env), History())
         self._number = self._position = 0
         self._shares = Shares(2 * config.outbox_bytes_max, config.outbox_bytes_max // 64)
         self._boxes: dict[NodeId, Mailbox] = {}
@@ -111,7 +114,7 @@ class Outbox:
     async def put(self, to: NodeId, body: bytes, about: bytes, ttl_s: float | None, name: str) -> str:
         """Keep ``body`` for ``to``, which was called ``name``; returns its id once it is durable here. Raises
         ``MemberGone``, ``OutboxFull`` and ``StorageFailed``: it was not taken."""
-        now = self._env.now() // MILLISECOND
+        now = self._now_ms()
         expires = 0 if ttl_s is None else now + max(1, int(ttl_s * 1000))
         return await self._store(Letter(bytes(to), b"", 0, 0, body, now, expires=expires, about=about, name=name), [])
 
@@ -364,17 +367,26 @@ class Outbox:
     def _sweep_later(self) -> None:
         self._sweeping = self._env.call_at(self._env.mono() + int(SWEEP_S * SECOND), self._sweep)
 
+    def _now_ms(self) -> int:
+        now_ms = self._env.now() // MILLISECOND
+        self._clock_steps.observe(now_ms, uptime_ms(self._env))
+        return now_ms
+
     def _sweep(self) -> None:
         """Give up what expired, but for what is on its way: that may be handled this very moment."""
         self._sweeping = None
-        now = self._env.now() // MILLISECOND
+        now = self._now_ms()
+
+        def has_expired(letter: Letter) -> bool:
+            return 0 < letter.expires <= now - self._clock_steps.shift_ms(letter.made)
+
         mortal = False
         for peer, box in list(self._boxes.items()):
             on_way, waiting = list(box.letters)[: box.sent], list(box.letters)[box.sent :]
-            expired = [each for each in waiting if each.expires and each.expires <= now]
+            expired = [letter for letter in waiting if has_expired(letter)]
             if expired:
                 self._shares.take(peer, -sum(each.size for each in expired))
-                box.letters = deque([*on_way, *(each for each in waiting if not each.expires or each.expires > now)])
+                box.letters = deque([*on_way, *(letter for letter in waiting if not has_expired(letter))])
                 self.dead.bury(expired, "expired")
             mortal |= any(each.expires for each in box.letters)
             self._tidy(peer, box)

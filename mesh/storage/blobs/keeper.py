@@ -379,9 +379,11 @@ class Keeper:
             for at, each in enumerate(tombstones):
                 if len(tombstones) - at > TOMBSTONES_MAX:
                     self._pruned_ms = each.until_ms + SLACK_MS
+                    store.remove(each)
                 elif each.until_ms > self._clock():
                     break
-                store.remove(each)
+                else:
+                    store.expire_tombstone(each)
             for each in store.open():
                 is_upload = not is_tombstone(each) and each.id not in store.damaged
                 if is_upload and store.used.setdefault(each.id, now) < now - ABANDONED_S:

@@ -20,6 +20,7 @@ from mesh.base.errors import StorageFault
 from mesh.state.store import Store
 from mesh.storage.blobs.log import BLOB, FIRST, FOREVER_MS, TOMBSTONE_MS, last_delete, tombstone
 from mesh.storage.blobs.wire import Header, Line, Row, decode_line, decode_row, encode
+from mesh.storage.clock_steps import KeeperClock
 from mesh.storage.id_filter import IdFilter
 from mesh.storage.write_buffer import REMOVED, WriteBuffer
 
@@ -41,9 +42,13 @@ class RecordStore:
     """
 
     def __init__(
-        self, store: Store, on_written: Callable[[Iterable[Header]], object], life: int, bytes_max: int
+        self, store: Store, on_written: Callable[[Iterable[Header]], object], clock: KeeperClock, bytes_max: int
     ) -> None:
-        self._store, self._on_written, self._life, self._bytes_max = store, on_written, life, bytes_max
+        self._store = store
+        self._on_written = on_written
+        self._clock = clock
+        self._life = clock.now_ms()
+        self._bytes_max = bytes_max
         self._size = 0
         self.sizes: dict[str, int] = {}  # bytes by record
         self.used: dict[str, float] = {}  # when one was last read or written since the start, in loop time
@@ -147,10 +152,27 @@ class RecordStore:
         """All records, as they are on disk, without those that are damaged."""
         for prefix in ("o/", "c/"):
             async for row in self._rows(prefix):
+                self._correct(row.header)
                 yield row.header
 
     async def header(self, id: str) -> Header | None:
         """The record, or None if it is not kept here or its header is damaged."""
+        header = await self._stored_header(id)
+        if header is not None:
+            self._correct(header)
+        return header
+
+    def _correct(self, header: Header) -> bool:
+        """Give a closed record the time that a step of the clock has taken from it. Return whether there was any."""
+        if not header.closed_ms or header.until_ms == FOREVER_MS:
+            return False
+        skipped_ms = self._clock.skipped_ms(header.closed_ms)
+        if skipped_ms:
+            header.closed_ms = self._clock.now_ms()
+            header.until_ms = min(header.until_ms + skipped_ms, FOREVER_MS)
+        return skipped_ms > 0
+
+    async def _stored_header(self, id: str) -> Header | None:
         if (header := self._open.get(id)) is not None:
             return header
         if self._has_all_ids and id not in self._closed_ids:
@@ -269,6 +291,16 @@ class RecordStore:
             self.put(tombstone(deleted, now_ms + TOMBSTONE_MS), 0, 0, [FIRST])
             self.on_tombstone()
 
+    def expire_tombstone(self, header: Header) -> None:
+        """Remove a tombstone whose time is over, unless a step of the clock has taken that time."""
+        skipped_ms = self._clock.skipped_ms(header.until_ms - TOMBSTONE_MS)
+        if skipped_ms:
+            header.until_ms += skipped_ms
+            self.put(header, header.seq)
+            self.buffer.flush()
+        else:
+            self.remove(header)
+
     async def purge(self, id: str) -> None:
         """Remove a record, including the entries that a damaged header has left behind."""
         keys, scan = [f"c/{id}"], self._store.scan(f"e/{id}/")
@@ -308,8 +340,12 @@ class RecordStore:
                         return
                     self.forgotten_ms = max(self.forgotten_ms, second * 1000 + 999)
                 for id in ids:
-                    header = await self.header(id)
-                    if header is not None and header.closed_ms and header.until_ms // 1000 == second:
+                    header = await self._stored_header(id)
+                    if header is None or not header.closed_ms or header.until_ms // 1000 != second:
+                        continue
+                    if self._correct(header):
+                        self.put(header, header.seq)
+                    else:
                         self.expire(header, now_ms)
                 self.buffer.set(key, REMOVED)
                 await self.buffer.written()

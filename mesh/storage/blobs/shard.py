@@ -19,6 +19,7 @@ from mesh.storage.blobs.questions import QuestionBatcher
 from mesh.storage.blobs.record_store import RecordStore
 from mesh.storage.blobs.repair import Repair
 from mesh.storage.blobs.wire import Answer, Header, Question, Read, decode_questions
+from mesh.storage.clock_steps import KeeperClock
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import WRITE_BLOBS
 
@@ -39,9 +40,10 @@ class Shard:
         self.loaded = asyncio.Event()
         self._members_changed = asyncio.Event()
         bytes_max = context.config.state.blob_bytes_max
-        self.store = RecordStore(context.store(STORE), self._on_written, context.now_ms(), bytes_max)
+        self._clock = KeeperClock(context, STORE)
+        self.store = RecordStore(context.store(STORE), self._on_written, self._clock, bytes_max)
         self.questions = QuestionBatcher(context, ASK, self._ask)
-        self.keeper = Keeper(self.store, context.now_ms)
+        self.keeper = Keeper(self.store, self._clock.now_ms)
         self.repair = Repair(context, self.store, self.keeper, self.questions, self.placement)
         self.store.on_tombstone = self.repair.sweep_soon
         context.serve(LIST, self._on_list)
@@ -120,7 +122,7 @@ class Shard:
                 self._members_changed.clear()
                 await asyncio.sleep(SETTLED_S)
             try:
-                await self.store.forget(self.context.now_ms(), CLOSED_MAX)
+                await self.store.forget(self._clock.now_ms(), CLOSED_MAX)
                 await self.keeper.prune()
                 if self.repair.is_due:
                     await self.repair.sweep()

@@ -10,7 +10,7 @@ from math import inf
 from mesh.base.errors import StorageFault
 from mesh.core.extension import Context
 from mesh.storage.records.events import TasksEvicted
-from mesh.storage.records.index import ended_ms_of
+from mesh.storage.records.index import ended_ms_of, key_of
 from mesh.storage.records.keeper import DISKLESS_BYTES_MAX, Keeper, bytes_max_of
 
 CHECK_EVERY_S = 2.0
@@ -50,14 +50,26 @@ class Retention:
             await asyncio.sleep(CHECK_EVERY_S)
 
     async def _expire(self) -> None:
-        now_ms = self._context.now_ms()
-        while expired := self._index.expired(now_ms):
+        now_ms = self._keeper.clock.now_ms()
+        while due := self._index.expired(now_ms):
+            expired = [(name, until_ms) for name, until_ms in due if not await self._postpone(name, until_ms)]
             if self._store.before_forgetting is not None:
                 await self._store.before_forgetting([name for name, _ in expired])
             for name, until_ms in expired:
                 await self._store.forget(name, until_ms)
             # ``expired`` reads only the disk, and would return the same page again.
             await self._store.buffer.written()
+
+    async def _postpone(self, name: str, until_ms: int) -> bool:
+        """Give a record the time that a step of the clock has taken from it. Return whether it stays."""
+        row = await self._store.row(key_of(name))
+        if row is None or row.header.until_ms != until_ms:
+            return False
+        if not self._keeper.clock.skipped_ms(row.header.kept_since_ms):
+            return False
+        self._store.put(row, self._keeper.seal(row.header, self._keeper.keep_ms(row.header)))
+        self._store.buffer.flush()
+        return True
 
     async def _evict(self) -> None:
         limit = bytes_max_of(self._context)

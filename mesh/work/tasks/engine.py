@@ -255,6 +255,7 @@ class Engine(Reasons):
             ttl_ms=submission.ttl_ms,
             fingerprint=submission.fingerprint,
             start_ms=times.start_ms,
+            start_delay_ms=submission.delay_ms,
             agent=submission.agent,
             parent=submission.parent,
             trace=submission.trace,

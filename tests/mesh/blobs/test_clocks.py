@@ -48,5 +48,7 @@ def test_a_clock_that_jumps_on_one_keeper_expires_nothing_on_the_others(world: W
     for each in nodes[:2]:
         each.kill()
     assert world.run(nodes[2].node.blobs.get(ref)) == DATA
+    nodes[2].kill()
     nodes[2].skew(800.0)  # a clock that was set back has not passed on a day
+    nodes[2].restart()
     world.run_until(lambda: not holders(nodes[2:], DATA), within=5.0)

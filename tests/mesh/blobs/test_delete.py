@@ -155,7 +155,15 @@ def test_tombstones_are_bounded_in_number_and_in_time(world: World, monkeypatch:
     assert all({*blob_store(each.node).sizes} == {*refs[-5:]} for each in nodes)
     for each in nodes:
         each.skew(31 * DAY_S)
-    world.run_until(lambda: not any(blob_store(each.node).sizes for each in nodes), within=5.0)
+    world.run_for(5.0)
+    assert all({*blob_store(node.node).sizes} == {*refs[-5:]} for node in nodes), "a step of the clock takes no time"
+    for node in nodes:
+        node.kill()
+        node.skew(62 * DAY_S)
+    for node in nodes:
+        node.restart()
+    world.run_for(5.0)
+    assert not any(blob_store(node.node).sizes for node in nodes)
 
 
 def test_a_tombstone_stops_a_stale_copy(world: World) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from itertools import permutations
+from types import SimpleNamespace
 from typing import Any
 
 from hypothesis import given, settings
@@ -48,7 +49,8 @@ class Site:
         self.disk = Disk()
 
     async def __aenter__(self) -> Site:
-        self.store = RecordStore(self.disk, lambda changed: None, 1, 1 << 30)  # type: ignore[arg-type]
+        clock = SimpleNamespace(now_ms=lambda: 1, skipped_ms=lambda began_ms: 0)
+        self.store = RecordStore(self.disk, lambda changed: None, clock, 1 << 30)  # type: ignore[arg-type]
         self.keeper = Keeper(self.store, lambda: 1)
         self.writing = asyncio.create_task(self.store.buffer.run())
         await self.store.load()

@@ -120,7 +120,9 @@ def test_disks_have_no_more_than_finished_tasks_may_take_while_a_member_is_away(
         found = world.run(keys(each.node))
         assert 0 < sum(key.startswith("c/") for key in found) <= kept_max
         assert len(found) <= 3 * kept_max + 1
+        each.kill()
         each.skew(8 * 86_400.0)
+        each.restart()
     world.run_for(5.0)
     assert [world.run(keys(each.node)) for each in nodes[:2]] == [["removed"], ["removed"]]
 

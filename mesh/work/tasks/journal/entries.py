@@ -103,6 +103,7 @@ class Submitted(Entry, frozen=True, tag="submitted"):
     parent: str | None = None  # the id of the task that submitted it
     trace: str = ""  # the span in which it was submitted
     caller: Principal | None = None  # who submitted it, in a mesh by invitation
+    start_delay_ms: int = 0  # the ``delay`` from which ``start_ms`` was computed
 
     @property
     def arguments(self) -> Any:

@@ -67,6 +67,7 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     count: int = 0  # the number of entries that this head summarizes
     is_migrated: bool = False
     start_ms: int | None = None
+    start_delay_ms: int = 0
     agent: str | None = None
     parent: str | None = None
     is_joining: bool = False  # the task waits for a child

@@ -402,6 +402,7 @@ class Status:
             count=self.count,
             is_migrated=self.is_migrated,
             start_ms=task.start_ms if is_new else None,
+            start_delay_ms=task.start_delay_ms if is_new else 0,
             agent=task.agent,
             parent=task.parent,
             is_joining=self.is_joining,

@@ -117,6 +117,14 @@ class OpenTask:
         return self.head.start_ms is not None and not self.is_due
 
     @property
+    def delayed_since_ms(self) -> int | None:
+        """When its ``delay`` began. None if it starts at once, or at a date."""
+        head = self.head
+        if head.start_ms is None or not head.start_delay_ms:
+            return None
+        return head.start_ms - head.start_delay_ms
+
+    @property
     def is_committed(self) -> bool:
         """Whether all of its record is known to be final."""
         return self.header.committed >= self.header.seq
@@ -327,8 +335,9 @@ class Assigner:
         if not early:
             return
         # Reading the shared clock may take a round trip, during which tasks are changed and dropped.
-        now_ms = await self._records.clock.now_ms()
+        shared_ms = await self._records.clock.now_ms()
         for key, task in early.items():
+            now_ms = shared_ms - self._records.clock.shift_ms(task.delayed_since_ms, task.id)
             if task.recheck_ms is not None and now_ms < task.recheck_ms:
                 self._wake_for_start(task.recheck_ms - now_ms)
             elif self._open.get(key) is task:
@@ -340,8 +349,8 @@ class Assigner:
             deadline_ms = task.recheck_ms
             if deadline_ms is None or task.is_early or self._open.get(key) is not task:
                 continue
-            began_ms = deadline_ms - task.head.ttl_ms if task.head.ttl_ms else task.head.ended_ms
-            now_ms = await self._records.clock.now_ms(began_ms)
+            began_ms = task.head.ended_ms or task.delayed_since_ms or deadline_ms - task.head.ttl_ms
+            now_ms = await self._records.clock.now_ms(began_ms, task.id)
             # If this node's clock is ahead, ``_enqueue`` holds back a task that has not expired.
             may_be_held_back = task.head.ttl_ms and key not in self.queue
             if (now_ms >= deadline_ms or may_be_held_back) and self._open.get(key) is task:
