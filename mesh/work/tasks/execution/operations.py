@@ -50,6 +50,7 @@ from mesh.work.tasks.journal.submission import encoded
 QUESTION_CHARS_MAX = 16_000  # a longer question with a name is cut
 SCHEMA_BYTES_MAX = 16 << 10  # what fits beside the error of a ``once``; a larger schema is left out
 REFUSAL_CHARS_MAX = 1000  # of the reason why an answer or a given result was refused
+CLOCK_RECHECK_S = 30.0  # a resumed wait reads the clock again after this time, which doubles
 SLEEP_RECORDED_S = 1.0  # a shorter sleep that is cut short begins anew
 CALL_MODULES = ("mesh.shared_methods", "mesh.node", "mesh.namespace")  # their methods return the type of ``returns=``
 CONFIRM_AFTER_S = (0.1, 1.0, 1.0)  # a ``once`` whose start was committed longer ago asks the majority again
@@ -555,11 +556,15 @@ async def _wait_for_answer(attempt: Attempt, operation: Operation, question: Ask
             asked = replace(asked, until_ms=now_ms + timeout_ms, timeout_ms=timeout_ms)
     # An old question is written again, since the status shows only what the current attempt waits for.
     await attempt.write(operation, asked)
+
+    def has_outcome() -> bool:
+        return name in attempt.status.outcomes
+
     if ends is None and asked.until_ms is not None:
-        ends = await _loop_time(attempt, operation, asked.until_ms, asked.timeout_ms)
-    seconds = None if ends is None else ends - loop.time()
-    await attempt.wait(operation, lambda: name in attempt.status.outcomes, seconds)
-    if name not in attempt.status.outcomes:
+        await _resume_wait(attempt, operation, has_outcome, asked.until_ms, asked.timeout_ms)
+    else:
+        await attempt.wait(operation, has_outcome, None if ends is None else ends - loop.time())
+    if not has_outcome():
         await attempt.write(operation, TimedOut(name, attempt.own.wall_ms()))
     # An answer may still have reached the journal before the timeout, and the first of the two counts.
     outcome = await outcome_of(attempt, operation)
@@ -580,13 +585,14 @@ async def sleep(attempt: Attempt, operation: Operation, seconds: float, place: s
         if timer is not None:
             # It is written again, since the status shows only what the current attempt waits for.
             await attempt.write(operation, timer)
-            ends = await _loop_time(attempt, operation, timer.until_ms, timer.duration_ms)
-        elif seconds >= SLEEP_RECORDED_S:
-            duration_ms = round(seconds * 1000)
-            now_ms = await attempt.own.clock.now_ms()
-            timer = TimerStarted(name, now_ms + duration_ms, duration_ms, place)
-            await attempt.write(operation, timer)
-        await attempt.wait(operation, lambda: False, ends - loop.time())
+            await _resume_wait(attempt, operation, lambda: False, timer.until_ms, timer.duration_ms)
+        else:
+            if seconds >= SLEEP_RECORDED_S:
+                duration_ms = round(seconds * 1000)
+                now_ms = await attempt.own.clock.now_ms()
+                timer = TimerStarted(name, now_ms + duration_ms, duration_ms, place)
+                await attempt.write(operation, timer)
+            await attempt.wait(operation, lambda: False, ends - loop.time())
         # A short sleep need not wait for the keepers. But beside other calls it would overtake their writes, and in a
         # pause its entry needs a time, by which ``Status.is_withheld`` knows that the function has not continued.
         is_alone = operation.order is not None and operation.order.has_one_call
@@ -620,8 +626,10 @@ async def command(attempt: Attempt, operation: Operation, give: Callable[[], Awa
         attempt.names.wake(operation.name)
 
 
-async def _loop_time(attempt: Attempt, operation: Operation, until_ms: int, duration_ms: int) -> float:
-    """Return the loop time at which a recorded wait ends. ``duration_ms`` is 0 if it was not recorded."""
+async def _resume_wait(
+    attempt: Attempt, operation: Operation, holds: Callable[[], bool], until_ms: int, duration_ms: int
+) -> None:
+    """Wait for the rest of a recorded time, or until ``holds``. ``duration_ms`` is 0 if it was not recorded."""
     loop = asyncio.get_running_loop()
     journal = attempt.journal
     latest = inf
@@ -633,8 +641,22 @@ async def _loop_time(attempt: Attempt, operation: Operation, until_ms: int, dura
         if journal.lacks_majority():
             # The clocks of a minority may all be wrong, and late is better than early.
             await attempt.wait(operation, lambda: not journal.lacks_majority(), duration_ms / 1000)
-    left_ms = until_ms - await attempt.own.clock.now_ms(began_ms)
-    return min(loop.time() + left_ms / 1000, latest)
+
+    async def read_end() -> float:
+        left_ms = until_ms - await attempt.own.clock.now_ms(began_ms, journal.status.id)
+        return loop.time() + left_ms / 1000
+
+    ends = min(latest, await read_end())
+    recheck_s = CLOCK_RECHECK_S
+    with attempt.waiting(operation):
+        while True:
+            left_s = ends - loop.time()
+            if await attempt.own.wait(holds, min(left_s, recheck_s)) or left_s <= recheck_s:
+                return
+            # After a power cut all clocks may be behind, and less time is left once they are set.
+            if not journal.lacks_majority():
+                ends = min(ends, await read_end())
+            recheck_s *= 2
 
 
 async def checkpoint(attempt: Attempt, operation: Operation, raw: bytes) -> int:

@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import Any, Protocol
 from zlib import crc32
 
+from mesh.base.clock_steps import is_unset
 from mesh.base.errors import MeshError, StorageFault
 from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
@@ -63,6 +64,7 @@ class Schedule:
         self._last_key = f"{namespace}/{function.name}"  # the last time that was submitted or skipped
         self._run_key = f"{self._last_key}/run"  # the last time that was not skipped
         self._first_key = f"{self._last_key}/first"  # where to begin while there is no last time
+        self._ahead_key = f"{self._last_key}/ahead"  # a last time that was dropped, since it was in the future
         self._digest_key = f"{self._last_key}/digest"  # identifies the expression and the time zone
         self._since_key = f"{self._last_key}/since"  # when the digest last changed
         self._unstored: dict[str, int] = {}  # values that could not be written to the space
@@ -110,8 +112,18 @@ class Schedule:
         elif last_ms > now_ms + AHEAD_MS and self._clock.is_confirmed:
             # A time from a wrong clock would stop the schedule until then. But while no other member confirms this
             # node's clock, that may be the wrong one.
-            last_ms = now_ms - round(CHECK_EVERY_S * 1000)
+            self._set(self._ahead_key, max(last_ms, self._get(self._ahead_key) or 0))
+            last_ms = max(1, now_ms - round(CHECK_EVERY_S * 1000))
             self._set(self._last_key, last_ms)
+        elif self._get(self._last_key) is None:
+            # The schedule did not exist in the time that the clock has skipped since.
+            last_ms += self._clock.shift_ms(last_ms)
+        ahead_ms = self._get(self._ahead_key) or 0
+        if last_ms < ahead_ms < now_ms - LATE_MS:
+            # That time was right after all, and the clocks were behind.
+            return ahead_ms
+        if is_unset(last_ms) and not is_unset(began_ms):
+            return began_ms
         return last_ms
 
     def _update_since(self, began_ms: int) -> int:
