@@ -2,7 +2,7 @@
 
 ``diagnose`` takes what the control socket answers to ``status``, ``members``, ``explain`` and
 ``voters.status``. The rows of ``explain`` are those of ``node.explain()`` (kind "source", "candidate", "disk", "older",
-"full", "trust" or "adapter"), and what the process has noticed (kind "refused", "clock", "misbehaved").
+"full", "trust" or "adapter"), and what the process has noticed (kind "refused", "clock", "clock-unset", "misbehaved").
 """
 
 from __future__ import annotations
@@ -281,6 +281,8 @@ def _noticed(explained: Sequence[Row]) -> Iterator[Finding]:
         if row["kind"] == "disk":
             text = f"this node is read-only because writing to disk failed: {row['refused']}"
             yield Finding("bad", text, "free disk space or repair the directory; the node then accepts writes again")
+        elif row["kind"] == "clock-unset":
+            yield Finding("note", "this machine's clock has shown a year before 2020", "set it at each boot (NTP)")
         elif row["kind"] == "clock":
             text = f"the clock of {row['member']} is {row['by_ms'] / 1000:.1f} s ahead of this machine's"
             yield Finding(
