@@ -58,6 +58,7 @@ __all__ = [
     "ChildTask",
     "Client",
     "ClockAhead",
+    "ClockUnset",
     "Closed",
     "Compacted",
     "ConsensusFull",
@@ -410,6 +411,7 @@ if TYPE_CHECKING:
     from mesh.protocol.facts import (
         CertificateExpiring,
         ClockAhead,
+        ClockUnset,
         Dropped,
         EventLoopBlocked,
         Fact,

@@ -16,7 +16,7 @@ from mesh.core.diagnosis import Finding, diagnose
 from mesh.core.extension import Extension
 from mesh.core.node import CoreNode
 from mesh.integrations.connections.extension import AdaptersExtension
-from mesh.protocol.facts import ClockAhead, Fact, PeerMisbehaved, PeerRefused
+from mesh.protocol.facts import ClockAhead, ClockUnset, Fact, PeerMisbehaved, PeerRefused
 from mesh.transport.identity import NodeId
 
 STOPPING_S = 1.0  # between heartbeats to a `leave` that waits, so that its timeout does not run out
@@ -54,6 +54,8 @@ class Process(Extension):
                 self.noticed.append({"kind": "refused", "address": fact.address, "reason": fact.reason, "peer": peer})
             case ClockAhead():
                 self.noticed.append({"kind": "clock", "member": fact.origin.node.short, "by_ms": fact.by_ms})
+            case ClockUnset():
+                self.noticed.append({"kind": "clock-unset"})
             case PeerMisbehaved():
                 self.noticed.append({"kind": "misbehaved", "member": fact.peer.short, "rule": fact.rule})
 

@@ -146,6 +146,15 @@ class ClockAhead(Fact):
 
 
 @dataclass(frozen=True, slots=True)
+class ClockUnset(Fact):
+    """This machine's clock shows a year before 2020, and is ``behind_ms`` behind a member's. Set it, as with NTP."""
+
+    name: ClassVar[str] = "clock.unset"
+    level: ClassVar[str] = "warning"
+    behind_ms: int
+
+
+@dataclass(frozen=True, slots=True)
 class EventLoopBlocked(Fact):
     """The event loop was blocked for ``for_ms``. Other members may have declared this node down and closed their links.
 
@@ -360,6 +369,7 @@ def __getattr__(name: str) -> type[Fact]:
 __all__ = [
     "CertificateExpiring",
     "ClockAhead",
+    "ClockUnset",
     "Dropped",
     "EventLoopBlocked",
     "Fact",

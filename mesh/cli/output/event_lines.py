@@ -23,6 +23,7 @@ from mesh.integrations.connections.events import AdapterDown, AdapterUp
 from mesh.protocol.facts import (
     CertificateExpiring,
     ClockAhead,
+    ClockUnset,
     EventLoopBlocked,
     Fact,
     InvitationReused,
@@ -168,6 +169,8 @@ class EventPrinter:
                 return f"writing to disk failed, and {count} of this node's writes were undone: {escape(fact.reason)}"
             case LogRenewed():
                 return f"this node continues in a new log: {escape(fact.reason)}"
+            case ClockUnset():
+                return f"this machine's clock is not set: it is {fact.behind_ms / 1000:.1f} s behind a member's"
             case ClockAhead():
                 return f"the clock of {self._brief(fact.origin)} is {fact.by_ms / 1000:.1f} s ahead of this machine's"
             case EventLoopBlocked():

@@ -6,9 +6,10 @@ import contextlib
 from collections.abc import Callable, Iterable, Mapping
 
 from crdt.core.hlc import LOGICAL_BITS
+from mesh.base.clock_steps import is_unset
 from mesh.base.messages import Have
 from mesh.protocol.effects import TRANSIENT, Repeated, slot_of
-from mesh.protocol.facts import ClockAhead, Dropped
+from mesh.protocol.facts import ClockAhead, ClockUnset, Dropped
 from mesh.protocol.members import MEMBERS_FEW
 from mesh.protocol.reasons import DropReason
 from mesh.state.base.services import Services
@@ -46,7 +47,7 @@ class Reception:
             services.env, services.mesh, services.config, accept=self._accept, is_ready=self._is_ready,
             give_way_ns=services.journal.give_way_ns,
         )  # fmt: skip
-        self._ahead_told: dict[Origin, int] = {}
+        self._ahead_told: dict[Origin | None, int] = {}
         self._in_time_ms = 0  # a stamp that is not too far ahead: nor is any before it
 
     def members(self, present: int) -> None:
@@ -115,12 +116,13 @@ class Reception:
             self._in_time_ms = now + min(ahead + LOOK_EVERY_MS, ahead_max)
             return
         mono = self._services.env.mono()
-        told = self._ahead_told.get(frame.origin)
+        suspect = None if is_unset(now) else frame.origin
+        told = self._ahead_told.get(suspect)
         if told is None or mono - told >= TOLD_EVERY_NS:
             if len(self._ahead_told) >= AHEAD_TOLD_MAX:
                 del self._ahead_told[next(iter(self._ahead_told))]
-            self._ahead_told[frame.origin] = mono
-            self._services.tell(ClockAhead(frame.origin, ahead))
+            self._ahead_told[suspect] = mono
+            self._services.tell(ClockUnset(ahead) if suspect is None else ClockAhead(suspect, ahead))
 
     # -- what they say about logs ------------------------------------------------------------------------------------
 

@@ -15,6 +15,7 @@ from mesh.base.state_config import FRAME_OPERATIONS, TURN_NS_MAX, StateConfig
 from mesh.protocol.effects import Gap, Held, Implied, Repeated
 from mesh.protocol.facts import (
     ClockAhead,
+    ClockUnset,
     Dropped,
     SpaceStalled,
 )
@@ -301,6 +302,16 @@ def test_a_body_that_holds_no_changes_is_the_peers_fault_and_changes_nothing(bod
     assert len(b.faults) == 1
     assert b.space().value == {}
     assert b.credit == 0
+
+
+def test_a_node_in_1970_reports_its_own_clock() -> None:
+    table, a, b = pair()
+    b.env.skew_ns = -b.env.now()
+    for name in ("main", "other"):
+        a.space(name).register("r").set("today")
+    table.env.run_for(0.1)
+    assert len(b.told(ClockUnset)) == 1
+    assert not b.told(ClockAhead) + a.told(ClockAhead) + a.told(ClockUnset)
 
 
 def test_a_clock_far_ahead_is_reported_and_its_writes_count() -> None:
