@@ -113,6 +113,7 @@ class Submitted(Entry, frozen=True, tag="submitted"):
     trace: str = ""  # the span in which it was submitted
     caller: Principal | None = None  # who submitted it, in a mesh by invitation
     key_search: KeySearch = KeySearch.NEEDLESS
+    start_delay_ms: int = 0  # the ``delay`` from which ``start_ms`` was computed
 
     @property
     def arguments(self) -> Any:
