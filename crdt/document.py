@@ -19,6 +19,7 @@ from crdt.engine.digest import Digest
 from crdt.engine.events import Conflict, Event, conflicts_under, event_at
 from crdt.engine.intake import Intake
 from crdt.engine.join_events import Marks
+from crdt.types.bounded import Bounded, bounded_paths
 from crdt.types.objects import Objects
 from gossamer.moved import Renamed
 
@@ -35,7 +36,8 @@ class Document(Intake, Objects):
     in a transfer, or raises ``ValueError``. ``hlc.ahead_ms_max`` is how many milliseconds a timestamp may be ahead of
     the wall clock and still advance this document's clock.
 
-    Internal: ``conflicts_below``, ``collect``, ``state_in_steps``, ``is_in_transaction``.
+    Internal: ``conflicts_below``, ``collect``, ``state_in_steps``, ``is_in_transaction``, ``is_finished``,
+    ``held_counters``.
     """
 
     def __init__(
@@ -131,15 +133,29 @@ class Document(Intake, Objects):
         return sum(self.collect_garbage_in_steps(lead=lead, is_enough=is_enough))
 
     def collect_garbage_in_steps(
-        self, *, lead: bool = True, is_enough: Callable[[Collection[str]], bool] = lambda answered: True
+        self,
+        *,
+        lead: bool = True,
+        is_enough: Callable[[Collection[str]], bool] = lambda answered: True,
+        is_awaited: Callable[[str], bool] = lambda actor: True,
     ) -> Iterator[int]:
         """Run ``collect_garbage`` in steps of a few milliseconds. Each step yields the number that it discarded.
 
-        The document may change between steps, but no transaction may be open during one.
+        The document may change between steps, but no transaction may be open during one. ``is_awaited`` may return
+        False for an actor whose answer is not needed. Its later changes merge like those of a new actor.
         """
-        return garbage.collect(self, lead=lead, is_enough=is_enough)
+        return garbage.collect(self, lead=lead, is_enough=is_enough, is_awaited=is_awaited)
 
     collect = Renamed("collect_garbage")
+
+    def is_finished(self, actor: str) -> bool:
+        """Whether the log of ``actor`` is closed exactly at the last operation that was applied."""
+        return self.end_of(actor) == self._count(actor)
+
+    def held_counters(self) -> list[Bounded]:
+        """Return the bounded counters, at any depth, in which this document's actor has rights."""
+        counters = (Bounded(self, path) for path in bounded_paths(self._root, ()))
+        return [counter for counter in counters if counter.rights]
 
     def snapshot(self) -> bytes:
         """Return the whole state as bytes, for ``join`` or ``load``."""

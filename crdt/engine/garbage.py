@@ -13,7 +13,8 @@ has all its author writes later. When each actor has answered whose log is not c
   or from a closed log, below its end: everybody had taken in no more of it than its answer rests on, and that is here
   (``retirement``), as closings that count had been seen before the census;
   or from somebody nobody had heard of. What those do beside it is defined with each operation that forgets (``Settle``,
-  ``purge``), so that the order does not matter: it commutes with whatever they do.
+  ``purge``), so that the order does not matter: it commutes with whatever they do. The same holds for an actor that
+  the caller has stopped waiting for (``is_awaited``).
 
 A document that has heard of nobody has asked nobody, so it would forget at once. What counts against writes of those it
 has not heard of (removals of a remove-wins set) it keeps until it has; nobody else can name the rest.
@@ -54,6 +55,8 @@ ASK_AGAIN = 8  # attempts after which a mark is made anew: who joined a snapshot
 STEP_WORK = 1024  # objects or elements that one step looks at: a few milliseconds
 OPERATION_WORK = 4  # to ask an object, or to write an operation, counts as so many
 
+IsEnough: TypeAlias = Callable[[Collection[str]], bool]
+IsAwaited: TypeAlias = Callable[[str], bool]
 Done: TypeAlias = tuple[int, int]  # work, and how many removed things were forgotten by it
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -96,22 +99,22 @@ class Census:
                 return False
         return True
 
-    def missing(self, doc: Writer) -> list[int]:
-        """Actors that have not answered, by number."""
+    def missing(self, doc: Writer, is_awaited: IsAwaited) -> list[int]:
+        """Awaited actors that have not answered, by number."""
         names = doc.actors.names
         return [
             index
             for index, count in enumerate(doc._clock)
             if count and index != doc.index and index not in self.closed and index not in self.answered
-            and not is_genesis(names[index])
+            and not is_genesis(names[index]) and is_awaited(names[index])
         ]  # fmt: skip
 
 
-def collect(doc: Writer, *, lead: bool, is_enough: Callable[[Collection[str]], bool]) -> Iterator[int]:
+def collect(doc: Writer, *, lead: bool, is_enough: IsEnough, is_awaited: IsAwaited) -> Iterator[int]:
     """See ``Document.collect_garbage_in_steps``."""
     root, work, gone = doc._root, 0, 0
     _require_writable(doc)
-    for more, count in _collect(doc, lead, is_enough):
+    for more, count in _collect(doc, lead, is_enough, is_awaited):
         work, gone = work + more, gone + count
         if work >= STEP_WORK:
             yield gone
@@ -127,12 +130,12 @@ def _require_writable(doc: Writer) -> None:
     doc.require_open()
 
 
-def _collect(doc: Writer, lead: bool, is_enough: Callable[[Collection[str]], bool]) -> Iterator[Done]:
+def _collect(doc: Writer, lead: bool, is_enough: IsEnough, is_awaited: IsAwaited) -> Iterator[Done]:
     if doc.overtaken:
         doc.retire(*doc.overtaken)
     census = doc._census
     if census is not None:
-        missing = census.missing(doc)
+        missing = census.missing(doc, is_awaited)
         if any(index in doc._root.closed for index in missing):
             doc._census = None  # retired since: what it may still write counts from a closing on
         elif not missing and is_enough([doc.actors.names[index] for index in census.answered]):
@@ -145,20 +148,20 @@ def _collect(doc: Writer, lead: bool, is_enough: Callable[[Collection[str]], boo
     elif lead and doc._root.patience:
         doc._root.patience -= 1
     elif lead:
-        yield from _take_census(doc, is_enough)
+        yield from _take_census(doc, is_enough, is_awaited)
     if doc._root.is_asked:
         doc.write(Mark("", False))
 
 
-def _take_census(doc: Writer, is_enough: Callable[[Collection[str]], bool]) -> Iterator[Done]:
+def _take_census(doc: Writer, is_enough: IsEnough, is_awaited: IsAwaited) -> Iterator[Done]:
     found: list[Found] = []
     for work in _search(doc._root, (), b"", found):
         yield work, 0
     if doc._root.patience:  # another one asked meanwhile
         return
     census = Census(doc, sorted(found, key=attrgetter("order"))[::-1])
-    if census.found and not census.missing(doc) and is_enough([]):
-        yield from _forget(doc, census, lambda: not census.missing(doc))
+    if census.found and not census.missing(doc, is_awaited) and is_enough([]):
+        yield from _forget(doc, census, lambda: not census.missing(doc, is_awaited))
     elif census.found:
         doc._census = census
         _ask(doc)

@@ -10,9 +10,10 @@ from typing import Any
 import msgspec
 
 from crdt.core.actors import ActorTable
-from crdt.core.causal import Names, Needs, Op, Thaw, register
+from crdt.core.causal import Names, Needs, Op, Store, Thaw, register
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from crdt.core.errors import BoundExceeded, InvalidBytes, InvalidValue
+from crdt.core.path import Step, below
 from crdt.types.counter import AMOUNT_MAX, whole
 from crdt.types.counter_rows import NOTHING, ForgetRows, Row, RowStore, Sums, narrow, wide
 from crdt.types.number import Number
@@ -216,6 +217,15 @@ class Bounded(Number):
         self._doc.target(self._path, BoundedStore)  # a clash of types is the better reason to refuse
         others = {actor: held for actor, held in self.holders.items() if actor != self._doc.actor}
         raise BoundExceeded(self.path, amount, rights, others)
+
+
+def bounded_paths(place: Store, above: tuple[Step, ...]) -> Iterator[tuple[Step, ...]]:
+    """Yield the path of each bounded counter below ``place``."""
+    for step, store in place.inside():
+        if isinstance(store, BoundedStore):
+            yield below(above, step)
+        else:
+            yield from bounded_paths(store, below(above, step))
 
 
 def _freeze_sums(sums: Sums, ranks: dict[int, int]) -> tuple[Any, ...]:

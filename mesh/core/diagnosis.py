@@ -2,7 +2,7 @@
 
 ``diagnose`` takes what the control socket answers to ``status``, ``members``, ``explain`` and
 ``voters.status``. The rows of ``explain`` are those of ``node.explain()`` (kind "source", "candidate", "disk", "older",
-"full", "trust" or "adapter"), and what the process has noticed (kind "refused", "clock", "misbehaved").
+"full", "cleanup", "trust" or "adapter"), and what the process has noticed (kind "refused", "clock", "misbehaved").
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ Row = Mapping[str, Any]
 
 JOIN = "give the address of a running node: --join HOST:PORT (gossamer status there shows it)"
 NEW_ISSUER = "start a node with the role admin, or invite one: gossamer invite NAME --key FILE --role admin"
+DELAYS_SHOWN = 8  # members that delay clean-up; the others are counted
 LAG_ENTRIES = 1000  # a voter with more entries to apply is reported; a guess, above what is under way in a busy group
 
 # What a dial or a handshake ended in -> what that means, what to do. The words are the transport's.
@@ -110,6 +111,7 @@ def diagnose(
     findings += _noticed(explained)
     findings += [each for row in explained if row["kind"] == "trust" for each in _trust(row)]
     findings += _keepers(explained)
+    findings += _cleanup([row for row in explained if row["kind"] == "cleanup"])
     findings += _etcd(etcd, groups) if etcd else _voters(groups)
     return findings
 
@@ -329,6 +331,25 @@ def _keepers(explained: Sequence[Row]) -> Iterator[Finding]:
             yield Finding("bad", f"{row['name']} is refused: it runs a release older than 0.3", WrongVersion.remedy)
         elif row["kind"] == "older" and row["state"] in ("alive", "suspect"):  # as a node of 0.3 reports it
             yield Finding("note", f"{row['name']} runs a release older than 0.3", WrongVersion.remedy)
+
+
+def _cleanup(delays: Sequence[Row]) -> Iterator[Finding]:
+    """Members for whose sake the spaces keep more than their values."""
+    for row in delays[:DELAYS_SHOWN]:
+        text = f"{row['name']} delays the clean-up of {', '.join(map(repr, row['spaces']))}"
+        retire = f"If it will not return: gossamer retire {row['id']}"
+        if row["reason"] == "absent":
+            text += f": it is absent, and removals are kept for it for up to {row['left_s'] / 3600:.1f} h more"
+            yield Finding("note", text, f"start it. {retire}")
+        elif row["reason"] == "older":
+            text += ": it runs release 0.3, which needs the logs of all nodes that have left"
+            yield Finding("note", text, f"upgrade it. {retire}")
+        else:
+            text += ": it has no disk and did not stop in order, so its log stays open"
+            yield Finding("note", text, f"check whether it still runs. {retire}")
+    if len(delays) > DELAYS_SHOWN:
+        more = counted(len(delays) - DELAYS_SHOWN, "more node delays", "more nodes delay")
+        yield Finding("note", f"{more} clean-up", "node.explain() lists them all")
 
 
 def summary_of(group: Row) -> str:

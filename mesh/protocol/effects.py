@@ -179,6 +179,12 @@ class Ended(Struct, frozen=True):
     generation: int
 
 
+class Pruned(Struct, frozen=True):
+    """Other logs of ``stream`` than before are pruned or finished, and so left out of comparisons."""
+
+    stream: str
+
+
 @final
 class TimerFired(Struct, frozen=True):
     """A ``SetTimer`` of this key ran out. Stale ones are normal."""
@@ -210,7 +216,7 @@ class Leave(Struct, frozen=True):
 
 Event: TypeAlias = (
     Started | LinkUp | LinkClosed | Wanted | DialRefused | Received | Heard | Arriving | Held | PushRefused | Served
-    | Repeated | Gap | Implied | Spent | Forked | Ended | TimerFired | LoopLate | Announce | Expel | Leave
+    | Repeated | Gap | Implied | Spent | Forked | Ended | Pruned | TimerFired | LoopLate | Announce | Expel | Leave
     | Unreachable
 )  # fmt: skip
 

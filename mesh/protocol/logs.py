@@ -38,8 +38,24 @@ class Logs:
     """
 
     __slots__ = (
-        "_claims", "_claims_max", "_digest", "_generations", "_order", "_repaired", "_touched", "asked", "forked",
-        "heads", "is_withheld", "known", "lacking", "loads", "overflowed", "version",
+        "_claims",
+        "_claims_max",
+        "_digest",
+        "_generations",
+        "_order",
+        "_repaired",
+        "_touched",
+        "asked",
+        "finished",
+        "forked",
+        "heads",
+        "is_withheld",
+        "known",
+        "lacking",
+        "loads",
+        "overflowed",
+        "pruned_end",
+        "version",
     )  # fmt: skip
 
     def __init__(self, claims_max: int) -> None:
@@ -48,6 +64,8 @@ class Logs:
         self.forked: dict[Origin, None] = {}
         self._generations = Generations()
         self.is_withheld: Callable[[str], bool] = lambda stream: False  # it is not for all members
+        self.finished: Callable[[], Iterable[Slot]] = tuple  # logs that others vouch for, and that peers may prune
+        self.pruned_end: Callable[[Slot], int] = lambda slot: 0  # how far a log is held though it has no head here
         self.version = 0  # counts changes of ``heads``
         self._touched: dict[Slot, int] = {}  # of the logs that are compared: version at the last change
         self._order: dict[Slot, bytes] = {}  # the same logs sorted, with their names; emptied when one of them goes
@@ -62,7 +80,18 @@ class Logs:
 
     def head(self, slot: Slot) -> Head:
         """How far ``slot`` is held; sequence 0 if not at all."""
-        return self.heads.get(slot, NOTHING)
+        head = self.heads.get(slot)
+        return Head(self.pruned_end(slot), NOTHING.hash) if head is None else head
+
+    def pruned(self, stream: str) -> list[Slot]:
+        """Logs of ``stream`` were pruned, or others count as finished. Returns those that can be forgotten."""
+        self._digest = None
+        slots = [slot for slot in {**self.heads, **self.lacking} if slot.stream == stream and self.pruned_end(slot)]
+        return [
+            slot
+            for slot in slots
+            if max([self.head(slot).seq, *self.lacking.get(slot, {}).values()]) <= self.pruned_end(slot)
+        ]
 
     def held(self, slot: Slot, head: Head, source: NodeId | None) -> None:
         """``slot`` grew to ``head``, by what ``source`` sent (None: this node). Or it fell, a record broke: then what
@@ -129,7 +158,10 @@ class Logs:
         if self._digest is None:
             if len(self._order) != len(self._touched):
                 self._order = {slot: framed(slot.stream.encode(), slot.origin) for slot in sorted(self._touched)}
-            heads = zip(self._order.values(), map(self.heads.__getitem__, self._order), strict=True)
+            compared = dict(self._order)
+            for slot in self.finished():
+                compared.pop(slot, None)
+            heads = zip(compared.values(), map(self.heads.__getitem__, compared), strict=True)
             parts = [name + _FRAMED_HEAD(8, seq, len(hash), hash) for name, (seq, hash) in heads if seq]
             self._digest = fingerprint(*parts, is_framed=True)
         return self._digest
@@ -205,7 +237,7 @@ class Logs:
         known = self.known.get(peer)
         if known is None or slot.origin in self.forked or self._generations.is_over(slot.stream):
             return False
-        if self.is_withheld(slot.stream):
+        if self.is_withheld(slot.stream) or 0 < seq <= self.pruned_end(slot):
             return False
         if slot in known or len(known) < self._claims_max:
             known[slot] = max(seq, known.get(slot, 0))

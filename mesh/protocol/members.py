@@ -15,7 +15,7 @@ from typing import Literal, TypeAlias
 
 from msgspec import Struct
 
-from mesh.protocol.record import MemberRecord
+from mesh.protocol.record import PROTOCOL_VERSION, MemberRecord
 from mesh.transport.identity import NodeId, fingerprint
 
 MEMBERS_FEW = 32  # above so many, news and frames come in bursts, and are gathered
@@ -117,7 +117,7 @@ class Member(Struct, eq=False, gc=False):
 class MemberTable:
     """The members, by key. Holds at most ``members_max``; at the bound the one longest down or left makes room."""
 
-    __slots__ = ("_digest", "_gone", "_members", "_members_max", "changed", "former_raws", "me", "raws")
+    __slots__ = ("_digest", "_gone", "_members", "_members_max", "changed", "former_raws", "me", "older", "raws")
 
     def __init__(self, me: MemberRecord, members_max: int, now: int) -> None:
         self.me = me.node
@@ -126,6 +126,7 @@ class MemberTable:
         self._gone: dict[NodeId, Member] = {}  # of the others, those that are down or left
         self.raws = {me.raw}  # the bytes of all records held: they are no news, whatever they say
         self.former_raws: set[bytes] = set()  # those of former members
+        self.older: set[NodeId] = set()  # members of an earlier release, in any state
         self.changed = {me.node}  # since the one who mirrors this table last cleared it; without those dropped
         self._digest = b""  # empty: not worked out since something changed
 
@@ -183,16 +184,26 @@ class MemberTable:
         disk is always included: a node that misses its end would count it for days. The limit for members that are
         down exceeds the number of present ones, so a node that joins a minority does not take it for the whole mesh.
         """
-        diskless = [each for each in self._gone.values() if not each.record.durable]
-        left, down = ([each for each in diskless if each.state is state] for state in (LEFT, DOWN))
-        omitted = {*left[:-MEMBERS_FEW], *down[: -MEMBERS_FEW - self.size]}
+        omitted = {*self._diskless(LEFT)[:-MEMBERS_FEW], *self._diskless(DOWN)[: -MEMBERS_FEW - self.size]}
         return [each for each in self if each not in omitted]
+
+    def _diskless(self, state: State) -> list[Member]:
+        """The members without a disk that are down, or that have left; the latest last."""
+        return [member for member in self._gone.values() if member.state is state and not member.record.durable]
+
+    def left_for_good(self) -> set[NodeId]:
+        """The members that have signed that they left, and have no disk on which their key could outlast that."""
+        return {member.record.node for member in self._diskless(LEFT) if member.record.left}
 
     def _keep(self, member: Member, record: MemberRecord) -> None:
         self.raws.discard(member.record.raw)
         self.former_raws.discard(member.record.raw)
         self.raws.add(record.raw)
         member.record = record
+        if record.version < PROTOCOL_VERSION:
+            self.older.add(record.node)
+        else:
+            self.older.discard(record.node)
         self.changed.add(record.node)
 
     def is_present(self, node: NodeId) -> bool:
@@ -222,8 +233,7 @@ class MemberTable:
         member = self._members.get(record.node)
         if member is None:
             member = self._members[record.node] = Member(record, state, now, now, cause)
-            self.raws.add(record.raw)
-            self.changed.add(record.node)
+            self._keep(member, record)
             if not state.is_present:
                 self._sort(member)
             self._digest = b""
@@ -268,15 +278,25 @@ class MemberTable:
         gone = self._gone.values()
         return min(gone, key=lambda each: (each.since, each.record.node)).record.node if gone else None
 
-    def stale(self, before: int) -> list[NodeId]:
-        """Who has been down or left since before ``before``."""
-        return [node for node, each in self._gone.items() if each.since < before]
+    def stale(self, before: int, diskless_before: int) -> list[NodeId]:
+        """The members that have been down or left since before ``before``, or ``diskless_before`` without a disk.
+
+        One that is down may be behind a cut. It then dials the members with a disk on this side. If there are none,
+        the latest are kept for the longer time, or the two sides would forget each other.
+        """
+        early = {
+            member for member in self._gone.values() if member.since < diskless_before and not member.record.durable
+        }
+        if early and not any(member.record.durable and member.state.is_present for member in self):
+            early.difference_update(self._diskless(DOWN)[-MEMBERS_FEW - self.size :])
+        return [node for node, member in self._gone.items() if member.since < before or member in early]
 
     def drop(self, node: NodeId) -> MemberForgotten:
         raw = self._members.pop(node).record.raw
         self.raws.discard(raw)
         self.former_raws.discard(raw)
         self.changed.discard(node)
+        self.older.discard(node)
         self._gone.pop(node, None)
         self._digest = b""
         return MemberForgotten(node)

@@ -34,6 +34,7 @@ from mesh.state.members.decisions import Decisions
 from mesh.state.members.quorum import PRESENT, Quorum
 from mesh.state.members.reports import Reports
 from mesh.state.members.upkeep import Upkeep
+from mesh.state.members.writers import Writers
 from mesh.state.open_spaces import OpenSpaces
 from mesh.state.replica import forks, revocation
 from mesh.state.replica.held_logs import HeldLogs
@@ -46,7 +47,7 @@ from mesh.state.store import Store
 from mesh.transport.base import Cut, Put, StorageFault
 from mesh.transport.identity import NodeId, Origin
 from mesh.trust.privacy import Insiders
-from mesh.trust.statements import Certificate, Closure, Dismissal, Privacy, Revocation, Signed, Withdrawal
+from mesh.trust.statements import Certificate, Closure, Dismissal, Privacy, Revocation, Signed, Withdrawal, is_own_space
 
 INTERNAL = (DECISIONS, DIRECTORY)  # there is always room for these
 
@@ -61,6 +62,8 @@ class Spaces:
         held = HeldLogs(services, self._replicas)
         self._log_of, self.frames_after, self.frame_at = held.log_of, held.frames_after, held.frame_at
         self.floor_of, self.last_of, self.snapshot = held.floor_of, held.last_of, held.snapshot
+        self.finished = held.finished
+        self.pruned_end = held.pruned_end
         self._ahead: dict[str, Replica] = {}  # read, and not in use yet
         self._decisions = Decisions(
             services.identity.id,
@@ -88,7 +91,14 @@ class Spaces:
             self.holders.disks,
         )  # fmt: skip
         self.confirm_fill = self._confirmations.fill
-        self._upkeep = Upkeep(services, self._replicas, self._quorum, self._reports, self._decisions, self.holders)
+        self._writers = Writers(services, self._replicas, self._quorum, self._decisions, self._counted_for)
+        services.may_prune = self._writers.may_prune
+        services.has_ended = self._writers.has_ended
+        self.delays = self._writers.delays
+        self.heirs = self._writers.heirs
+        self._upkeep = Upkeep(
+            services, self._replicas, self._quorum, self._reports, self._decisions, self.holders, self._writers
+        )
         self.comparisons = Comparisons(services, self._replicas, self._counted_for, self._audience.allows)
         self.on_recount: Callable[[], None] = nothing  # whoever else waits for members that may not come back
         self._opened = opened = OpenSpaces(
@@ -143,6 +153,7 @@ class Spaces:
         """Take up what was read, and feed ``Held`` for it. Raises ``StorageFault``."""
         storage = self._services.storage
         self._quorum.load()
+        self._writers.load()
         stored = list(self._ahead)
         if DECISIONS in stored:
             self._decided()
@@ -154,6 +165,7 @@ class Spaces:
             else:
                 self._replica(name)
         self._ahead.clear()
+        self._writers.review_older()
         self._upkeep.open()
         self.comparisons.open()
         if self._services.trust is not None:
@@ -196,6 +208,7 @@ class Spaces:
     async def close(self) -> None:
         """Sign, commit and push out what waits, then take nothing more. The storage is its owner's to close. Cancelled,
         or done already, it may be called again."""
+        self._writers.close()
         self._batch.commit()
         self._quorum.close()
         self.holders.close()
@@ -229,6 +242,24 @@ class Spaces:
     def names(self) -> list[str]:
         """The spaces this node holds, in the order in which it came to hold them; asking opens none."""
         return [replica.title for stream, replica in self._replicas.items() if stream not in INTERNAL]
+
+    def of_program(self) -> list[Replica]:
+        """The replicas of the spaces that are not the mesh's own."""
+        return [replica for replica in self._replicas.values() if not is_own_space(replica.title)]
+
+    def is_older(self, node: NodeId) -> bool:
+        """Whether ``node`` is a member of release 0.3."""
+        return node in self._services.network.table.older
+
+    async def lasting_actor(self, stream: str, asker: NodeId) -> str | None:
+        """The name under which this node writes to ``stream``, once that name is on disk. ``None``: it does not hold
+        the stream, or will not for long. Raises what ``flush`` raises."""
+        replica = self._replicas.get(stream)
+        if replica is None or not self._may_report(asker, stream):
+            return None
+        replica.writer.keep_name()
+        await replica.writer.flush()
+        return replica.state.own.actor
 
     def is_partial(self, name: str) -> bool:
         """Whether the space is on some members only, of which this node need not be one."""
@@ -446,6 +477,7 @@ class Spaces:
     def _recount(self, came: Iterable[NodeId] = ()) -> None:
         """Others count than before; these came (back)."""
         self._members = 1 + len(self._quorum.counted())
+        self._writers.members_changed(list(came))
         self._reports.members(came)
         self.holders.members_changed()
         self._confirmations.members(came)
@@ -480,10 +512,11 @@ class Spaces:
         if replica is None:
             return  # dropped meanwhile
         if not self._is_leaving(stream):
-            self._confirmations.on_durable(replica.logs[origin] for origin in origins)
+            self._confirmations.on_durable(replica.logs[origin] for origin in origins if origin in replica.logs)
         self._upkeep.maybe_fold(replica)
         if stream == DECISIONS:
             self._decisions.look()
+            self._writers.review_older()
 
     def _on_room(self) -> None:
         for replica in self._replicas.values():

@@ -12,6 +12,7 @@
                                        (``rejected_writes.py``)
     store   name of a store, key       what an application keeps for itself (``store.py``)
     counted node                       whether that member has a disk and was met (one byte), seconds away (5 bytes)
+    absent  node, or b"clock"          the running time in ms since which a writer is absent (``absences.py``)
     meta    b"probe"                   written to learn whether the disk takes commits again
 
 Frames are keyed by their *last* sequence, so that "what follows n" is one seek.
@@ -25,6 +26,7 @@ from mesh.transport.identity import KEY_BYTES, LOG_BYTES, Origin
 
 OWN, FRAMES, BASE, FORKS, APART, LOST, COUNTED = "own", "frames", "base", "forks", "apart", "lost", "counted"
 STORE, ENDS = "store", "ends"
+ABSENT = "absent"
 SEQ_BYTES = 8
 ORIGIN_BYTES = KEY_BYTES + LOG_BYTES
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container
+from collections.abc import Callable, Container, Iterator
 from dataclasses import dataclass, field
 
 from mesh.base.messages import LinkMessage
@@ -11,6 +11,7 @@ from mesh.protocol.effects import Event, Slot
 from mesh.protocol.facts import Dropped, Fact
 from mesh.protocol.members import MemberTable
 from mesh.protocol.reasons import DropReason
+from mesh.state.base import visitors
 from mesh.state.base.early_frames import Allowance
 from mesh.state.base.rights import WriteRights
 from mesh.state.disk.journal import Journal
@@ -59,6 +60,10 @@ class Services:
     on_fault: Callable[[NodeId, str], None]
     trust: Trust | None = None  # in a mesh by invitation
     is_shut_out: Callable[[], bool] = lambda: False  # members refuse this node as revoked, which is no proof
+    has_disk: bool = True
+    visitor_numbers: Iterator[int] = field(init=False)  # for the ids of its logs; none if it has a disk
+    may_prune: Callable[[], bool] = field(init=False)  # whether no member of release 0.3 needs the logs of visitors
+    has_ended: Callable[[Origin], bool] = field(init=False)  # whether its writer has no disk, and is taken for gone
     rights: WriteRights | None = field(init=False)
     journal: Journal = field(init=False)
     network: Network = field(init=False)
@@ -73,6 +78,7 @@ class Services:
 
     def __post_init__(self) -> None:
         self.rights = None if self.trust is None else WriteRights(self.trust)
+        self.visitor_numbers = iter(range(0 if self.has_disk else visitors.LOGS_MAX))
         self.journal = Journal(self.env, self.storage, self.config)
         self.sweeper = Sweeper(self.env, self.storage, self.journal)
         self.early = Allowance(self.config.pending_frames_bytes_max)

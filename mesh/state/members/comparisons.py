@@ -25,6 +25,7 @@ from mesh.state.disk.pieces import Whole
 from mesh.state.replica import divergence
 from mesh.state.replica.actions import Actions, Deciding
 from mesh.state.replica.divergence import Version, version_of
+from mesh.state.replica.log import UNKNOWN_HASH
 from mesh.state.replica.replica import Replica
 from mesh.state.replica.snapshot import Snapshot
 from mesh.transport.base import MILLISECOND, SECOND, Timer
@@ -168,6 +169,8 @@ class Comparisons:
             replica, origin = self._replicas.get(entry.stream), Origin(entry.origin)
             log = None if replica is None else replica.logs.get(origin)
             if replica is None or log is None or not 0 < entry.seq == log.floor.seq:
+                continue
+            if log.floor.hash == UNKNOWN_HASH or replica.state.is_finished(log.actor):  # one side may lack the hash
                 continue
             if entry.head != log.floor.hash and origin.node not in (self._me, peer):  # else it may be a backup
                 self._report(replica, peer)

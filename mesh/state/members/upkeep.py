@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Mapping
+from functools import partial
 from typing import Protocol
 
 from mesh.state.base.services import Services
 from mesh.state.members.decisions import Decisions
 from mesh.state.members.quorum import Quorum
 from mesh.state.members.reports import Reports
+from mesh.state.members.writers import Writers
 from mesh.state.replica import retirement
 from mesh.state.replica.replica import Replica
 from mesh.transport.base import SECOND, StorageFault, Timer
@@ -34,7 +36,9 @@ class Upkeep:
         reports: Reports,
         decisions: Decisions,
         holders: Holders,
+        writers: Writers,
     ) -> None:
+        self._writers = writers
         self._services, self._replicas, self._quorum, self._reports = services, replicas, quorum, reports
         self._decisions, self._holders = decisions, holders
         self._fold_timer: Timer | None = None
@@ -56,18 +60,20 @@ class Upkeep:
         self._decisions.look()
         self._decisions.return_()
         self._holders.tend()
+        self._writers.tend()
         of_all, rights = (self._quorum.leads(), self._quorum.counted()), self._services.rights
         for replica in self._replicas.values():
             state = replica.state
             if replica.writer.open_transaction is not None or state.is_stale or state.is_tended:
                 continue
             lead, counted = (census := self._holders.census(replica.name)) or of_all
+            is_awaited = partial(self._writers.is_awaited, replica)
             if rights is None:
-                replica.perform(retirement.tend(state, lead=lead, counted=counted))
+                replica.perform(retirement.tend(state, lead=lead, counted=counted, is_awaited=is_awaited))
             elif rights.writes(state.node, state.title):
                 writers = [node for node in counted if rights.writes(node, state.title)]
                 lead = lead if census else self._quorum.leads(state.title)
-                replica.perform(retirement.tend(state, lead=lead, counted=writers))
+                replica.perform(retirement.tend(state, lead=lead, counted=writers, is_awaited=is_awaited))
             else:
                 replica.perform(retirement.tend_as_reader(state))
 

@@ -14,7 +14,9 @@ from typing import NamedTuple
 from mesh.protocol.effects import Head
 from mesh.state.base import records
 from mesh.state.disk import pieces
+from mesh.state.replica import pruning
 from mesh.state.replica.actions import Actions, Bridge, Deciding, Keep, Save, Sweep, Work
+from mesh.state.replica.log import UNKNOWN_HASH
 from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.state import SpaceState
 from mesh.transport.base import Cut, Put, StorageFault
@@ -29,6 +31,7 @@ class NewBase(NamedTuple):
     raw: Bytes
     parts: Iterator[Put]
     head: Put
+    size: int  # without compression
 
 
 def read(state: SpaceState) -> Snapshot | None:
@@ -40,7 +43,18 @@ def read(state: SpaceState) -> Snapshot | None:
     state.base.size = len(raw or b"")
     if raw is None:
         return None if state.has_floors else Snapshot(state.name, {}, b"")
-    return Snapshot.parse(raw)
+    snapshot = Snapshot.parse(raw)
+    state.base.size = max(len(raw), len(snapshot.state))
+    return snapshot
+
+
+def heads_in(state: SpaceState, snapshot: Snapshot) -> dict[Origin, Head]:
+    """Where the logs end in ``snapshot``. Of those that it has pruned, only the ones that are still held here."""
+    heads = {origin: Head(stub.last, stub.digest) for origin, stub in snapshot.stubs.items()}
+    for origin, log in state.visitor_logs.items():
+        if log.actor in snapshot.pruned:
+            heads[origin] = Head(snapshot.pruned[log.actor], UNKNOWN_HASH)
+    return heads
 
 
 def tidy(state: SpaceState, passed: Iterable[Origin]) -> Actions:
@@ -50,6 +64,7 @@ def tidy(state: SpaceState, passed: Iterable[Origin]) -> Actions:
     strays = pieces.strays(state.disk, records.BASE, state.key, state.base.pieces)
     logs = [state.logs[origin] for origin in passed]
     yield Sweep([*strays, *(records.cut_up_to(log.slot, log.floor.seq) for log in logs)])
+    yield from pruning.forget(state)
 
 
 # -- a new one ---------------------------------------------------------------------------------------------------------
@@ -63,7 +78,7 @@ def make(state: SpaceState, work: Callable[[], Snapshot | None]) -> Deciding[New
     """
     state.base.hold()
     try:
-        new: NewBase | None = yield Work(partial(_sealed, state, work))
+        new: NewBase | None = yield Work(partial(_sealed, state, work, state.prunes))
     except Exception:
         state.base.is_held = False
         raise
@@ -82,14 +97,17 @@ def make(state: SpaceState, work: Callable[[], Snapshot | None]) -> Deciding[New
     return None
 
 
-def _sealed(state: SpaceState, work: Callable[[], Snapshot | None]) -> NewBase | None:
+def _sealed(state: SpaceState, work: Callable[[], Snapshot | None], prunes: bool) -> NewBase | None:
     made = work()
-    return None if made is None else _seal(state, made)
+    return None if made is None else _seal(state, made, prunes)
 
 
-def _seal(state: SpaceState, snapshot: Snapshot) -> NewBase:
+def _seal(state: SpaceState, snapshot: Snapshot, prunes: bool) -> NewBase:
+    if prunes:
+        snapshot = snapshot.without(snapshot.finished())
     raw = snapshot.seal(state.identity, state.mesh, state.spool)
-    return NewBase(snapshot.bare, raw, *pieces.split(records.BASE, state.key, raw, state.entropy))
+    parts, head = pieces.split(records.BASE, state.key, raw, state.entropy)
+    return NewBase(snapshot.bare, raw, parts, head, max(len(raw), len(snapshot.state)))
 
 
 def drop(state: SpaceState, new: NewBase) -> Actions:
@@ -108,7 +126,7 @@ def replace(state: SpaceState, snapshot: Snapshot, *, is_joined: bool = False) -
     """Let the logs begin above ``snapshot``, which is this document as it stands, or joined with another's. In one
     commit: what is written from now on may rest on it."""
     state.base.is_outdated = True
-    new = _seal(state, snapshot)
+    new = _seal(state, snapshot, state.prunes)
     yield from _place(state, new, [*new.parts, new.head], is_joined)
 
 
@@ -116,32 +134,37 @@ def _place(state: SpaceState, new: NewBase, puts: Sequence[Put], is_joined: bool
     """The logs begin above it from now on. What lies below is removed when it is on disk. If the disk refuses, all is
     as before; but if it ``is_joined``, the document shows it already, and it is written once the disk takes it."""
     base, logs = state.base, state.logs
-    before = {origin: (log.floor, log.stub, log.frames, log.bytes) for origin, log in logs.items()}
+    before = {log: (log.floor, log.stub, log.frames, log.bytes) for log in logs.values()}
     below, base.pieces = base.pieces, pieces.named(*new.head)
     swept = list(below)
-    for origin, stub in new.snapshot.stubs.items():
+    for origin, floor in heads_in(state, new.snapshot).items():
         log = state.log(origin)
-        if stub.last <= log.floor.seq:
+        if floor.seq <= log.floor.seq:
             continue
-        share = max(0, log.head.seq - stub.last) / max(1, log.head.seq - log.floor.seq)
+        share = max(0, log.head.seq - floor.seq) / max(1, log.head.seq - log.floor.seq)
         log.frames, log.bytes = int(log.frames * share), int(log.bytes * share)
-        log.floor, log.stub = Head(stub.last, stub.digest), stub.stub()
-        swept.append(records.cut_up_to(log.slot, stub.last))
+        stub = new.snapshot.stubs.get(origin)
+        log.floor = floor
+        log.stub = b"" if stub is None else stub.stub()
+        swept.append(records.cut_up_to(log.slot, floor.seq))
+    pruned_before = state.pruned
+    state.pruned = new.snapshot.pruned
     state.weigh()
-    base.size, base.unsaved = len(new.raw), new.raw
+    base.size, base.unsaved = new.size, new.raw
     try:
         yield Keep(puts) if is_joined else Save(puts)
     except StorageFault:
         yield Sweep(pieces.named(*new.head))
         if base.unsaved is new.raw:  # else what was joined since has this in it, and waits for the disk
             base.unsaved, base.pieces = None, below
-            for origin, kept in before.items():
-                log = logs[origin]
+            state.pruned = pruned_before
+            for log, kept in before.items():
                 log.floor, log.stub, log.frames, log.bytes = kept
             state.weigh()
         return
     if base.unsaved is new.raw:
         base.unsaved = None
+        yield from pruning.forget(state)
     yield Sweep([each for each in swept if not base.lent[each]])
 
 

@@ -63,7 +63,7 @@ def _bridge(state: SpaceState) -> Actions:
             if stubs is None:
                 state.is_bridging = False
                 return
-            snapshot = Snapshot(state.name, stubs, state.doc.snapshot())
+            snapshot = Snapshot(state.name, stubs, state.doc.snapshot()).without(state.pruned)
             if (yield from _is_saved(state, snapshot)):
                 state.is_bridging = False
                 yield from base.replace(state, snapshot)
@@ -94,10 +94,10 @@ def _leads(state: SpaceState, log: Log, snapshot: Snapshot) -> bool:
 
 
 def last_stubs(state: SpaceState) -> dict[Origin, SignedFrame] | None:
-    """The last held frame of every log. ``None``: one of them is the damaged one, and not in memory either."""
+    """The last held frame of every unpruned log. ``None``: one of them is damaged, and not in memory either."""
     stubs: dict[Origin, SignedFrame] = {}
     for origin, log in state.logs.items():
-        if not log.head.seq:
+        if log.head.seq <= state.pruned_end(origin):
             continue
         for raw in (log.tip, log.stub):
             if raw and (stub := parse_stub(raw)).digest == log.head.hash:

@@ -6,6 +6,7 @@ All of this is about one ``Version``, and is given up when the space changes mea
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import NamedTuple
 
 from crdt.core.actors import ActorTable
@@ -35,14 +36,17 @@ def version_of(state: SpaceState) -> Version | None:
     logs = [log for log in state.logs.values() if log.head.seq]
     if not logs or state.is_stale or state.doubted or state.own.saved != state.own.head:
         return None
-    if state.doc.is_in_transaction or dict(state.doc.clock) != {log.actor: log.head.seq for log in logs}:
+    held = {log.actor: log.head.seq for log in logs}
+    if state.doc.is_in_transaction or dict(state.doc.clock.items()) != {**state.pruned, **held}:
         return None
-    return Version(_hash_of((log.slot.origin, log.head) for log in logs), state.doc.actors)
+    heads = ((log.slot.origin, log.head) for log in logs if not state.is_finished(log.actor))
+    return Version(_hash_of(heads), state.doc.actors)
 
 
 def heads_of(snapshot: Snapshot) -> bytes:
     """``Version.heads`` of a replica that has exactly the changes in ``snapshot``."""
-    return _hash_of((origin, Head(stub.last, stub.digest)) for origin, stub in snapshot.stubs.items())
+    stubs = snapshot.without(snapshot.finished()).stubs
+    return _hash_of((origin, Head(stub.last, stub.digest)) for origin, stub in stubs.items())
 
 
 def _hash_of(heads: Iterable[tuple[Origin, Head]]) -> bytes:
@@ -64,10 +68,13 @@ def read(state: SpaceState, write: Callable[[list[bytes]], None], *, live: bool)
 def signed_state(state: SpaceState) -> Deciding[Bytes | None]:
     """A snapshot of the document as it is. The base is left alone, so that a peer cannot force this node to fold."""
     stubs, spool = bridge.last_stubs(state), state.spool()
+    pruned = state.pruned
     if stubs is None or not (yield from read(state, spool.write, live=False)):
         return None
     raw: Bytes = yield Work(
-        lambda: Snapshot(state.name, stubs, spool.finish()).seal(state.identity, state.mesh, state.spool)
+        lambda: (
+            Snapshot(state.name, stubs, spool.finish()).without(pruned).seal(state.identity, state.mesh, state.spool)
+        )
     )
     return raw
 
@@ -77,7 +84,7 @@ def adopt(state: SpaceState, snapshot: Snapshot, peer: NodeId) -> Actions:
     if not state.may_replace_base or state.joining is not None:
         return
     version = version_of(state)
-    new = yield from base.make(state, lambda: snapshot)
+    new = yield from base.make(state, partial(snapshot.without, {**state.pruned, **snapshot.pruned}))
     if new is None:
         return
     if version_of(state) != version:

@@ -8,6 +8,7 @@ from mesh.protocol.effects import Slot
 from mesh.protocol.reasons import DropReason
 from mesh.state.base.services import Services
 from mesh.state.disk.pieces import Whole
+from mesh.state.replica import base
 from mesh.state.replica.log import Log
 from mesh.state.replica.replica import Replica
 from mesh.state.replica.snapshot import Snapshot
@@ -33,7 +34,7 @@ class HeldLogs:
         ``None``: they were folded away, serve ``snapshot``."""
         replica, log = self._replicas.get(slot.stream), self.log_of(slot)
         if replica is None or log is None:
-            return []
+            return None if after < self.floor_of(slot) else []
         if after < log.floor.seq:
             return None
         frames: list[bytes] = []
@@ -51,7 +52,19 @@ class HeldLogs:
     def floor_of(self, slot: Slot) -> int:
         """Up to where a log was folded; ``frames_after`` that is never ``None``."""
         log = self.log_of(slot)
-        return 0 if log is None else log.floor.seq
+        return self.pruned_end(slot) if log is None else log.floor.seq
+
+    def pruned_end(self, slot: Slot) -> int:
+        """Up to where a log was pruned; 0 if it was not."""
+        replica = self._replicas.get(slot.stream)
+        return 0 if replica is None else replica.state.pruned_end(slot.origin)
+
+    def finished(self) -> list[Slot]:
+        """The logs that need no comparison (``pruning.py``). Release 0.3 compares them all."""
+        if not self._services.may_prune():
+            return []
+        states = [replica.state for replica in self._replicas.values()]
+        return [log.slot for state in states for log in state.visitor_logs.values() if state.is_finished(log.actor)]
 
     def frame_at(self, slot: Slot, first: int) -> bytes | None:
         """The held frame that begins at ``first``; ``None`` when it was folded away meanwhile."""
@@ -67,12 +80,15 @@ class HeldLogs:
         """Sequence of the last operation in a frame."""
         return span_of(raw)[1]
 
-    def snapshot(self, stream: str) -> Whole:
+    def snapshot(self, stream: str, *, is_for_older: bool = False) -> Whole:
         """The stream up to its floors, signed by this node, for ``SnapshotPart``s; to be closed. It is empty if no
-        member would believe this node; the peer then turns to a writer."""
+        member would believe this node; the peer then turns to a writer. ``is_for_older``: the peer runs 0.3."""
         replica, rights = self._replicas.get(stream), self._services.rights
         try:
             if replica is not None and (rights is None or rights.vouches(replica.state.node, replica.title)):
+                if is_for_older and replica.state.pruned and (folded := base.read(replica.state)) is not None:
+                    mesh = self._services.mesh
+                    return Whole(folded.unpruned(mesh).seal(self._services.identity, mesh))
                 return replica.snapshot()
         except StorageFault:
             self._services.tell_dropped(DropReason.DISK_UNREADABLE)

@@ -34,16 +34,16 @@ from mesh.state.replica.actions import (
     TellDropped,
     TransactionEnd,
 )
+from mesh.state.replica.log import Log
 from mesh.state.replica.new_document import NewDocument, catch_up, replace, show
 from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.state import SpaceState
 from mesh.transport.base import SECOND, StorageFault
-from mesh.transport.frame import SignedFrame
 from mesh.transport.identity import NodeId, Origin
 from mesh.transport.spool import Spools
 
 AGAIN_NS = SECOND // 4  # a fold is under way, or the base on its way to disk
-Grown: TypeAlias = Mapping[Origin, SignedFrame]  # logs that a snapshot holds further than this node, and how far
+Grown: TypeAlias = Mapping[Origin, Head]  # logs that a snapshot holds further than this node, and how far
 
 
 class Live(NamedTuple):
@@ -83,11 +83,16 @@ def _grown(state: SpaceState, snapshot: Snapshot, peer: NodeId) -> Deciding[Grow
     """The logs that it holds further than this node. None: it is not joined."""
     yield from backup.give_way(state, snapshot)
     logs = state.logs
-    grown = {origin: stub for origin, stub in snapshot.stubs.items()
-             if stub.last > (logs[origin].head.seq if origin in logs else 0)}  # fmt: skip
-    if not grown or len(logs.keys() | snapshot.stubs.keys()) > state.config.origins_max:
+    grown = {
+        origin: head
+        for origin, head in base.heads_in(state, snapshot).items()
+        if head.seq > (logs[origin].head.seq if origin in logs else state.pruned_end(origin))
+    }
+    stubs = snapshot.without(state.pruned).stubs
+    staying = {origin for origin, log in logs.items() if log.actor not in snapshot.pruned}
+    if not grown or len(staying | stubs.keys()) > state.config.origins_max:
         return {}
-    for origin, stub in snapshot.stubs.items():
+    for origin, stub in stubs.items():
         log = state.log(origin)
         if log.floor.seq < stub.last <= log.head.seq:
             held = log.frame_over(state.disk, stub.last)
@@ -101,8 +106,8 @@ def _grown(state: SpaceState, snapshot: Snapshot, peer: NodeId) -> Deciding[Grow
 
 
 def _join_at_once(state: SpaceState, snapshot: Snapshot, peer: NodeId, grown: Grown) -> Actions:
-    for origin, stub in grown.items():
-        yield Start(own_log.seen(state, origin, stub.last))
+    for origin, head in grown.items():
+        yield Start(own_log.seen(state, origin, head.seq))
     old = base.read(state)  # before the document changes
     if old is None:
         yield Bridge()  # after that it is sent again
@@ -128,32 +133,30 @@ def _refuses(state: SpaceState, peer: NodeId, beyond: LogClosed) -> Deciding[boo
 
 def _joined(state: SpaceState, grown: Grown, peer: NodeId, events: list[Event], rebase: Actions) -> Actions:
     """The document has it. Let the logs follow; ``rebase`` puts it on disk."""
-    heads = {}
-    for origin, stub in grown.items():
-        log = state.logs[origin]
-        log.head = heads[origin] = Head(stub.last, stub.digest)
+    heads = {state.logs[origin]: head for origin, head in grown.items()}
+    for log, head in heads.items():
+        log.head = head
         log.unsaved.clear()
-        state.seqs[log.actor] = max(stub.last, state.seqs.get(log.actor, 0))
-        state.early.drop(origin, up_to=stub.last)
-        if log.fork and stub.last >= log.fork:
-            log.fork = state.forks[log.actor] = stub.last + 1  # what everyone had folded stays
-    yield Start(_save(state, heads, rebase))
-    for origin, head in heads.items():
-        log = state.logs[origin]
+        state.seqs[log.actor] = max(head.seq, state.seqs.get(log.actor, 0))
+        state.early.drop(log.slot.origin, up_to=head.seq)
+        if log.fork and head.seq >= log.fork:
+            log.fork = state.forks[log.actor] = head.seq + 1  # what everyone had folded stays
+    yield Start(_save(heads, rebase))
+    for actor, end in state.pruned.items():
+        state.seqs[actor] = max(end, state.seqs.get(actor, 0))
+    for log, head in heads.items():
         yield Feed(Held(log.slot, 0, head, peer, 0))
         yield from forks.grown(state, log)
     yield Notify(events)
-    for origin, head in heads.items():
-        yield Retry([origin, *state.early.freed(str(origin), head.seq)])
+    yield Retry([*grown, *state.early.unblock()])
     yield from retirement.look(state)
     if state.rights is not None:
         yield Review()
 
 
-def _save(state: SpaceState, heads: Mapping[Origin, Head], rebase: Actions) -> Actions:
+def _save(heads: Mapping[Log, Head], rebase: Actions) -> Actions:
     yield from rebase
-    for origin, head in heads.items():
-        log = state.logs[origin]
+    for log, head in heads.items():
         if log.saved < head:
             log.saved = head
         yield Durable(log.slot)
@@ -202,8 +205,8 @@ def _join_beside(state: SpaceState, snapshot: Snapshot, peer: NodeId) -> Actions
         yield from base.drop(state, made)
         yield Bridge()  # a record broke since it was applied: the live document has what it said
     else:
-        for origin, stub in grown.items():
-            yield Start(own_log.seen(state, origin, stub.last))
+        for origin, head in grown.items():
+            yield Start(own_log.seen(state, origin, head.seq))
         old = replace(state, new.replay)
         for origin, tip in new.replay.tips.items():
             state.log(origin).tip = tip.stub()

@@ -11,6 +11,12 @@ from mesh.transport.base import Records, Storage
 from mesh.transport.frame import GENESIS, SignedFrame, parse, span_of
 
 BOTTOM = Head(0, GENESIS)
+UNKNOWN_HASH = b"\xff" * len(GENESIS)  # of the last frame of a pruned log
+
+
+def follows(frame: SignedFrame, head: Head) -> bool:
+    """Whether ``frame`` continues a log at ``head``."""
+    return frame.first == head.seq + 1 and head.hash in (frame.previous, UNKNOWN_HASH)
 
 
 def read_frames(there: Records, slot: Slot, after: int, up_to: int) -> Iterator[bytes]:

@@ -61,7 +61,7 @@ class NewDocument:
 
     def _frames(self, there: Records, base: Snapshot) -> Iterator[tuple[Origin, bytes]]:
         for slot, saved, unsaved in self._logs:
-            after = base.stubs[slot.origin].last if slot.origin in base.stubs else 0
+            after = base.stubs[slot.origin].last if slot.origin in base.stubs else base.pruned.get(str(slot.origin), 0)
             yield from ((slot.origin, raw) for raw in read_frames(there, slot, after, saved))
             yield from ((slot.origin, frame.raw) for frame in unsaved)
 

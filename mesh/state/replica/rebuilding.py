@@ -27,6 +27,7 @@ from mesh.state.replica.actions import (
     Tell,
     Work,
 )
+from mesh.state.replica.base import heads_in
 from mesh.state.replica.log import BOTTOM
 from mesh.state.replica.new_document import NewDocument, catch_up, replace, show
 from mesh.state.replica.own_log import broke
@@ -51,7 +52,7 @@ def follow(state: SpaceState, *, is_forced: bool = False) -> Actions:
 def rebuild(state: SpaceState) -> Actions:
     """Make the document anew. While the disk cannot be read it stays as it was, and read-only."""
     for origin in state.ahead:
-        log = state.logs[origin]
+        log = state.log(origin)
         state.seqs[log.actor] = log.head.seq
     state.is_stale = True
     state.rebuilds += 1
@@ -108,9 +109,11 @@ def _place(state: SpaceState, new: NewDocument) -> Actions:
     if fallen and (damaged := len(state.disk.damaged())):
         yield Tell(StateDamaged(damaged))
     tips = new.tips
+    state.pruned = new.base.pruned  # none, if the base was lost
+    floors = heads_in(state, new.base)
     for log in fallen:  # a record broke since it was applied: repair brings it again, once told
         tip = tips.get(log.slot.origin)
-        log.fall(BOTTOM if tip is None else Head(tip.last, tip.digest))
+        log.fall(floors.get(log.slot.origin, BOTTOM) if tip is None else Head(tip.last, tip.digest))
         yield Feed(Held(log.slot, 0, log.head, None, 0))
     for origin, tip in tips.items():  # should that record rot, ``bridge`` asks for what proves it
         state.log(origin).tip = tip.stub()

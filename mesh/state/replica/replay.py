@@ -111,4 +111,5 @@ def fold(snapshot: Snapshot, logs: SpooledLogs, forks: Mapping[str, int], spool:
     replay = Replay(document, forks)
     replay.run(logs.read())
     grown = {origin: parse_stub(frame.stub()) for origin, frame in replay.tips.items()}  # without their bodies
-    return Snapshot(snapshot.stream, {**snapshot.stubs, **grown}, spool().finish(document.snapshot_parts()))
+    state = spool().finish(document.snapshot_parts())
+    return Snapshot(snapshot.stream, {**snapshot.stubs, **grown}, state).without(snapshot.pruned)

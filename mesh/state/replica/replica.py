@@ -18,15 +18,26 @@ from crdt.engine.events import Event as Changed
 from mesh.base.errors import AccessDenied, Closed, SpaceDropped
 from mesh.base.reader import Readers
 from mesh.base.state_config import FRAME_OPERATIONS, OPERATION_BYTES, TURN_NS_MAX
-from mesh.protocol.effects import Gap, Head, Held, Implied, Repeated, Slot, slot_of
+from mesh.protocol.effects import Gap, Head, Held, Implied, Repeated, slot_of
 from mesh.protocol.facts import Dropped, PeerMisbehaved, SpaceStalled
 from mesh.protocol.reasons import DropReason
 from mesh.state.base import records
 from mesh.state.base.services import Services
 from mesh.state.disk.pieces import Whole, named
-from mesh.state.replica import backup, base, bridge, folding, forks, own_log, rejected_writes, retirement, revocation
+from mesh.state.replica import (
+    backup,
+    base,
+    bridge,
+    folding,
+    forks,
+    own_log,
+    pruning,
+    rejected_writes,
+    retirement,
+    revocation,
+)
 from mesh.state.replica.fork_proof import Proof
-from mesh.state.replica.log import Log
+from mesh.state.replica.log import Log, follows
 from mesh.state.replica.performer import Performer
 from mesh.state.replica.replay import Replay, changes_of, missing_cause
 from mesh.state.replica.snapshot import Snapshot, load
@@ -83,8 +94,8 @@ class Replica:
         folded = base.read(state)
         assert folded is not None  # there are no floors yet that it could lack
         for origin, stub in folded.stubs.items():
-            fork = state.forks.get(str(origin), 0)
-            self.logs[origin] = Log(Slot(self.name, origin), Head(stub.last, stub.digest), stub.stub(), fork)
+            state.add_log(origin, Head(stub.last, stub.digest), stub.stub())
+        state.pruned = folded.pruned
         chained, loose, self._passed = state.read_frames()
         found = state.disk.get(records.OWN, self.state.key)
         self._is_new = found is None
@@ -172,7 +183,9 @@ class Replica:
         Below the floor nothing is left to compare: there it counts as held.
         """
         log = self.logs.get(frame.origin)
-        if log is None or frame.first > log.head.seq:
+        if log is None:
+            return True if frame.first <= self.state.pruned_end(frame.origin) else None
+        if frame.first > log.head.seq:
             return None
         if frame.first <= log.floor.seq or (log.fork and frame.last >= log.fork):
             return True
@@ -200,7 +213,8 @@ class Replica:
                 self.go_on_soon(self.services.journal.give_way_ns(began))
                 return
             origin = self._free.popleft()
-            found = self.early.take(origin, self.logs[origin].head.seq + 1)
+            log = self.logs.get(origin)  # it may have been pruned meanwhile
+            found = None if log is None else self.early.take(origin, log.head.seq + 1)
             if found is not None:
                 operations += FRAME_OPERATIONS + found[0].count + len(found[0].raw) // OPERATION_BYTES
                 self._take(*found)
@@ -224,6 +238,8 @@ class Replica:
     def _take(self, frame: SignedFrame, peer: NodeId | None) -> None:
         origin, services, state = frame.origin, self.services, self.state
         if (log := self.logs.get(origin)) is None:
+            if frame.first <= state.pruned_end(origin):
+                return
             if len(self.logs) >= services.config.origins_max:
                 services.tell(Dropped(DropReason.ORIGINS_MAX, 1))
                 return
@@ -232,7 +248,7 @@ class Replica:
             return
         if state.ends and frame.last >= state.ends.get(log.actor, frame.last + 1):
             return
-        seq, digest = log.head
+        seq = log.head.seq
         if frame.last > seq and retirement.is_beyond(state, log, frame):
             self.perform(retirement.refused(state, origin, frame.first, frame.last))
             return
@@ -242,7 +258,7 @@ class Replica:
         if log is state.own:
             self.perform(own_log.seen(state, origin, frame.last))
         held = None if frame.first > seq else self.holds(frame)
-        if held is None and frame.previous == digest:
+        if held is None and follows(frame, log.head):
             if state.ahead and origin in state.ahead:
                 self.early.put(frame, peer)  # no room: not held, so repair brings it again
             else:
@@ -339,16 +355,17 @@ class Replica:
     def may_fold(self) -> bool:
         """Whether a fold is worth it now."""
         state = self.state
-        return (
-            folding.is_worth(state, self.services.holders(self.name), state.frames, state.bytes)
-            and state.may_replace_base
-        )
+        is_long = folding.is_worth(state, self.services.holders(self.name), state.frames, state.bytes)
+        return (is_long or pruning.is_worth(state)) and state.may_replace_base
 
     def fold(self, cut: Mapping[Origin, Head]) -> None:
         """Fold the logs up to ``cut``, which every member that counts has on disk, if that gains enough. Raises
         ``StorageFault``."""
         self.fold_after = self.services.env.mono() + FOLD_EVERY_NS
-        self.perform(folding.fold_stable(self.state, cut, self.services.holders(self.name)))
+        if pruning.is_worth(self.state, cut):
+            self.perform(folding.fold(self.state, folding.spans_of(self.state, cut)))
+        else:
+            self.perform(folding.fold_stable(self.state, cut, self.services.holders(self.name)))
 
     # -- serving -----------------------------------------------------------------------------------------------------
 
@@ -420,6 +437,7 @@ class Replica:
             self.early.drop(log.slot.origin, since=0)
             log.unsaved.clear()
         self.logs.clear()
+        self.state.visitor_logs.clear()
         self._free.clear()
         self.watches.end()
         guard = self.doc.guard

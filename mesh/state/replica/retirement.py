@@ -1,7 +1,8 @@
 """Handles closed logs: refuses their frames, and deletes what is no longer needed.
 
-Closing is an act of ``crdt.engine.retirement``: an operation in somebody's log. A node closes by itself only its own
-former logs, which nobody writes any more (a lost disk, a restored backup); those of a member that does not come back,
+Closing is an act of ``crdt.engine.retirement``: an operation in somebody's log. A node closes by itself only logs
+that no node writes any more: its own former ones (a lost disk, a restored backup), and those of a node without a disk
+that has signed that it left. Those of any other member that does not come back are closed by
 whoever says so (``gossamer retire``). If it comes back all the same it finds its log closed: it goes on in a new one,
 on what the others have. What it had written beyond the end is handed back to its application (``lost``), and
 those who refused it say so too.
@@ -10,7 +11,7 @@ those who refused it say so too.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection
+from collections.abc import Callable, Collection, Sequence
 
 from crdt import LogClosed
 from crdt.engine.retirement import Mark
@@ -26,11 +27,16 @@ from mesh.transport.base import StorageFault
 from mesh.transport.frame import SignedFrame, parse
 from mesh.transport.identity import NodeId, Origin
 
+CLOSED_AT_ONCE = 256  # logs in one change, which names each in 70 bytes
+
 
 def is_beyond(state: SpaceState, log: Log, frame: SignedFrame) -> bool:
     """Whether ``frame`` lies beyond the end of its closed log, and no frame that waits here rests on it."""
     end = state.doc.end_of(log.actor)
-    return end is not None and frame.last > end and frame.last > state.early.needed(log.actor)
+    if end is None or frame.last <= end or frame.last <= state.early.needed(log.actor):
+        return False
+    # The last frames of a node that has ended may be late, and cannot be handed back to it.
+    return not state.has_ended(log.slot.origin)
 
 
 def refused(state: SpaceState, origin: Origin, first: int, last: int) -> Actions:
@@ -73,7 +79,14 @@ def retire(state: SpaceState, node: NodeId) -> None:
         state.doc.retire(*open_ones)
 
 
-def tend(state: SpaceState, *, lead: bool, counted: Collection[NodeId]) -> Actions:
+def close(state: SpaceState, logs: Sequence[Log]) -> None:
+    """Close these logs where they end, unless the space takes no writes at present."""
+    with contextlib.suppress(AccessDenied, BacklogFull, Closed, LogClosed, SpaceReadOnly):
+        for at in range(0, len(logs), CLOSED_AT_ONCE):
+            state.doc.retire(*(log.actor for log in logs[at : at + CLOSED_AT_ONCE]))
+
+
+def tend(state: SpaceState, *, lead: bool, counted: Collection[NodeId], is_awaited: Callable[[str], bool]) -> Actions:
     """Write what is due: close one's own former logs, answer who asks, ask and forget if this node leads. In a large
     space that takes many turns of the loop."""
 
@@ -86,7 +99,7 @@ def tend(state: SpaceState, *, lead: bool, counted: Collection[NodeId]) -> Actio
         retire(state, state.node)
         if ended := [actor for actor, first in state.ends.items() if state.seqs.get(actor, 0) == first - 1 > 0]:
             state.doc.retire(*ended)  # else garbage collection would wait for their answers
-        for _ in state.doc.collect_garbage_in_steps(lead=lead, is_enough=is_enough):
+        for _ in state.doc.collect_garbage_in_steps(lead=lead, is_enough=is_enough, is_awaited=is_awaited):
             yield GiveWay()
             yield TransactionEnd("tend")
             if state.is_stale:

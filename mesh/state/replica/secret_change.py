@@ -144,7 +144,7 @@ class _Change:
 
     def _vouched(self, base: Snapshot) -> Bytes:
         stubs = {origin: parse_stub(self._marked(stub, stub.stub())) for origin, stub in base.stubs.items()}
-        return Snapshot(base.stream, stubs, base.state).seal(self._identity, self._mesh)
+        return Snapshot(base.stream, stubs, base.state, base.pruned).seal(self._identity, self._mesh)
 
     def _proof(self, proof: Evidence) -> bytes:
         return pack(Evidence(*(self._marked(parse_stub(stub), stub) for stub in (proof.one, proof.other))))

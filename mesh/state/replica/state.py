@@ -6,7 +6,7 @@ The functions of this folder read and change it, and return ``actions`` for the 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Protocol
 
 from crdt import Document
@@ -16,8 +16,9 @@ from mesh.protocol.effects import Head, Slot
 from mesh.protocol.generations import read_stream
 from mesh.state.base import records
 from mesh.state.base.early_frames import EarlyFrames
+from mesh.state.base.visitors import is_visitor, visitor_origin
 from mesh.state.replica.fork_proof import unpack
-from mesh.state.replica.log import Log
+from mesh.state.replica.log import BOTTOM, UNKNOWN_HASH, Log, follows
 from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.spooled_logs import SpooledLogs
 from mesh.transport.base import Cut, Storage
@@ -27,6 +28,8 @@ from mesh.transport.spool import Bytes
 
 if TYPE_CHECKING:
     from mesh.state.base.services import Services
+
+PRUNE_LOGS_MIN = 8  # guess: fewer finished logs add less to a join than the members do
 
 
 class Watcher(Protocol):
@@ -70,11 +73,58 @@ class SpaceState:
     """
 
     __slots__ = (
-        "ahead", "all_apart", "apart", "asked", "awaited", "base", "bytes", "compute", "config", "disk", "doc",
-        "doubted", "early", "ends", "entropy", "fault", "forks", "frames", "handed_back", "identity", "is_bridging",
-        "is_readable", "is_rebuilding", "is_stale", "is_tainted", "is_tended", "is_unheard", "joining", "journal",
-        "key", "load", "logs", "lost", "mesh", "name", "next_snapshot", "node", "own", "proofs", "rebuilds", "refused",
-        "rights", "seqs", "spool", "title", "watches",
+        "ahead",
+        "all_apart",
+        "apart",
+        "asked",
+        "awaited",
+        "base",
+        "bytes",
+        "compute",
+        "config",
+        "disk",
+        "doc",
+        "doubted",
+        "early",
+        "ends",
+        "entropy",
+        "fault",
+        "forks",
+        "frames",
+        "handed_back",
+        "has_ended",
+        "identity",
+        "is_bridging",
+        "is_readable",
+        "is_rebuilding",
+        "is_stale",
+        "is_tainted",
+        "is_tended",
+        "is_unheard",
+        "joining",
+        "journal",
+        "key",
+        "load",
+        "logs",
+        "lost",
+        "may_prune",
+        "mesh",
+        "name",
+        "next_snapshot",
+        "node",
+        "own",
+        "proofs",
+        "prune_logs_min",
+        "pruned",
+        "rebuilds",
+        "refused",
+        "rights",
+        "seqs",
+        "spool",
+        "title",
+        "visitor_logs",
+        "visitor_numbers",
+        "watches",
     )  # fmt: skip
 
     doc: Document
@@ -101,6 +151,12 @@ class SpaceState:
         self.fault: SpaceReadOnly | None = None  # why the space takes no writes at present
 
         self.logs: dict[Origin, Log] = {}
+        self.visitor_logs: dict[Origin, Log] = {}  # those of them that may be pruned one day
+        self.visitor_numbers = services.visitor_numbers
+        self.pruned: Mapping[str, int] = {}  # as in the base
+        self.prune_logs_min = max(1, min(PRUNE_LOGS_MIN, self.config.origins_max // 4))
+        self.may_prune = services.may_prune
+        self.has_ended = services.has_ended
         self.seqs: dict[str, int] = {}
         self.forks: dict[str, int] = {}
         self.proofs: dict[Origin, Evidence] = {}
@@ -145,6 +201,8 @@ class SpaceState:
 
     def new_origin(self) -> Origin:
         """The name of a new log of this node, under the right that it has."""
+        if self.rights is None and (number := next(self.visitor_numbers, None)) is not None:
+            return visitor_origin(self.node, number)
         if self.rights is None or not (prefixes := self.rights.log_prefixes(self.node, self.title)):
             return Origin.new(self.node, self.entropy)
         return Origin.of(self.node, prefixes[0] + self.entropy(LOG_BYTES - len(prefixes[0])))
@@ -164,17 +222,37 @@ class SpaceState:
         """Whether another base can be made: no other one is, and the disk takes it."""
         return self.base.is_free and self.journal.fault is None
 
+    @property
+    def prunes(self) -> bool:
+        """Whether a new base omits the stubs of finished logs. A few visitors are not worth the loss of the proofs."""
+        return len(self.visitor_logs) + len(self.pruned) >= self.prune_logs_min and self.may_prune()
+
     def weigh(self) -> None:
         """Logs were cut."""
         self.frames = sum(log.frames for log in self.logs.values())
         self.bytes = sum(log.bytes for log in self.logs.values())
 
     def log(self, origin: Origin) -> Log:
-        """The log of ``origin``, empty if it is new."""
+        """The log of ``origin``, empty if it is new. A pruned one continues at its end."""
         log = self.logs.get(origin)
         if log is None:
-            log = self.logs[origin] = Log(Slot(self.name, origin), fork=self.forks.get(str(origin), 0))
+            end = self.pruned.get(str(origin))
+            log = self.add_log(origin, BOTTOM if end is None else Head(end, UNKNOWN_HASH))
         return log
+
+    def add_log(self, origin: Origin, floor: Head, stub: bytes = b"") -> Log:
+        log = self.logs[origin] = Log(Slot(self.name, origin), floor, stub, self.forks.get(str(origin), 0))
+        if is_visitor(log.actor):
+            self.visitor_logs[origin] = log
+        return log
+
+    def is_finished(self, actor: str) -> bool:
+        """Whether this is the log of a visitor, and is closed exactly where it ends (``pruning.py``)."""
+        return self.doc.is_finished(actor) and is_visitor(actor)
+
+    def pruned_end(self, origin: Origin) -> int:
+        """Up to where a log was pruned; 0 if it was not."""
+        return self.pruned.get(str(origin), 0) if self.pruned else 0
 
     def read_frames(self) -> tuple[dict[Origin, Iterator[SignedFrame]], list[SignedFrame], dict[Origin, None]]:
         """The frames on disk: those that continue their log's floor in one chain, and the others. And the logs that
@@ -189,7 +267,7 @@ class SpaceState:
                 floor = self.log(frame.origin).floor
                 if frame.last <= floor.seq:
                     passed[frame.origin] = None
-                elif Head(frame.first - 1, frame.previous) == heads.get(frame.origin, floor):
+                elif follows(frame, heads.get(frame.origin, floor)):
                     heads[frame.origin] = Head(frame.last, frame.digest)
                     yield frame.origin, raw
                 else:

@@ -111,7 +111,12 @@ class Peer:
         )  # fmt: skip
         member = SimpleNamespace(record=SimpleNamespace(version=PROTOCOL_VERSION, status=""))
         members = SimpleNamespace(
-            get=lambda node: member, is_present=table.peers.__contains__, others=0, name_of=lambda node: node.short
+            get=lambda node: member,
+            is_present=table.peers.__contains__,
+            others=0,
+            name_of=lambda node: node.short,
+            older=set(),
+            left_for_good=set,
         )
         services.network = SimpleNamespace(  # type: ignore[assignment]
             table=members,

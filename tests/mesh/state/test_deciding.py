@@ -35,7 +35,9 @@ def test_a_fold_is_worth_its_price(frames: int, size: int, base_size: int, membe
 
 
 def made(state: Any, parts: int = 2) -> base.NewBase:
-    return base.NewBase(Snapshot("main", {}, b""), b"raw", [("base", b"part", b"")] * parts, ("base", b"key", b"head"))
+    return base.NewBase(
+        Snapshot("main", {}, b""), b"raw", [("base", b"part", b"")] * parts, ("base", b"key", b"head"), 3
+    )
 
 
 def making(state: Any) -> tuple[Actions, list[base.NewBase | None]]:
@@ -51,7 +53,7 @@ def making(state: Any) -> tuple[Actions, list[base.NewBase | None]]:
 
 
 def test_a_new_base_is_written_piece_by_piece() -> None:
-    state: Any = SimpleNamespace(base=Base())
+    state: Any = SimpleNamespace(prunes=False, base=Base())
     actions, results = making(state)
     new = made(state)
     assert actions.send(new) == Save([new.parts[0]])
@@ -62,7 +64,7 @@ def test_a_new_base_is_written_piece_by_piece() -> None:
 
 
 def test_a_new_base_is_dropped_when_the_old_one_was_replaced_meanwhile() -> None:
-    state: Any = SimpleNamespace(base=Base())
+    state: Any = SimpleNamespace(prunes=False, base=Base())
     actions, results = making(state)
     actions.send(made(state))
     state.base.is_outdated = True
@@ -73,7 +75,7 @@ def test_a_new_base_is_dropped_when_the_old_one_was_replaced_meanwhile() -> None
 
 
 def test_a_new_base_is_dropped_when_the_disk_refuses_it() -> None:
-    state: Any = SimpleNamespace(base=Base())
+    state: Any = SimpleNamespace(prunes=False, base=Base())
     actions, results = making(state)
     actions.send(made(state))
     assert isinstance(actions.throw(StorageFault("full")), Sweep)
@@ -83,14 +85,14 @@ def test_a_new_base_is_dropped_when_the_disk_refuses_it() -> None:
 
 
 def test_a_damaged_base_is_replaced_by_the_document() -> None:
-    state: Any = SimpleNamespace(base=Base())
+    state: Any = SimpleNamespace(prunes=False, base=Base())
     actions, _ = making(state)
     assert actions.send(None) == Bridge()
     assert state.base.is_free
 
 
 def test_what_failed_on_a_thread_leaves_the_base_free() -> None:
-    state: Any = SimpleNamespace(base=Base())
+    state: Any = SimpleNamespace(prunes=False, base=Base())
     actions, _ = making(state)
     with pytest.raises(MemoryError):
         actions.throw(MemoryError())

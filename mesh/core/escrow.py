@@ -1,0 +1,78 @@
+"""A node without a disk gives its rights in bounded counters to another member when it stops."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+
+from crdt import CrdtError
+from mesh.base.callbacks import log
+from mesh.base.errors import MeshError
+from mesh.core.extension import Context
+from mesh.messaging.content.received import Message
+from mesh.state.replica.replica import Replica
+from mesh.state.spaces import Spaces
+from mesh.transport.identity import NodeId
+
+# The request names a stream. The answer is the member's actor there, None if it has none yet, or "" to decline.
+ACTOR = "mesh/actor"
+ASK_S = 2.0  # guess: then the next member is asked
+AGAIN_S = 0.05
+
+
+class Escrow:
+    """Rights belong to a log, and the log of such a node ends with it."""
+
+    def __init__(self, context: Context, spaces: Spaces) -> None:
+        self._context = context
+        self._spaces = spaces
+        self._is_ending = False
+        context.serve(ACTOR, self._on_actor)
+
+    async def _on_actor(self, message: Message[object]) -> str | None:
+        stream = message.body
+        if self._is_ending or not isinstance(stream, str):
+            return ""
+        return await self._spaces.lasting_actor(stream, message.sender)
+
+    def at_risk(self) -> list[Replica]:
+        """The spaces in which rights would end with this node."""
+        if self._context.peers[self._context.id].has_disk:
+            return []
+        return [replica for replica in self._spaces.of_program() if replica.doc.held_counters()]
+
+    async def hand_over(self, deadline: float) -> None:
+        self._is_ending = not self._context.peers[self._context.id].has_disk
+        for replica in self.at_risk():
+            heirs = self._spaces.heirs(replica)
+            for heir in heirs:
+                with contextlib.suppress(MeshError, CrdtError):  # the next one is tried
+                    await self._transfer(replica, heir, deadline)
+                if not replica.doc.held_counters():
+                    break
+            if heirs and replica.doc.held_counters():
+                log.warning(
+                    "this node stops without a disk, and no member took its rights in the bounded counters of the "
+                    "space %r: they are lost. Call transfer() before the stop, or give it a data directory",
+                    replica.title,
+                )
+
+    async def _transfer(self, replica: Replica, heir: NodeId, deadline: float) -> None:
+        actor: str | None
+        if self._spaces.is_older(heir):
+            actor = str(heir)  # 0.3 cannot be asked; its id stands for its open log, if it has written
+        else:
+            actor = await self._ask(heir, replica.name, min(deadline, self._context.clock() + ASK_S))
+        if actor is not None:
+            with replica.writer.resumed():
+                for counter in replica.doc.held_counters():
+                    counter.transfer(counter.rights, actor)
+
+    async def _ask(self, heir: NodeId, stream: str, deadline: float) -> str | None:
+        """The request can overtake the first frame of a new space, so it is repeated."""
+        while (timeout := deadline - self._context.clock()) > 0:
+            actor = await self._context.request(heir, ACTOR, stream, timeout=timeout)
+            if isinstance(actor, str):
+                return actor or None
+            await asyncio.sleep(AGAIN_S)
+        return None

@@ -1,0 +1,29 @@
+"""The ids of the logs of visitors. A visitor is a node without a disk: it has a new key in each run.
+
+Its log ids are therefore counted, not drawn at random, and add almost nothing to a compressed list of names. Their
+prefix shows any member that the writer has no disk, also when the member table has long forgotten it.
+"""
+
+from __future__ import annotations
+
+import base64
+import re
+
+from mesh.transport.identity import LOG_BYTES, NodeId, Origin
+
+PREFIX = b"visit"  # five bytes are exactly eight characters of an actor's name
+NUMBER_BYTES = LOG_BYTES - len(PREFIX)
+LOGS_MAX = 1 << 8 * NUMBER_BYTES  # of one run; further logs get ordinary ids
+
+_PREFIX_TEXT = base64.b32encode(PREFIX).decode().lower()
+# The last letter of the key and of the log id is padded with zero bits, so whatever matches can be parsed.
+_ACTOR = re.compile(f"[a-z2-7]{{51}}[aq]{_PREFIX_TEXT}[a-z2-7]{{4}}[acegikmoqsuwy246]")
+
+
+def visitor_origin(node: NodeId, number: int) -> Origin:
+    return Origin.of(node, PREFIX + number.to_bytes(NUMBER_BYTES))
+
+
+def is_visitor(actor: str) -> bool:
+    """Whether ``actor`` names the log of a visitor."""
+    return _ACTOR.fullmatch(actor) is not None

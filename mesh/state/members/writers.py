@@ -1,0 +1,197 @@
+"""The writers of the spaces as clean-up sees them: whose logs are closed, and for whom removals and logs are kept."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Mapping
+from typing import Any
+
+from mesh.protocol.effects import Pruned
+from mesh.state.base.services import Services
+from mesh.state.base.visitors import is_visitor
+from mesh.state.members.absences import Absences
+from mesh.state.members.decisions import Decisions
+from mesh.state.members.quorum import Quorum
+from mesh.state.replica import retirement
+from mesh.state.replica.log import Log
+from mesh.state.replica.replica import Replica
+from mesh.transport.base import SECOND, Timer
+from mesh.transport.identity import NodeId, Origin
+
+CLOSE_AFTER_NS = SECOND  # guess: the news that a node has left can overtake its last frames
+
+
+class Writers:
+    """A log cannot close itself. A node without a disk signs that it has left, and another member then closes its logs.
+    The log of one that is only down stays open, since it may be behind a cut and still write.
+
+    ``holders`` returns the other members that count for a stream.
+    """
+
+    def __init__(
+        self,
+        services: Services,
+        replicas: Mapping[str, Replica],
+        quorum: Quorum,
+        decisions: Decisions,
+        holders: Callable[[str], list[NodeId]],
+    ) -> None:
+        self._services = services
+        self._replicas = replicas
+        self._quorum = quorum
+        self._decisions = decisions
+        self._holders = holders
+        self._absences = Absences(services)
+        self._older: list[NodeId] = []  # the members of release 0.3 that may return
+        self._left: set[NodeId] = set()  # those without a disk that have left, and are still in the member table
+        self._timer: Timer | None = None
+        self._is_closed = False
+
+    def load(self) -> None:
+        """Raises ``StorageFault``."""
+        self._absences.load()
+
+    def close(self) -> None:
+        """Do now what is due: after a restart this node does not know who has left."""
+        self._is_closed = True
+        if self._timer is not None:
+            self._timer.cancel()
+            self._on_left()
+
+    def members_changed(self, came: Collection[NodeId]) -> None:
+        if self._is_closed:
+            return
+        self._absences.end(came)
+        self.review_older()
+        left = self._services.network.table.left_for_good()
+        if self._timer is None and not left <= self._left:
+            env = self._services.env
+            self._timer = env.call_at(env.mono() + CLOSE_AFTER_NS, self._on_left)
+        self._left = left
+
+    def tend(self) -> None:
+        """Count the absences, and close the logs that the member whose turn it was has missed."""
+        self._absences.update({log.slot.origin.node for _, log in self._absent_logs()})
+        self._record_older()
+        for replica in list(self._replicas.values()):
+            self._close_logs(replica)
+
+    # -- closing -----------------------------------------------------------------------------------------------------
+
+    def _on_left(self) -> None:
+        self._timer = None
+        self._record_older()
+        own_rank = (not self._services.has_disk, self._services.identity.id)
+        older = self._services.network.table.older
+        for replica in list(self._replicas.values()):
+            if all(own_rank < self._rank(node) for node in self.heirs(replica) if node not in older):
+                self._close_logs(replica)
+
+    def _close_logs(self, replica: Replica) -> None:
+        state = replica.state
+        if replica.writer.open_transaction is not None or state.is_stale or not self._writes(state.node, replica):
+            return
+        logs = [log for origin, log in replica.logs.items() if origin.node in self._left and log.head.seq]
+        with replica.writer.resumed():
+            retirement.close(state, logs)
+
+    def heirs(self, replica: Replica) -> list[NodeId]:
+        """The other members that are present and may write to a space; those with a disk first."""
+        present = filter(self._quorum.is_present, self._holders(replica.name))
+        return sorted((node for node in present if self._writes(node, replica)), key=self._rank)
+
+    def _rank(self, node: NodeId) -> tuple[bool, NodeId]:
+        return not self._quorum.has_disk(node), node
+
+    def _writes(self, node: NodeId, replica: Replica) -> bool:
+        rights = self._services.rights
+        return rights is None or rights.writes(node, replica.title)
+
+    def has_ended(self, origin: Origin) -> bool:
+        """Whether the writer of a closed log had no disk, and is gone without having been retired."""
+        node = origin.node
+        if self._decisions.is_retired(node) or self._services.network.table.is_present(node):
+            return False
+        return node in self._left or is_visitor(str(origin))
+
+    # -- garbage collection ------------------------------------------------------------------------------------------
+
+    def is_awaited(self, replica: Replica, actor: str) -> bool:
+        """Whether the traces of removals stay until ``actor`` has seen them."""
+        origin = Origin.parse(actor)
+        if self._quorum.counts(origin.node):
+            return True
+        if replica.doc.end_of(actor) is not None:
+            # The census begins anew for a log that was closed meanwhile. Among frequent visitors it would never end.
+            return not self.has_ended(origin)
+        if origin.node in self._left or self._decisions.is_retired(origin.node):
+            return False
+        # Only a side with a disk gives up on visitors so soon, or both sides of a cut would collect the same garbage.
+        if is_visitor(actor) and (self._services.has_disk or any(map(self._quorum.has_disk, self.heirs(replica)))):
+            return False
+        return self._absences.lease_left_s(origin.node) > 0
+
+    def _absent_logs(self) -> Iterator[tuple[Replica, Log]]:
+        """The open logs of the writers that are not present."""
+        for replica in self._replicas.values():
+            for origin, log in replica.logs.items():
+                is_absent = origin.node != replica.state.node and not self._quorum.is_present(origin.node)
+                if is_absent and log.head.seq and replica.doc.end_of(log.actor) is None:
+                    yield replica, log
+
+    # -- release 0.3 -------------------------------------------------------------------------------------------------
+
+    def may_prune(self) -> bool:
+        """A member of 0.3 that holds the frames of a log refuses a snapshot without the log's stub."""
+        return not self._older
+
+    def review_older(self) -> None:
+        """The members or the decisions have changed."""
+        table = self._services.network.table
+        known = (table.older | self._decisions.older) - table.left_for_good()
+        could_prune = self.may_prune()
+        self._older = sorted(node for node in known if table.is_present(node) or not self._decisions.is_retired(node))
+        if self.may_prune() != could_prune:
+            for stream in list(self._replicas):
+                self._services.feed(Pruned(stream))
+
+    def _record_older(self) -> None:
+        """The member table ends with the process, so a member of 0.3 that is off is remembered as a decision."""
+        table = self._services.network.table
+        self._decisions.set_older(self._services.identity.id, False)
+        if any(map(_has_visitors, self._replicas.values())):
+            for node in sorted(filter(self._quorum.has_disk, table.older)):
+                self._decisions.set_older(node, True)
+
+    # -- for people --------------------------------------------------------------------------------------------------
+
+    def delays(self) -> list[dict[str, Any]]:
+        """Rows of ``node.explain()``: the nodes that delay clean-up, why, and in which spaces."""
+        spaces: dict[tuple[str, NodeId], set[str]] = {}
+        for replica, log in self._absent_logs():
+            node = log.slot.origin.node
+            if self.is_awaited(replica, log.actor):
+                spaces.setdefault(("absent", node), set()).add(replica.title)
+            elif is_visitor(log.actor) and node not in self._left and not self._decisions.is_retired(node):
+                spaces.setdefault(("unclosed", node), set()).add(replica.title)
+        for replica in self._replicas.values():
+            for node in self._holders(replica.name):
+                if not self._quorum.is_present(node):
+                    spaces.setdefault(("absent", node), set()).add(replica.title)
+            if len(replica.state.visitor_logs) >= replica.state.prune_logs_min:
+                for node in self._older:
+                    spaces.setdefault(("older", node), set()).add(replica.title)
+        return [
+            {
+                "kind": "cleanup",
+                "id": str(node),
+                "name": self._services.network.table.name_of(node),
+                "reason": reason,
+                "spaces": sorted(titles),
+                "left_s": self._absences.lease_left_s(node) if reason == "absent" else None,
+            }
+            for (reason, node), titles in sorted(spaces.items())
+        ]
+
+
+def _has_visitors(replica: Replica) -> bool:
+    return any(log.head.seq for log in replica.state.visitor_logs.values())

@@ -1,0 +1,46 @@
+"""Pruning: the closed log of a visitor shrinks to its name and its sums in the document.
+
+A visitor's log is *finished* when it is closed exactly where it ends. It is closed by an operation in another log,
+which depends on all of it. So members that agree on the other logs agree on this one, and need not compare it. Once
+both are folded, it is *pruned*: it has no stub in the base, no ``Log`` and no entry in a vector. A member that lacks it
+also lacks the closing, asks for that, and gets the snapshot.
+
+Each member prunes when it suits it. Should a later frame of a pruned log turn up, ``SpaceState.log`` continues the log.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from itertools import islice
+
+from mesh.protocol.effects import Head, Pruned
+from mesh.state.replica.actions import Actions, Feed
+from mesh.state.replica.state import SpaceState
+from mesh.transport.identity import Origin
+
+BASE_BYTES_PER_LOG = 32 << 10  # guess: so much of a base is worth writing anew to prune one log
+
+
+def is_worth(state: SpaceState, cut: Mapping[Origin, Head] | None = None) -> bool:
+    """Whether enough logs are finished to fold for their sake. With ``cut``, only those count that end within it."""
+    needed = max(state.prune_logs_min, state.base.size // BASE_BYTES_PER_LOG)
+    needed = min(needed, max(1, state.config.origins_max // 4))
+    if len(state.visitor_logs) < needed or not state.may_prune():
+        return False
+    finished = (log for log in state.visitor_logs.values() if state.is_finished(log.actor))
+    if cut is not None:
+        finished = (log for log in finished if cut.get(log.slot.origin, log.floor).seq == log.head.seq)
+    return len(list(islice(finished, needed))) == needed
+
+
+def forget(state: SpaceState) -> Actions:
+    """Drop the logs of which the base has all that is held here."""
+    if not state.pruned:
+        return
+    for origin, log in list(state.visitor_logs.items()):
+        end = state.pruned.get(log.actor)
+        if end is not None and log.head.seq <= end and log is not state.own and origin not in state.early.frames:
+            log.unsaved.clear()
+            del state.logs[origin]
+            del state.visitor_logs[origin]
+    yield Feed(Pruned(state.name))

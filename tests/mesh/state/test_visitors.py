@@ -1,0 +1,297 @@
+"""Nodes without a disk come and go: what they write stays, and little else does."""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Any
+
+import pytest
+
+from crdt import Document
+from mesh.base.state_config import StateConfig
+from mesh.core.config import NodeConfig
+from mesh.core.diagnosis import diagnose
+from mesh.protocol import record, roster
+from mesh.protocol.stack import StackConfig
+from mesh.protocol.swim import SwimConfig
+from mesh.state.base.visitors import visitor_origin
+from mesh.state.replica import snapshot as snapshots
+from mesh.state.replica.snapshot import Snapshot
+from mesh.transport.errors import PeerFault
+from mesh.transport.identity import NodeId, Origin
+from sim import SimNode, World
+from sim.scenarios.split import everybody_sees_everybody
+
+
+def config(**state: Any) -> NodeConfig:
+    swim = SwimConfig(forget_diskless_s=20)
+    return NodeConfig(state=StateConfig(gc_interval_s=2.0, diskless_lease_s=5.0, **state), stack=StackConfig(swim=swim))
+
+
+def new_script(world: World, **state: Any) -> SimNode:
+    (script,) = world.spawn(names=["script"], data=None, config=config(**state))
+    script.stop()
+    return script
+
+
+def visit(world: World, script: SimNode, runs: int = 1) -> None:
+    for _ in range(runs):
+        script.restart()
+        script.node.counter("visits").increment()
+        world.run_for(1.0)
+        script.stop()
+        world.run_for(1.5)
+
+
+def visits(host: SimNode) -> int:
+    return host.node.counter("visits").value
+
+
+def base_of(host: SimNode) -> Snapshot:
+    return Snapshot.parse(bytes(host.inside.spaces.snapshot("main")))
+
+
+def leave_garbage(host: SimNode) -> None:
+    host.node.text("note").insert(0, "kept, removed")
+    host.node.text("note").delete(4, 9)
+
+
+def has_garbage(host: SimNode) -> bool:
+    return host.node.space("main").stats()["keys"]["note"]["removed"] > 0
+
+
+def delays(host: SimNode) -> str:
+    findings = diagnose({"id": ""}, [], host.node.explain())
+    return "\n".join(f"{finding.text}. {finding.remedy}" for finding in findings if "clean-up" in finding.text)
+
+
+def agree(*hosts: SimNode) -> bool:
+    return len({(host.inside.stack.logs.digest(), host.node.space("main").digest()) for host in hosts}) == 1
+
+
+@pytest.mark.parametrize("join_inline_bytes", [0, 1 << 20])
+def test_more_runs_than_the_limit_of_logs_lose_no_write(world: World, join_inline_bytes: int) -> None:
+    settings = {"origins_max": 8, "join_inline_bytes": join_inline_bytes}
+    home, laptop = world.spawn(2, config=config(**settings))
+    script = new_script(world, **settings)
+    visit(world, script)
+    laptop.stop()
+    visit(world, script, 9)
+    home.kill()
+    for host in (home, laptop, script):
+        host.restart()
+    world.run_until(lambda: agree(home, laptop, script), within=10.0)
+    assert [visits(host) for host in (home, laptop, script)] == [10, 10, 10]
+
+
+@pytest.mark.soak
+def test_each_run_adds_at_most_40_bytes_to_a_join(world: World) -> None:
+    (home,) = world.spawn(1, config=config())
+    script = new_script(world)
+    costs = []
+    for _ in range(2):
+        visit(world, script, 319)  # the next is at the same place between two folds
+        before = world.stats["frames"]["bytes"]
+        visit(world, script)
+        costs.append(world.stats["frames"]["bytes"] - before)
+    assert visits(home) == 640
+    assert costs[1] - costs[0] <= 40 * 320
+
+
+def counted_by(origins: list[Origin], *, is_closed: bool) -> Snapshot:
+    """A snapshot without stubs, in which each of these logs has counted once."""
+    doc = Document("closer")
+    for origin in origins:
+        writer = Document(str(origin))
+        writer.counter("visits").increment()
+        doc.apply(writer.changes_since({}))
+    if is_closed:
+        doc.retire(*map(str, origins))
+    return Snapshot("main", {}, doc.snapshot(), dict.fromkeys(map(str, origins), 1))
+
+
+def test_only_closed_logs_of_visitors_shrink_to_a_name_and_a_sum(world: World, monkeypatch) -> None:
+    (home,) = world.spawn(1)
+    services = home.inside.spaces._services
+    rng = Random(1)
+    origins = [visitor_origin(NodeId(rng.randbytes(32)), 0) for _ in range(1000)]
+
+    def sealed(origins: list[Origin], *, is_closed: bool = True) -> bytes:
+        return bytes(counted_by(origins, is_closed=is_closed).seal(services.identity, services.mesh))
+
+    raw = sealed(origins)
+    assert len(raw) < 38 * 1000
+    assert len(Snapshot.parse(raw).pruned) == 1000
+    assert not Snapshot.parse(sealed(origins[:1], is_closed=False)).pruned
+    assert not Snapshot.parse(sealed([Origin.new(home.node.id, rng.randbytes)])).pruned
+    monkeypatch.setattr(snapshots, "COMPRESSED_BYTES_MAX", 10_000)
+    with pytest.raises(PeerFault, match="more than 10000 bytes"):
+        Snapshot.parse(raw)
+
+
+def test_a_write_that_only_an_absent_member_has_counts_after_its_log_was_pruned(world: World) -> None:
+    home, laptop = world.spawn(2, config=config(origins_max=8, lease_s=5.0))
+    script = new_script(world)
+    script.restart()
+    script.node.counter("visits").increment()
+    actor = script.node.space("main").actor
+    world.run_for(1.0)
+    home.stop()
+    script.node.counter("visits").increment(100)
+    world.run_for(1.0)
+    laptop.stop()
+    script.kill()
+    home.restart()
+    home.node.space("main")._doc.retire(actor)  # as if only the news that it has left had arrived
+    visit(world, script, 2)
+    world.run_until(lambda: actor in base_of(home).pruned, within=30.0)
+    laptop.restart()
+    world.run_until(lambda: visits(home) == visits(laptop) == 103, within=10.0)
+    laptop.stop()
+    home.stop()
+    home.restart()
+    assert visits(home) == 103
+
+
+def test_a_partial_space_is_handed_over_after_logs_were_pruned(world: World) -> None:
+    hosts = world.spawn(2, config=config(origins_max=8))
+    script = new_script(world)
+    for run in range(10):
+        script.restart()
+        space = script.node.space("part", replicas=1)
+        world.run_in(script, space.ready())
+        assert space.counter("visits").value == run
+        space.counter("visits").increment()
+        script.stop()
+        world.run_for(2.0)
+    keeper, other = sorted(hosts, key=lambda host: "part" not in host.inside.spaces.names)
+    keeper.stop()
+    assert other.node.space("part").counter("visits").value == 10
+    assert not [line for line in world.logged if "this node stops" in str(line)]
+
+
+def test_garbage_is_collected_while_visitors_keep_coming(world: World) -> None:
+    (home,) = world.spawn(1, config=config())
+    script = new_script(world)
+    visit(world, script)
+    leave_garbage(home)
+    visit(world, script, 5)
+    assert not has_garbage(home)
+
+
+def test_a_visitor_behind_a_cut_delays_nothing_and_its_writes_count_later(world: World) -> None:
+    (home,) = world.spawn(1, config=config())
+    (visitor,) = world.spawn(1, data=None, config=config())
+    visitor.node.counter("visits").increment()
+    world.run_for(1.0)
+    with world.partition([home], [visitor]):
+        visitor.node.counter("visits").increment()
+        leave_garbage(home)
+        world.run_until(lambda: len(home.node.members()) == 1, within=40.0)
+        assert not has_garbage(home)
+        assert "did not stop in order" in delays(home)
+    world.run_until(lambda: visits(home) == 2 and agree(home, visitor), within=60.0)
+
+
+def test_sides_of_a_cut_without_any_disk_do_not_forget_each_other(world: World) -> None:
+    left, right = world.spawn(2, data=None, config=config())
+    world.run_until(everybody_sees_everybody, within=5.0)
+    with world.partition([left], [right]):
+        world.run_for(40.0)
+        assert len(left.node.members()) == len(right.node.members()) == 2
+
+
+@pytest.mark.parametrize("end", ["stop", "kill"])
+def test_a_visitor_that_has_ended_is_soon_neither_listed_nor_dialed(world: World, end: str) -> None:
+    (home,) = world.spawn(1, config=config())
+    (visitor,) = world.spawn(1, data=None)
+    world.run_until(everybody_sees_everybody, within=5.0)
+    node = str(visitor.node.id)
+    getattr(visitor, end)()
+    world.run_until(lambda: len(home.node.members()) == 1, within=30.0)
+    candidates = [row for row in home.node.explain() if row.get("node") == node]
+    assert not any(row["wanted"] or row["next_try_s"] for row in candidates)
+
+
+def test_removals_are_kept_for_an_unknown_writer_for_one_lease_over_all_restarts(world: World) -> None:
+    home, laptop = world.spawn(2, config=config(lease_s=50.0))
+    laptop.node.counter("visits").increment()
+    node = laptop.node.id
+    world.run_for(1.0)
+    laptop.stop()
+    leave_garbage(home)
+    for _ in range(3):
+        home.stop()
+        home.restart()
+        world.run_for(15.0)
+    assert has_garbage(home)
+    assert f"gossamer retire {node}" in delays(home)
+    world.run_until(lambda: not has_garbage(home), within=25.0)
+    assert not delays(home)
+
+
+@pytest.mark.parametrize("replicas", [None, 1])
+def test_the_rights_of_a_script_go_to_a_member_that_has_never_written(world: World, replicas: int | None) -> None:
+    (till,) = world.spawn(1)
+    (script,) = world.spawn(1, data=None)
+    script.node.space("shop", replicas=replicas).map("stock").bounded_counter("tea").increment(10)
+    script.stop()
+    world.run_for(1.0)
+    till.kill()
+    till.restart()
+    stock = till.node.space("shop").map("stock").bounded_counter("tea")
+    assert stock.rights == stock.value == 10
+
+
+def test_no_log_is_pruned_until_a_member_of_the_previous_release_is_upgraded(world: World, monkeypatch) -> None:
+    def sign(*arguments: Any, name: str, **options: Any) -> record.MemberRecord:
+        with monkeypatch.context() as patch:
+            if name == "previous":
+                patch.setattr(record, "PROTOCOL_VERSION", 2)
+            return record.sign(*arguments, name=name, **options)
+
+    monkeypatch.setattr(roster, "sign", sign)
+    home, previous = world.spawn(names=["home", "previous"], config=config(origins_max=12))
+    world.run_until(everybody_sees_everybody, within=5.0)
+    previous.stop()
+    script = new_script(world)
+    visit(world, script)
+    home.stop()
+    home.restart()
+    visit(world, script, 3)
+    assert not base_of(home).pruned
+    assert "runs release 0.3" in delays(home)
+    monkeypatch.undo()
+    previous.restart()
+    world.run_until(lambda: len(base_of(home).pruned) == 4, within=20.0)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", range(12))
+def test_every_confirmed_visit_counts_while_members_fail_and_return(seed: int) -> None:
+    rng = Random(seed)
+    settings = {"lease_s": rng.choice([5.0, 1000.0]), "join_inline_bytes": rng.choice([0, 1 << 20]), "fold_frames": 40}
+    with World(seed=seed) as world:
+        hosts = world.spawn(3, config=config(**settings))
+        script = new_script(world, **settings)
+        for run in range(30):
+            script.restart()
+            world.run_for(rng.choice([0.0, 0.5]))
+            script.node.counter("visits").increment()
+            script.node.list("runs").append(run)
+            script.node.list("runs").append("removed")
+            script.node.list("runs").pop()
+            world.run_in(script, script.node.space("main").confirm("one", timeout=30))
+            rng.choice([script.stop] * 9 + [script.kill])()
+            world.run_for(rng.uniform(0.0, 3.0))
+            host = rng.choice(hosts)
+            if not host.alive:
+                host.restart()
+            elif sum(other.alive for other in hosts) > 1 and rng.random() < 0.5:
+                rng.choice([host.stop, host.kill])()
+        for host in (*hosts, script):
+            if not host.alive:
+                host.restart()
+        world.run_until(lambda: agree(*hosts, script) and base_of(hosts[0]).pruned, within=90.0)
+        assert visits(script) == 30
+        assert sorted(script.node.list("runs").value) == list(range(30))
