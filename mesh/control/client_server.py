@@ -59,7 +59,7 @@ class ClientServer:
 
     def _has_successor(self) -> bool:
         me = self._context.peers[self._context.id]
-        others = (each for each in self._context.peers.values() if each is not me and each.version >= me.version)
+        others = (each for each in self._context.peers.values() if each is not me)
         return any(each.state == "alive" and each.status != "stopping" for each in others)
 
     async def drain(self, grace_s: float) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from mesh.base.callbacks import log
+from mesh.core.escrow import Escrow
 from mesh.core.extension import Context, Extension
 from mesh.core.runtime import Runtime
 from mesh.core.search import SETTLE_S
@@ -14,6 +15,7 @@ class HoldersExtension(Extension):
 
     def open(self, context: Context) -> None:
         super().open(context)
+        self._escrow = Escrow(context, self._runtime.spaces)
         self._runtime.is_joining = lambda: context.is_joining(SETTLE_S)
         self._runtime.is_looking, self._runtime.is_dialing = context.search.is_looking, context.search.is_dialing
         if context.joins and not context.peers[context.id].has_disk:
@@ -25,6 +27,8 @@ class HoldersExtension(Extension):
 
     @property
     def is_idle(self) -> bool:
+        if self._escrow.at_risk():
+            return False
         holders = self._runtime.spaces.holders
         return not (holders.holdings or self._unsent()) and self._runtime.topics.direct.is_idle
 
@@ -43,6 +47,7 @@ class HoldersExtension(Extension):
         return [each.title for each in self._runtime.spaces.holders.only_here()] if is_cut_off else []
 
     async def hand_over(self, deadline: float) -> None:
+        await self._escrow.hand_over(deadline)
         await self._runtime.topics.direct.hand_over()
         if self._runtime.spaces.holders.holdings:
             self.context.announce("stopping")

@@ -218,7 +218,7 @@ class Membership:
         fault = runtime.spaces.journal.fault
         disk = [{"kind": "disk", "refused": str(fault)}] if fault else []
         trust = [runtime.admission.explain()] if runtime.admission else []
-        return [*sources, *candidates, *copies, *disk, *trust, *_limited_members(runtime)]
+        return [*sources, *candidates, *copies, *disk, *trust, *_limited_members(runtime), *runtime.spaces.delays()]
 
     def chaos_cut(self, nodes: Iterable[NodeId]) -> None:
         """For demos and tests: close the links to ``nodes`` and refuse new ones, until ``chaos_heal``."""

@@ -186,6 +186,7 @@ class Runtime:
             services := Services(
                 env=env, identity=identity, mesh=mesh, storage=storage, config=config.state, tell=self.tell,
                 feed=self._on_space_event, send=self._ask, reach=self._report, on_fault=self._on_fault, trust=trust,
+                has_disk=durable,
             )
         )  # fmt: skip
         if services.rights is not None and (guard := self.guard) is not None:
@@ -219,6 +220,8 @@ class Runtime:
             is_looking=lambda: self.is_looking(), is_dialing=lambda: self.is_dialing(),
             is_stranded=lambda: self.is_stranded(),
         )  # fmt: skip
+        self.stack.logs.finished = self.spaces.finished
+        self.stack.logs.pruned_end = self.spaces.pruned_end
         self.groups = Groups(env, identity.id, self.spaces, is_present=self.stack.is_present)
         self.spaces.on_recount = self._recounted
         reach = Reach(

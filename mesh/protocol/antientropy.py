@@ -203,6 +203,8 @@ class AntiEntropy:
         out: list[Effect] = []
         for entry in entries:
             slot = slot_of(entry.stream, entry.origin)
+            if 0 < entry.seq <= self._logs.pruned_end(slot):
+                continue
             head = self._logs.head(slot)
             if self._logs.claim(peer, slot, entry.seq):
                 if slot not in self._logs.asked:

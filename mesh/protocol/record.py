@@ -22,7 +22,7 @@ from mesh.transport.errors import PeerFault
 from mesh.transport.identity import SIGNATURE_BYTES, Identity, Mesh, NodeId, Suite, verify
 
 PURPOSE = b"member"
-PROTOCOL_VERSION = 2  # 2: the member keeps records that name their keepers, and announces its status
+PROTOCOL_VERSION = 3  # that of 0.4: the member reads snapshots with pruned logs
 OLDEST_VERSION = 2  # that of 0.3; a node with an earlier one is refused
 RECORD_BYTES_MAX = 4096  # as in ``messages.Records``
 ADDRESSES_MAX = 32  # interfaces of one host: more are not advertised

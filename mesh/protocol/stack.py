@@ -31,6 +31,7 @@ from mesh.protocol.effects import (
     LinkClosed,
     LinkUp,
     LoopLate,
+    Pruned,
     PushRefused,
     Received,
     Repeated,
@@ -201,6 +202,10 @@ class Stack:
             case Ended(name, generation):
                 for slot in self.logs.end(name, generation):
                     self.tree.forget(slot)
+                return []
+            case Pruned(stream):
+                for slot in self.logs.pruned(stream):
+                    self.forget(slot)
                 return []
             case Leave():
                 self._left = True

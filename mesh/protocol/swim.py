@@ -76,6 +76,8 @@ class SwimConfig:
     fresh_ms: int = 1000
     # Seconds after which an absent member is removed from the member table.
     forget_s: int = 7 * 24 * 3600
+    # The same for a member without a disk, which has another id in its next run.
+    forget_diskless_s: int = 1800
     # Members in the table. When it is full, the member that has been down longest is removed first.
     members_max: int = 4096
     # Milliseconds between periodic checks of the member table.
@@ -423,7 +425,9 @@ class Swim:
     def _on_tick(self, now: int) -> list[SwimEffect]:
         out: list[SwimEffect] = [SetTimer(TICK, self._config.tick_ms * MILLISECOND)]
         self._prober.recover()
-        for target in self.table.stale(now - self._config.forget_s * SECOND):
+        for target in self.table.stale(
+            now - self._config.forget_s * SECOND, now - self._config.forget_diskless_s * SECOND
+        ):
             out += self._settle([self._roster.forget(target)], now)
         self._inquiries.prune(now)
         if self.table.others > self._config.unlinked_members_max:

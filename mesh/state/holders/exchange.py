@@ -162,7 +162,7 @@ class Exchange:
 
     def _lacks(self, origin: Origin, seq: int) -> bool:
         if (log := self._replica.logs.get(origin)) is None:
-            return seq > 0
+            return seq > self._replica.state.pruned_end(origin)
         return log.head.seq < (min(seq, log.fork - 1) if log.fork else seq)
 
     def _fetch(self) -> None:
@@ -183,7 +183,8 @@ class Exchange:
                     asked[origin] = node, theirs.seq
                     moved.setdefault(node, now)
                     log = self._replica.logs.get(origin)
-                    self._network.post(node, Want(self._replica.name, origin, 0 if log is None else log.head.seq))
+                    after = self._replica.state.pruned_end(origin) if log is None else log.head.seq
+                    self._network.post(node, Want(self._replica.name, origin, after))
 
 
 def _digest(positions: list[Position]) -> bytes:

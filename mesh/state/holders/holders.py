@@ -241,7 +241,9 @@ class Holders:
                 continue
             for origin, seq in [*self.directory.ended.get(stream, {}).items()]:
                 log = replica.logs.get(origin)
-                if log is not None and 0 < seq <= log.head.seq and log is not replica.state.own:
+                if 0 < seq <= replica.state.pruned_end(origin):
+                    self.directory.set_ended(Slot(stream, origin), None)
+                elif log is not None and 0 < seq <= log.head.seq and log is not replica.state.own:
                     with suppress(MeshError, LogClosed), replica.writer.resumed():  # else next time
                         replica.doc.retire(log.actor)
                         replica.writer.seal()

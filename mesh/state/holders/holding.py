@@ -17,7 +17,7 @@ from mesh.base.messages import Compare, Holds
 from mesh.protocol.effects import Held
 from mesh.state.holders.audience import Audience
 from mesh.state.holders.directory import Directory, Entry, may_be_partial
-from mesh.state.holders.exchange import PATIENCE_MAX_NS, Exchange
+from mesh.state.holders.exchange import PATIENCE_MAX_NS, Exchange, Partner
 from mesh.state.holders.placement import choose_keepers, keeper_of
 from mesh.state.members.quorum import Quorum
 from mesh.state.replica.replica import Replica
@@ -253,7 +253,7 @@ class Holding:
         if self._leaving is None:
             return []
         logs, own = self.replica.logs, self.replica.state.own
-        seqs = {origin: min(seq, logs[origin].head.seq) for origin, seq in self._leaving.seqs.items()}
+        seqs = {origin: min(seq, logs[origin].head.seq) for origin, seq in self._leaving.seqs.items() if origin in logs}
         if not self.is_stopping:
             seqs[own.slot.origin] = self.replica.doc.clock.get(own.actor, 0)
         return [
@@ -262,8 +262,21 @@ class Holding:
             if node in self.keepers and node in self.entries
             if (answer := each.answer) is not None and answer.number > self._leaving.number
             if answer.is_keeper and answer.is_complete >= self._is_complete
-            if all(not seq or (it in each.logs and each.logs[it].saved >= seq) for it, seq in seqs.items())
+            if all(self._has_saved(each, origin, seq) for origin, seq in seqs.items())
         ]
+
+    def _has_saved(self, partner: Partner, origin: Origin, seq: int) -> bool:
+        if origin in partner.logs:
+            return partner.logs[origin].saved >= seq
+        return not seq or self._is_pruned_by(partner, origin)
+
+    def _is_pruned_by(self, partner: Partner, origin: Origin) -> bool:
+        """A partner that has all other logs has the closing of a finished one, and so has had all of it."""
+        state = self.replica.state
+        if not state.is_finished(str(origin)) or state.doc.clock.get(state.own.actor) > state.own.head.seq:
+            return False
+        others = {it: log.head.seq for it, log in state.logs.items() if not state.is_finished(log.actor)}
+        return all(self._has_saved(partner, other, seq) for other, seq in others.items())
 
     def unconfirmed(self) -> list[NodeId]:
         """The other keepers that stay, and do not have that yet."""
