@@ -6,7 +6,6 @@ from mesh.base.callbacks import log
 from mesh.core.escrow import Escrow
 from mesh.core.extension import Context, Extension
 from mesh.core.runtime import Runtime
-from mesh.core.search import SETTLE_S
 from mesh.transport.base import SECOND
 
 
@@ -16,10 +15,6 @@ class HoldersExtension(Extension):
     def open(self, context: Context) -> None:
         super().open(context)
         self._escrow = Escrow(context, self._runtime.spaces)
-        self._runtime.is_joining = lambda: context.is_joining(SETTLE_S)
-        self._runtime.is_looking, self._runtime.is_dialing = context.search.is_looking, context.search.is_dialing
-        if context.joins and not context.peers[context.id].has_disk:
-            self._runtime.is_stranded = lambda: not context.search.has_met
 
     @property
     def _runtime(self) -> Runtime:
