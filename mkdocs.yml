@@ -90,6 +90,7 @@ nav:
       - Messages: messages.md
       - Blobs: blobs.md
       - Spaces on some members: partial-spaces.md
+      - Clean-up: clean-up.md
       - Private records: store.md
       - The live page: web.md
       - Metrics and alerts: metrics.md

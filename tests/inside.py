@@ -231,3 +231,8 @@ def owner_of(exchange: Any) -> NodeId:
 def write_rights(runtime: Any) -> Any:
     """What decides which writes count there."""
     return runtime.spaces._services.rights
+
+
+def close_log(space: Any, actor: str) -> None:
+    """Close the log of ``actor`` without retiring its node."""
+    space._doc.retire(actor)

@@ -53,7 +53,7 @@ class StateConfig:
     durable_every_s: float = 2.0
     # That interval doubles up to this many seconds while the answers allow no compaction.
     durable_slow_s: float = 60.0
-    # Seconds after which an offline member no longer delays compaction or `confirm()`.
+    # Seconds after which an offline member no longer delays compaction, garbage collection or `confirm()`.
     lease_s: float = 7 * 86400.0
     # The same for a member without a disk, which has no data when it returns.
     diskless_lease_s: float = 60.0
@@ -65,7 +65,8 @@ class StateConfig:
     clock_ahead_max_s: float = 3600.0
     # Spaces on this node. Opening another one raises `TooManySpaces`.
     spaces_max: int = 1024
-    # Logs (writers) in one space. Frames of further logs are dropped.
+    # Logs (writers) in one space. Frames of further logs are dropped. The logs of nodes without a disk count only
+    # until shortly after they have left.
     origins_max: int = 65_536
     # Events that may wait for one `space.watch()`. Beyond that, only the latest event of each place is kept.
     watch_events_max: int = 1024

@@ -440,6 +440,13 @@ class Spaces:
         self._on_report(peer, message)
         if all(self._may_report(peer, stream) for stream in {each.stream for each in message.entries}):
             self._reports.on_ask(peer, message)
+            # Without an answer for the logs that are pruned here, the peer could never fold them, or what follows them.
+            if pruned := [entry for entry in message.entries if self._has_pruned(entry)]:
+                self._services.reach(peer, Durable(0, pruned, []))
+
+    def _has_pruned(self, entry: Have) -> bool:
+        slot = Slot(entry.stream, Origin(entry.origin))
+        return not self.has_log(slot) and 0 < entry.seq <= self.pruned_end(slot)
 
     def _on_confirm(self, peer: NodeId, message: ConfirmAsk) -> None:
         if self._may_report(peer, message.stream):

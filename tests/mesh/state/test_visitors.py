@@ -18,9 +18,11 @@ from mesh.state.base.visitors import visitor_origin
 from mesh.state.replica import snapshot as snapshots
 from mesh.state.replica.snapshot import Snapshot
 from mesh.transport.errors import PeerFault
-from mesh.transport.identity import NodeId, Origin
+from mesh.transport.identity import Identity, NodeId, Origin
 from sim import SimNode, World
 from sim.scenarios.split import everybody_sees_everybody
+from tests.inside import close_log
+from tests.mesh.state.bench import MESH
 
 
 def config(**state: Any) -> NodeConfig:
@@ -110,20 +112,19 @@ def counted_by(origins: list[Origin], *, is_closed: bool) -> Snapshot:
     return Snapshot("main", {}, doc.snapshot(), dict.fromkeys(map(str, origins), 1))
 
 
-def test_only_closed_logs_of_visitors_shrink_to_a_name_and_a_sum(world: World, monkeypatch) -> None:
-    (home,) = world.spawn(1)
-    services = home.inside.spaces._services
+def test_only_closed_logs_of_visitors_shrink_to_a_name_and_a_sum(monkeypatch) -> None:
+    identity = Identity(bytes(32))
     rng = Random(1)
-    origins = [visitor_origin(NodeId(rng.randbytes(32)), 0) for _ in range(1000)]
+    origins = [visitor_origin(NodeId(rng.randbytes(32)), 0) for _ in range(3000)]
 
     def sealed(origins: list[Origin], *, is_closed: bool = True) -> bytes:
-        return bytes(counted_by(origins, is_closed=is_closed).seal(services.identity, services.mesh))
+        return bytes(counted_by(origins, is_closed=is_closed).seal(identity, MESH))
 
     raw = sealed(origins)
-    assert len(raw) < 38 * 1000
-    assert len(Snapshot.parse(raw).pruned) == 1000
+    assert len(raw) < 37 * 3000
+    assert len(Snapshot.parse(raw).pruned) == 3000
     assert not Snapshot.parse(sealed(origins[:1], is_closed=False)).pruned
-    assert not Snapshot.parse(sealed([Origin.new(home.node.id, rng.randbytes)])).pruned
+    assert not Snapshot.parse(sealed([Origin.new(identity.id, rng.randbytes)])).pruned
     monkeypatch.setattr(snapshots, "COMPRESSED_BYTES_MAX", 10_000)
     with pytest.raises(PeerFault, match="more than 10000 bytes"):
         Snapshot.parse(raw)
@@ -142,7 +143,7 @@ def test_a_write_that_only_an_absent_member_has_counts_after_its_log_was_pruned(
     laptop.stop()
     script.kill()
     home.restart()
-    home.node.space("main")._doc.retire(actor)  # as if only the news that it has left had arrived
+    close_log(home.node.space("main"), actor)  # as if only the news that it has left had arrived
     visit(world, script, 2)
     world.run_until(lambda: actor in base_of(home).pruned, within=30.0)
     laptop.restart()
@@ -151,6 +152,13 @@ def test_a_write_that_only_an_absent_member_has_counts_after_its_log_was_pruned(
     home.stop()
     home.restart()
     assert visits(home) == 103
+
+
+def test_a_member_folds_logs_that_the_others_have_pruned_already(world: World) -> None:
+    (early,) = world.spawn(1, config=config(origins_max=8))
+    (late,) = world.spawn(1, config=config(origins_max=20))
+    visit(world, new_script(world), 5)
+    world.run_until(lambda: base_of(late).pruned and agree(early, late), within=20.0)
 
 
 def test_a_partial_space_is_handed_over_after_logs_were_pruned(world: World) -> None:
@@ -292,6 +300,6 @@ def test_every_confirmed_visit_counts_while_members_fail_and_return(seed: int) -
         for host in (*hosts, script):
             if not host.alive:
                 host.restart()
-        world.run_until(lambda: agree(*hosts, script) and base_of(hosts[0]).pruned, within=90.0)
+        world.run_until(lambda: agree(*hosts, script) and all(base_of(host).pruned for host in hosts), within=90.0)
         assert visits(script) == 30
         assert sorted(script.node.list("runs").value) == list(range(30))
