@@ -88,7 +88,7 @@ async def collect(alone: Node) -> Life:
     replica = replica_of(alone)
     async with Steps() as steps, Flushes(alone.space("main")) as flushes:
         await asyncio.sleep(0.1)
-        replica.perform(tend(replica.state, lead=True, counted=()))
+        replica.perform(tend(replica.state, lead=True, is_awaited=lambda actor: True, counted=()))
         while replica.state.is_tended:  # noqa: ASYNC110 - no event tells of it
             await asyncio.sleep(0.005)
         await asyncio.sleep(1.0)

@@ -87,6 +87,9 @@ class Reports:
 
     def settled(self, replica: Replica) -> None:
         """It is being folded, or needs no folding any more."""
+        if replica.state.pruned:
+            for node, known in self._known.items():
+                self._known[node] = {slot: head for slot, head in known.items() if self._log_of(slot) is not None}
         if (each := self._rounds.pop(replica.name, None)) is not None and each.timer is not None:
             each.timer.cancel()
 
