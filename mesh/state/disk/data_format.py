@@ -3,6 +3,7 @@
     1  release 0.1
     2  snapshots in pieces, marked frames after a change of the secret, records of tasks and blobs
     3  task records that name their keepers
+    4  snapshots with pruned logs
 
 Formats 1 and 2 stored no number. Raise ``FORMAT`` when a node may store something that the last release would misread.
 
@@ -19,7 +20,7 @@ from pathlib import Path
 
 from mesh.base.errors import UnknownDataFormat
 
-FORMAT = 3
+FORMAT = 4
 FILE = "state.format"
 _BYTES_MAX = 64
 _NUMBER = re.compile(rb"\s*([1-9][0-9]*)\s*")
