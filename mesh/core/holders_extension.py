@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from mesh.base.callbacks import log
-from mesh.core.extension import Extension
+from mesh.core.escrow import Escrow
+from mesh.core.extension import Context, Extension
 from mesh.core.hand_over import Round, hand_over
 from mesh.core.runtime import Runtime
 
@@ -13,12 +14,18 @@ PAUSE_S = 0.01  # between counts of the spaces that are left
 class HoldersExtension(Extension):
     """Hands both over at a stop, while the other extensions hand over what they hold."""
 
+    def open(self, context: Context) -> None:
+        super().open(context)
+        self._escrow = Escrow(context, self._runtime.spaces)
+
     @property
     def _runtime(self) -> Runtime:
         return self.context.node._running("a partial space")
 
     @property
     def is_idle(self) -> bool:
+        if self._escrow.at_risk():
+            return False
         holders = self._runtime.spaces.holders
         return not (holders.holdings or self._unsent()) and self._runtime.topics.direct.is_idle
 
@@ -37,6 +44,7 @@ class HoldersExtension(Extension):
         return [each.title for each in self._runtime.spaces.holders.only_here()] if is_cut_off else []
 
     async def hand_over(self, deadline: float) -> None:
+        await self._escrow.hand_over(deadline)
         await self._runtime.topics.direct.hand_over()
         if self._runtime.spaces.holders.holdings:
             self.context.announce("stopping")

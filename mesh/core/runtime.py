@@ -183,6 +183,7 @@ class Runtime:
             services := Services(
                 env=env, identity=identity, mesh=mesh, storage=storage, config=config.state, tell=self.tell,
                 feed=self._on_space_event, send=self._ask, reach=self._report, on_fault=self._on_fault, trust=trust,
+                has_disk=durable,
             )
         )  # fmt: skip
         if services.rights is not None and (guard := self.guard) is not None:
@@ -208,6 +209,8 @@ class Runtime:
             table=self.stack.swim.table, post=self.tunnel.post, push=self.tunnel.push, arriving=self._arriving,
             withhold=self.stack.withhold, lacks=self._lacks, joining=self.joining,
         )  # fmt: skip
+        self.stack.logs.finished = self.spaces.finished
+        self.stack.logs.pruned_end = self.spaces.pruned_end
         self.groups = Groups(env, identity.id, self.spaces, is_present=self.stack.is_present)
         self.spaces.on_recount = self._recounted
         reach = Reach(
