@@ -35,6 +35,7 @@ PARTS_AHEAD = 8  # of a snapshot, sent before the receiver pulls: 2 MiB
 FRAGMENT_BYTES = 128 << 10  # of a frame that is relayed
 PATTERNS_MAX = 256  # of one node; with more it asks for all topics
 REPLICAS_MAX = 64  # keepers of one space: each sends its writes to all the others
+PROBE_INTERVAL_MS_MAX = 600_000  # that a peer may ask for
 ABOUT_BYTES_MAX = 4096  # what travels beside a body: ``mesh.messaging.content.metadata``
 ABOUT = Annotated[bytes, Meta(max_length=ABOUT_BYTES_MAX)]
 
@@ -90,9 +91,15 @@ class Records(LinkMessage, frozen=True, tag=2):
 
 
 class Probe(LinkMessage, frozen=True, tag=3):
-    """Are you there? Answered by ``ProbeAck`` with the same number, at once."""
+    """Are you there? Answered by ``ProbeAck`` with the same number, at once.
+
+    ``is_spare``: I am watched over another link, so this one needs fewer probes. ``interval_min_ms``: leave at least
+    this time between the probes of this link while nothing is wrong.
+    """
 
     number: NUMBER
+    is_spare: bool = False
+    interval_min_ms: Annotated[int, Meta(ge=0, le=PROBE_INTERVAL_MS_MAX)] = 0
 
 
 class ProbeAck(LinkMessage, frozen=True, tag=4):
