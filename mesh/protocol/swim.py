@@ -56,6 +56,7 @@ SwimEffect: TypeAlias = Effect | MemberChanged | MemberForgotten
 
 TICK = ("swim", "tick")
 PLAIN = frozenset({Send, SetTimer, CancelTimer})  # nearly all effects, and nothing follows from them here
+VOUCHED_NS = 60 * SECOND  # a peer that reaches a member also reports its failure, so it is asked again only this late
 DOUBTED = (SUSPECT, DOWN)
 
 
@@ -72,7 +73,8 @@ class SwimConfig:
     unlinked_members_max: int = 12
     # Milliseconds for which this node tells peers that ask about a member that its link to that member closed.
     closed_memory_ms: int = 5000
-    # A report that a member is down is not believed if this node heard from it within this many milliseconds.
+    # A report that a member is down is not believed if this node heard from it within this many milliseconds, or
+    # has not probed its link for half as long.
     fresh_ms: int = 1000
     # Seconds after which an absent member is removed from the member table.
     forget_s: int = 7 * 24 * 3600
@@ -123,6 +125,7 @@ class Swim:
         )  # fmt: skip
         self._suspicions = Suspicions(config.suspicion)
         self._partition = PartitionWatch(config.partition)
+        self._vouched: dict[NodeId, int] = {}  # members without a link: when a peer last said that it reaches them
         self._started = False
 
     def admit_only(self, admits: Callable[[MemberRecord], bool]) -> None:
@@ -197,7 +200,7 @@ class Swim:
     def _on_message(self, peer: NodeId, message: Message, now: int) -> list[SwimEffect]:
         match message:
             case Probe():
-                return [self._prober.on_probe(peer, message.number, now)]
+                return self._settle(self._prober.on_probe(peer, message, now), now)
             case ProbeAck():
                 self._prober.on_ack(peer, message.number, now)
                 return []
@@ -247,8 +250,9 @@ class Swim:
         if rumour.member == self.me and rumour.incarnation == self.incarnation:
             self._prober.worsen()  # we were slow enough to be doubted
         watch = self._watches.get(NodeId(rumour.member))
-        heard = watch is not None and now - watch.heard < self._config.fresh_ms * MILLISECOND
-        return self._settle(self._roster.on_rumour(peer, rumour, now, heard=heard), now)
+        heard = watch is not None and not watch.is_silent(self._config.fresh_ms * MILLISECOND, now)
+        checks = [] if watch is None else self._prober.doubt(watch, now)
+        return self._settle([*checks, *self._roster.on_rumour(peer, rumour, now, heard=heard)], now)
 
     def _on_leave(self, now: int) -> list[SwimEffect]:
         out = self._settle(self._roster.speak(self.incarnation, now, left=True), now)
@@ -280,7 +284,8 @@ class Swim:
         if unexpected:
             self._inquiries.closed(peer, now)
         self._roster.lost(peer)
-        out = self._settle(self._prober.on_link_closed(peer, "closed" if unexpected else "unlinked"), now)
+        self._vouched.clear()  # it may be the peer that reached them
+        out = self._settle(self._prober.on_link_closed(peer, "closed" if unexpected else "unlinked", now), now)
         if member := self.table.get(peer):
             member.unlinked_since = now
         out += self._settle(self._inquiries.without(peer), now)
@@ -300,7 +305,10 @@ class Swim:
 
     def _on_found(self, target: NodeId, finding: Finding, now: int) -> list[SwimEffect]:
         match finding:
-            case Finding.ALIVE | Finding.OPEN:
+            case Finding.OPEN:
+                return []
+            case Finding.ALIVE:
+                self._vouched[target] = now
                 return []  # the wish to link stays the overlay's
             case Finding.DEAD:
                 return self._declare(target, "closed", now)
@@ -426,11 +434,12 @@ class Swim:
         for target in self.table.stale(now - self._config.forget_s * SECOND):
             out += self._settle([self._roster.forget(target)], now)
         self._inquiries.prune(now)
+        self._vouched = {node: at for node, at in self._vouched.items() if now - at < VOUCHED_NS}
         if self.table.others > self._config.unlinked_members_max:
             return out
         for member in [each for each in self.table if each.state.is_present and each.record.node != self.me]:
             node = member.record.node
             waited = now - member.unlinked_since > self._config.unlinked_ms * MILLISECOND
-            if waited and node not in self._watches and node not in self._suspicions:
+            if waited and node not in self._watches and node not in self._suspicions and node not in self._vouched:
                 out += self._inquire(member, now, redial=False)
         return out
