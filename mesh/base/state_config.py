@@ -26,6 +26,9 @@ class StateConfig:
     backlog_bytes_max: int = 64 << 20
     # Bytes in one commit to disk, so that a flush is not delayed long by a burst of writes. The default is an estimate.
     commit_bytes_max: int = 8 << 20
+    # The least seconds between commits of other nodes' writes, unless 64 KiB of them are pending or a node waits for
+    # them. A crash loses the pending ones, and they are fetched again. `profile="quiet"` sets 30.
+    commit_interval_s: float = 0.0
     # Bytes of received frames, of all spaces, that may wait for earlier frames.
     pending_frames_bytes_max: int = 16 << 20
     # Received operations that are applied in one iteration of the event loop. The default takes about 3 ms. Each frame,
@@ -87,5 +90,7 @@ class StateConfig:
             raise ValueError(f"need 1 <= seal_items <= 4096 and seal_after_ms <= seal_after_behind_ms, got {self}")
         if min(self.backlog_bytes_max, self.pending_frames_bytes_max, self.commit_bytes_max) < 1 << 21:
             raise ValueError(f"need a backlog of at least two frames of 1 MiB, got {self}")
+        if not 0 <= self.commit_interval_s <= 3600:
+            raise ValueError(f"need 0 <= commit_interval_s <= 3600, got {self}")
         if not (self.finished_tasks_bytes_max >= 1 and self.failed_tasks_max >= 1):
             raise ValueError(f"need finished_tasks_bytes_max >= 1 and failed_tasks_max >= 1, got {self}")

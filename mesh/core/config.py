@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from typing import Any, Literal, TypeAlias
 
 from gossamer.moved import with_old_settings
 from mesh.base.archive_config import ArchiveConfig
@@ -14,6 +15,15 @@ from mesh.transport.address import DEFAULT_PORT
 from mesh.transport.config import DialerConfig
 
 PORTS_TRIED = 64
+
+Profile: TypeAlias = Literal["default", "quiet"]
+QUIET_SETTINGS = {
+    "stack.swim.prober.interval_min_ms": 15_000,  # below TCP's keepalive, and what NATs and proxies allow an idle link
+    "stack.swim.tick_ms": 5000,
+    "stack.antientropy.round_s": 15.0,
+    "state.commit_interval_s": 30.0,
+    "discovery_interval_s": 60.0,
+}
 
 
 @with_old_settings(compare_s="startup_peer_wait_s")
@@ -37,6 +47,8 @@ class NodeConfig:
     port: int = DEFAULT_PORT
     # Seconds between checks whether the addresses of this machine have changed.
     addresses_interval_s: float = 2.0
+    # Seconds between multicast questions for further nodes, while this node has a mesh. `profile="quiet"` sets 60.
+    discovery_interval_s: float = 10.0
     # Seconds that a starting node waits to compare its own log with a peer's copy. This detects that its disk was
     # restored from an old backup.
     startup_peer_wait_s: float = 0.15
@@ -56,7 +68,7 @@ class NodeConfig:
             or self.events_max < 1
             or self.spans_bytes_max < 0
             or not self.grace_s >= 0
-            or min(self.addresses_interval_s, self.startup_peer_wait_s) <= 0
+            or min(self.addresses_interval_s, self.discovery_interval_s, self.startup_peer_wait_s) <= 0
         ):
             raise ValueError(
                 f"need 0 <= port < 65536, events_max >= 1, spans_bytes_max >= 0, grace_s >= 0 and positive waits, "
@@ -65,3 +77,21 @@ class NodeConfig:
 
 
 DEFAULT = NodeConfig()  # one for all nodes of a process: a simulated world then finds it in the processor's cache
+
+
+def with_profile(config: NodeConfig, profile: Profile) -> NodeConfig:
+    """``config`` with the settings of ``profile``, except those that the program has changed."""
+    if profile not in ("default", "quiet"):
+        raise ValueError(f'profile must be "default" or "quiet", not {profile!r:.80}')
+    if profile == "quiet":
+        for path, value in QUIET_SETTINGS.items():
+            config = _replace_default(config, DEFAULT, path, value)
+    return config
+
+
+def _replace_default(given: Any, default: Any, path: str, value: float) -> Any:
+    if not path:
+        return value if given == default else given
+    name, _, rest = path.partition(".")
+    part = _replace_default(getattr(given, name), getattr(default, name), rest, value)
+    return replace(given, **{name: part})

@@ -164,7 +164,8 @@ class Journal:
 
     def add(self, put: Put, saved: Callable[[list[T]], None], label: T) -> None:
         """Make a record durable that no caller waits for yet. Under steady writing it shares a commit with what comes
-        within ``company_ns``. Records in a row with the same ``saved`` are one entry: it gets their labels."""
+        within ``company_ns`` or ``commit_interval_s``. Records in a row with the same ``saved`` are one entry: it gets
+        their labels."""
         if self.is_closed:
             return
         run, size = self._run, ENTRY_OVERHEAD_BYTES + len(put[2])
@@ -221,7 +222,7 @@ class Journal:
 
     def _commit_in_time(self) -> None:
         """Now, if somebody waits for it or the last commit is a while ago; else with what comes until then."""
-        due = self._committed + self.company_ns
+        due = self._committed + max(self.company_ns, int(self._config.commit_interval_s * SECOND))
         if self._has_haste or self._unasked >= COMPANY_BYTES_MAX or due <= self._env.mono():
             self._commit()
         elif self._company is None:
