@@ -544,7 +544,8 @@ class Fragment(LinkMessage, frozen=True, tag=80):
 
 class Compare(LinkMessage, frozen=True, tag=81):
     """Tell me by ``Holds`` what you have of this partial space. ``digest``: of my positions. ``is_mutual``: if yours
-    differ, ask me too. ``replicas``: if not 0, the space has that many keepers, and you should be one."""
+    differ, ask me too. ``replicas``: if not 0, the space has that many keepers, and you should be one.
+    ``is_leaving``: I wait until your disk has what I have."""
 
     relayed = True
 
@@ -553,6 +554,7 @@ class Compare(LinkMessage, frozen=True, tag=81):
     digest: HASH
     is_mutual: bool
     replicas: Annotated[int, Meta(ge=0, le=REPLICAS_MAX)]
+    is_leaving: bool = True  # release 0.3 does not say, and must not be kept waiting
 
 
 class Position(Entry, frozen=True, tag=82):

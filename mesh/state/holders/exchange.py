@@ -71,7 +71,7 @@ class Exchange:
             partner.first, partner.number = None, 0
         self.compare(self.partners)
 
-    def step(self, invitation: Callable[[NodeId], int]) -> None:
+    def step(self, invitation: Callable[[NodeId], int], *, is_leaving: bool) -> None:
         """Send the questions and requests that are due."""
         self._fetch()
         now = self._env.mono()
@@ -85,7 +85,7 @@ class Exchange:
             partner.number, partner.again_at = self.number, now + partner.patience_ns
             partner.mine, partner.pages = mine, []
             partner.is_due = partner.has_news = False
-            question = Compare(self._replica.name, self.number, _digest(mine), is_mutual, invitation(node))
+            question = Compare(self._replica.name, self.number, _digest(mine), is_mutual, invitation(node), is_leaving)
             self._network.post(node, question)
 
     # -- comparing ---------------------------------------------------------------------------------------------------
@@ -98,6 +98,8 @@ class Exchange:
         return found
 
     def answer(self, peer: NodeId, question: Compare, *, is_keeper: bool, is_complete: bool) -> None:
+        if question.is_leaving and any(log.unsaved for log in self._replica.logs.values()):
+            self._replica.services.journal.hasten()
         mine = self._positions()
         is_same = question.digest == _digest(mine)
         told = [] if is_same else mine

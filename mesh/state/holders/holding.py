@@ -217,7 +217,7 @@ class Holding:
             self._round_at = now + int(ROUND_NS * self._rng.uniform(0.8, 1.2))
             if others := [node for node in self.keepers if node != self._me]:
                 exchange.compare([self._rng.choice(others)])
-        exchange.step(lambda node: self.replicas if node in self.keepers else 0)
+        exchange.step(lambda node: self.replicas if node in self.keepers else 0, is_leaving=self.is_leaving)
         self.wake(BUSY_NS if is_waiting or exchange.is_busy else self._round_at - now)
         if now < self.stays_until:
             self.wake(self.stays_until - now)
