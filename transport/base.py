@@ -161,7 +161,7 @@ class Hint:
 class Announcement:
     """What a ``Discovery`` may publish about its node: its id ``node``, and the ``port`` at which it listens.
 
-    Internal: ``sign``, ``verify``, ``size``.
+    Internal: ``sign``, ``verify``, ``size``, ``is_linked``, ``interval_s``.
     """
 
     mesh_tag: bytes
@@ -171,6 +171,8 @@ class Announcement:
     verify: Callable[[bytes, bytes, bytes], bool]  # (node, datagram, signature) for the same purpose
     loopback_only: bool = False
     size: Callable[[], int] = lambda: 1  # how many members it knows now, itself among them
+    is_linked: Callable[[NodeId], bool] = lambda node: False
+    interval_s: float = 10.0  # between its questions, while it has a mesh
 
 
 class Discovery(Protocol):

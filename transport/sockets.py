@@ -79,7 +79,7 @@ def tune_socket(sock: socket.socket) -> None:
         (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
     ]
     for name, value in (
-        ("TCP_KEEPIDLE", 5),
+        ("TCP_KEEPIDLE", 20),  # links have probes of their own: this adds none to those of a quiet node
         ("TCP_KEEPINTVL", 2),
         ("TCP_KEEPCNT", 3),
         ("TCP_USER_TIMEOUT", _SILENCE_MS),

@@ -56,6 +56,26 @@ def test_one_question_and_one_answer_make_both_known() -> None:
     assert found_by(heard) == [Hint("scout", ("[fe80::2%eth0]:5002",), NodeId(identity(2).id))]
 
 
+def test_a_linked_node_is_answered_once_for_each_of_its_hosts() -> None:
+    linked = {identity(1).id}
+    listener = ScoutCore(replace(announcement(2), is_linked=linked.__contains__), bytes(8), Random(2), 0)
+    ask = core(1).ask(0)
+    assert answers_in(listener.on_datagram(0, ask, "10.0.0.1"))
+    assert not answers_in(listener.on_datagram(10 * SECOND, ask, "10.0.0.1"))
+    assert answers_in(listener.on_datagram(20 * SECOND, ask, "10.0.0.7"))
+    linked.clear()
+    assert answers_in(listener.on_datagram(30 * SECOND, ask, "10.0.0.1"))
+
+
+@pytest.mark.parametrize(("size", "pause_s"), [(1, 10), (2, 60)])
+def test_a_long_interval_applies_only_to_a_node_that_has_a_mesh(size: int, pause_s: int) -> None:
+    asker = ScoutCore(replace(announcement(1), size=lambda: size, interval_s=60.0), bytes(8), Random(1), 0)
+    for _ in range(20):
+        now = asker.next_ask_ns
+        asker.ask(now)
+    assert 0.75 * pause_s * SECOND <= asker.next_ask_ns - now <= pause_s * SECOND
+
+
 def test_of_two_who_hear_of_each_other_at_once_the_greater_key_holds_back() -> None:
     one, two = core(1), core(2)
     [there, answer] = two.on_datagram(0, one.ask(0), "10.0.0.1")

@@ -39,6 +39,7 @@ ASK_AT_NS = tuple(ms * MILLISECOND for ms in (0, 50, 200, 800))  # then slower, 
 ASK_SLOWEST_NS = 10 * SECOND  # guess: a node that nobody heard at start is found this late at most
 RESTART_NS = SECOND  # asking anew from the start happens at most this often
 ANSWER_AGAIN_NS = 20 * MILLISECOND  # copies of one ask that came over several interfaces get one answer
+ANSWER_LINKED_NS = 600 * SECOND  # a linked node that repeats its ask from the same host has found this one
 HINT_AGAIN_NS = SECOND  # what is known already is said again at most this often
 CROSSED_NS = 100 * MILLISECOND  # guess: 10 times what a dial and a handshake take on a LAN
 VERIFIES_PER_S = 500  # 40 us each: strangers cost at most 2 % of a core
@@ -128,14 +129,16 @@ class ScoutCore:
         """The datagram for every interface, or nothing; sets when the next one is due. In a large mesh a node is heard
         the first time: what follows soon is for the first ones of a mesh."""
         self._asked += 1
-        crowd = max(VOICES, self._announcement.size())
+        size = self._announcement.size()
+        crowd = max(VOICES, size)
+        slowest_ns = int(self._announcement.interval_s * SECOND) if size > 1 else ASK_SLOWEST_NS
         is_heard = self._asked > 1 and crowd > VOICES and now < self._started_ns + SECOND
         if crowd > VOICES:  # at any time: those that started together shall not all ask together again
-            self._next_ask_ns = now + SECOND + int(ASK_SLOWEST_NS * self._rng.uniform(0, 1.75)) * crowd // VOICES
+            self._next_ask_ns = now + SECOND + int(slowest_ns * self._rng.uniform(0, 1.75)) * crowd // VOICES
         elif self._asked < len(ASK_AT_NS):
             self._next_ask_ns = max(now, self._started_ns + ASK_AT_NS[self._asked])
         else:
-            slower = min(ASK_SLOWEST_NS, ASK_AT_NS[-1] << max(0, self._asked - len(ASK_AT_NS) + 1))
+            slower = min(slowest_ns, ASK_AT_NS[-1] << max(0, self._asked - len(ASK_AT_NS) + 1))
             self._next_ask_ns = now + int(slower * self._rng.uniform(0.75, 1.0))
         return b"" if is_heard else self._ask
 
@@ -161,7 +164,8 @@ class ScoutCore:
             holds_back = self._announcement.node > body.node
             hint = Hint("scout", (address,), NodeId(body.node))
             found.append(Found(hint, CROSSED_NS if holds_back else 0))
-        if body.kind == ASK and self._answered.is_due((body.nonce, host), now, ANSWER_AGAIN_NS):
+        again_ns = ANSWER_LINKED_NS if self._announcement.is_linked(NodeId(body.node)) else ANSWER_AGAIN_NS
+        if body.kind == ASK and self._answered.is_due((body.nonce, host), now, again_ns):
             if self._answers.take(now):
                 self.counts["answered"] += 1
                 found.append(Answer(self._make(ANSWER, body.nonce)))
