@@ -21,7 +21,7 @@ from mesh.audit.extension import AuditExtension
 from mesh.base.durations import to_seconds
 from mesh.consensus.extension import ConsensusExtension
 from mesh.control.extension import ClientsExtension
-from mesh.core.config import NodeConfig
+from mesh.core.config import NodeConfig, Profile
 from mesh.core.extension import Extension
 from mesh.core.holders_extension import HoldersExtension
 from mesh.core.node import DEFAULT_MESH, CoreNode
@@ -90,6 +90,8 @@ class Node(CoreNode, Work):
       ``ready`` and ``confirm`` among them, wait for a member and raise at their timeout. Use that in scripts.
     - ``data``: a directory for the key and the state. None keeps both in memory.
     - ``config``: limits and intervals.
+    - ``profile``: "quiet" is for batteries, metered links and SD cards. The node has less idle traffic, and commits
+      other nodes' writes in larger groups. A silent failure of it, or of its links, is noticed in about 20 s.
     - ``env``: the clock, network and disk to use. The simulator passes its own.
     - ``consensus``: "etcd://HOST:PORT" keeps locks, leaders and ``kv`` in that cluster. The default is the mesh's own
       voters. Give all nodes the same.
@@ -147,6 +149,7 @@ class Node(CoreNode, Work):
         invite: str | None = None,
         extensions: Iterable[type[Extension]] = (),
         alone: bool = True,
+        profile: Profile = "default",
     ) -> None:
         addresses, registries = read_join(bootstrap)
         super().__init__(
@@ -163,6 +166,7 @@ class Node(CoreNode, Work):
             secret_file=secret_file,
             invite=invite,
             alone=alone,
+            profile=profile,
         )
         ArchiveExtension.of(self).configure(archive, data=self._data, mirror=mirror, calls=archive_calls)
         for extension in extensions:

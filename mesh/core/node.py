@@ -22,7 +22,7 @@ from mesh.base.loggers import enable_loggers
 from mesh.base.own_loop import check_home
 from mesh.base.secret_file import given_secret
 from mesh.core.admission import OtherMeshId
-from mesh.core.config import DEFAULT, NodeConfig
+from mesh.core.config import DEFAULT, NodeConfig, Profile, with_profile
 from mesh.core.enrolment import enrol, is_enrolled
 from mesh.core.extension import Context, Extension
 from mesh.core.handles import SharedState
@@ -86,6 +86,7 @@ class CoreNode(SharedState, Messenger, Membership):
         secret_file: str | PathLike[str] | None = None,
         invite: str | None = None,
         alone: bool = True,
+        profile: Profile = "default",
     ) -> None:
         secret = given_secret(secret, secret_file)
         for what, given, kinds in (
@@ -131,7 +132,7 @@ class CoreNode(SharedState, Messenger, Membership):
         self._may_be_alone = alone
         self._advertised: tuple[tuple[str, int], ...] = ()
         self._data = None if data is None else str(Path(data).expanduser())
-        self._config = config or DEFAULT
+        self._config = with_profile(config or DEFAULT, profile)
         Messenger.__init__(self)
         Membership.__init__(self, self._config.events_max)
         self._given_env = env
@@ -399,6 +400,8 @@ class CoreNode(SharedState, Messenger, Membership):
             ),
             loopback_only=self.is_loopback_only,
             size=lambda: runtime.stack.overlay.size,
+            is_linked=lambda node: node in runtime.neighbours,
+            interval_s=self._config.discovery_interval_s,
         )
         for source in self._sources:
             await source.start(announcement, runtime.hint)

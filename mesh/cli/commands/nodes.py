@@ -27,6 +27,7 @@ from mesh.cli.output.printer import Output, complain, protect_stdout
 
 if TYPE_CHECKING:
     from mesh import Agent
+    from mesh.core.config import Profile
 
 LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
 
@@ -51,6 +52,13 @@ LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
 )  # fmt: skip
 @click.option("--no-discovery", is_flag=True, help="Do not search the LAN; use only --join and known peers.")
 @click.option("--data", type=PathName(file_okay=False), default=None, envvar="GOSSAMER_DATA", help="Data directory.")
+@click.option(
+    "--profile",
+    type=click.Choice(("default", "quiet")),
+    default="default",
+    envvar="GOSSAMER_PROFILE",
+    help="quiet: less idle traffic and fewer disk writes, but a silent failure is noticed later.",
+)
 @click.option(
     "--audit/--no-audit", default=None, envvar="GOSSAMER_AUDIT", help="Keep an audit log. Default: with an invitation."
 )
@@ -82,7 +90,7 @@ def up(
     name: str | None, mesh: str, secret_file: Path | None, is_open: bool, listen: str | None, join: tuple[str, ...],
     no_discovery: bool, data: Path | None, grace: float, log_level: str | None, as_json: bool, chaos: bool,
     advertise: str | None = None, archive: str | None = None, archive_calls: bool = False, archive_bodies: bool = False,
-    mirror: tuple[str, ...] = (), audit: bool | None = None, invite: str | None = None,
+    mirror: tuple[str, ...] = (), audit: bool | None = None, invite: str | None = None, profile: Profile = "default",
     agents: tuple[Agent, ...] = (), log_format: str = "text", consensus: str | None = None, **gateways: Any,
 ) -> None:  # fmt: skip
     """Run a node here until Ctrl-C, SIGTERM or `gossamer leave`.
@@ -113,7 +121,7 @@ def up(
         discovery=not no_discovery, data=data and data.absolute(), json=as_json, chaos=chaos, agents=agents,
         grace_s=grace, web=WebOptions.take(gateways), gateways=Gateways(**gateways), crew=NodeSettings.take(),
         consensus=consensus, archive=archive, archive_calls="bodies" if archive_bodies else archive_calls,
-        mirror=mirror, audit=audit, invite=invite,
+        mirror=mirror, audit=audit, invite=invite, profile=profile,
     )  # fmt: skip
     if options.crew is not None and name in options.crew.leaving:
         from mesh.cli.process.crew_hand_over import run as hand_over

@@ -36,7 +36,7 @@ from mesh.cli.process.web import WebOptions, open_page
 from mesh.control import data_directories
 from mesh.control.errors import ControlError, Misused
 from mesh.control.server import ControlServer
-from mesh.core.config import DEFAULT, NodeConfig
+from mesh.core.config import DEFAULT, NodeConfig, Profile
 from mesh.core.node import HAND_OVER_S
 from mesh.observe.web.own_node import OwnNode
 from mesh.transport.base import StorageFault, StorageInUse
@@ -93,6 +93,7 @@ class UpOptions:
     archive_calls: bool | Literal["bodies"] = False
     mirror: tuple[str, ...] = ()
     invite: str | None = field(default=None, repr=False)
+    profile: Profile = "default"
 
 
 def read_secret(path: Path | None) -> str | None:
@@ -163,7 +164,7 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
                 name, mesh=options.mesh, secret=secret, open=options.open, listen=options.listen,
                 advertise=options.advertise, bootstrap=options.join, discovery=options.discovery, data=str(data),
                 config=NodeConfig(tune_interpreter=True, audit=AuditConfig(enabled=options.audit)),
-                consensus=options.consensus, archive=options.archive,
+                consensus=options.consensus, archive=options.archive, profile=options.profile,
                 archive_calls=options.archive_calls, mirror=options.mirror, invite=options.invite,
             )  # fmt: skip
             for agent in options.agents:
