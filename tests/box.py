@@ -123,6 +123,9 @@ class Box:
                     return
                 self.wishes[member] = generation = next(self.wire.ticket)
                 self.dial(member, generation, BACKOFF_NS[0])
+            case fx.Reach(member):
+                if self.wire.by_id[member].alive:
+                    self.later(0, lambda: self.run(fx.Reached(member)))
             case fx.Forget(member):
                 self.wishes.pop(member, None)
             case fx.CloseLink(peer, cause):

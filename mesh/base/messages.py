@@ -135,9 +135,11 @@ class Shuffle(LinkMessage, frozen=True, tag=11):
 
 
 class Disconnect(LinkMessage, frozen=True, tag=12):
-    """I am about to close this link: ``cause`` is "evicted", "left", "replaced" or "banned"."""
+    """I am about to close this link: ``cause`` is "evicted", "left", "replaced" or "banned". ``witness``: with
+    an eviction, a member whose link I keep. Return if you cannot dial it."""
 
     cause: Annotated[str, Meta(max_length=16)]
+    witness: KEY | None = None
 
 
 class Neighbour(LinkMessage, frozen=True, tag=13):

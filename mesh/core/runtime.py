@@ -197,6 +197,7 @@ class Runtime:
             spaces=self.spaces, registry=registry, is_present=self.stack.is_present, called=self.stack.called,
             dial=self._dial, deliver=self._deliver, tell=self.tell, on_fault=self._on_fault, drop=drop,
         )  # fmt: skip
+        self.dialer.on_seed = lambda member: self.feed(do.SeedFound(member))
         self.dialer.on_outdated = lambda peer: self.stack.swim.outdated.on_handshake(peer, env.mono())
         self._on_demand = self.delivery.out.link_soon
         self._on_demand.on_ready.add(lambda peer: self.serving.go(peer))
@@ -345,6 +346,11 @@ class Runtime:
             case do.Connect(member, addresses):
                 self.dialer.connect(member, addresses)
                 self._promote(member)
+            case do.Reach(member, addresses):
+                if member in self.dialer.links:
+                    self.feed(do.Reached(member))
+                else:
+                    self.dialer.demand(member, addresses)
             case do.Forget(member):
                 self.dialer.forget(member)
             case do.CloseLink(peer, why):
@@ -406,6 +412,7 @@ class Runtime:
             self._enter_overlay(link)
         else:
             self._on_demand.add(peer)
+            self.feed(do.Reached(peer))
             if self.dialer.is_wanted(peer):
                 self._promote(peer)
         self.delivery.linked(peer)

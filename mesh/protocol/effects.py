@@ -72,6 +72,18 @@ class Wanted(Struct, frozen=True):
     member: NodeId
 
 
+class Reached(Struct, frozen=True):
+    """There is a link on demand to ``member``, as after a ``Reach``."""
+
+    member: NodeId
+
+
+class SeedFound(Struct, frozen=True):
+    """``member`` has answered at an address that this node was given to join."""
+
+    member: NodeId
+
+
 class Unreachable(Struct, frozen=True):
     """``member`` counts as present but does not answer, and may have no neighbour left that would notice."""
 
@@ -211,7 +223,7 @@ class Leave(Struct, frozen=True):
 Event: TypeAlias = (
     Started | LinkUp | LinkClosed | Wanted | DialRefused | Received | Heard | Arriving | Held | PushRefused | Served
     | Repeated | Gap | Implied | Spent | Forked | Ended | TimerFired | LoopLate | Announce | Expel | Leave
-    | Unreachable
+    | Unreachable | Reached | SeedFound
 )  # fmt: skip
 
 # -- effects: what is to be done -------------------------------------------------------------------------------------
@@ -262,6 +274,13 @@ class Connect(Struct, frozen=True):
     addresses: tuple[str, ...]
 
 
+class Reach(Struct, frozen=True):
+    """Dial ``member`` once, for a link outside the overlay. ``Reached`` follows if that succeeds."""
+
+    member: NodeId
+    addresses: tuple[str, ...]
+
+
 class Forget(Struct, frozen=True):
     """No longer try to reach ``member``."""
 
@@ -282,4 +301,4 @@ class Emit(Struct, frozen=True):
     fact: Fact
 
 
-Effect: TypeAlias = Send | Push | Serve | SetTimer | CancelTimer | Connect | Forget | CloseLink | Emit
+Effect: TypeAlias = Send | Push | Serve | SetTimer | CancelTimer | Connect | Reach | Forget | CloseLink | Emit

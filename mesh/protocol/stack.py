@@ -32,8 +32,10 @@ from mesh.protocol.effects import (
     LinkUp,
     LoopLate,
     PushRefused,
+    Reached,
     Received,
     Repeated,
+    SeedFound,
     Served,
     Slot,
     Spent,
@@ -184,7 +186,7 @@ class Stack:
                 return [*self._swim(event, now), *self.repair.handle(event, now)]
             case Unreachable(member):
                 return [] if member in self.overlay.links else self._swim(event, now)
-            case Wanted():
+            case Wanted() | Reached() | SeedFound():
                 return self.overlay.handle(event, now)
             case Announce():
                 self.members_version += 1
