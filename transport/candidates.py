@@ -60,6 +60,11 @@ class Candidate:
         return next(iter(self.addresses)) if self.node is None else self.node
 
     @property
+    def is_seed(self) -> bool:
+        """Whether it is an address that was given to join, and a node of the mesh has answered there."""
+        return self.node is None and self.is_lasting and self.resolved is not None
+
+    @property
     def is_mere_hint(self) -> bool:
         """Whether a node is said to be there, and no link to it is wished for."""
         return self.node is not None and not (self.is_wanted or self.is_demanded)

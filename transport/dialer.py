@@ -90,6 +90,7 @@ class Dialer:
         self._denied: frozenset[NodeId] = frozenset()
         self._outdated: dict[NodeId, bytes] = {}  # the boot of each: see ``refuse_version``
         self.on_outdated: Callable[[NodeId], None] = ignore  # one of those was refused again
+        self.on_seed: Callable[[NodeId], None] = ignore  # it has answered at an address that was given
         self._audit = Audit(self._config.reports_max, _ns(self._config.report_again_s))
         self._is_closed = False
 
@@ -365,6 +366,8 @@ class Dialer:
         if self._outdated.get(peer) == proven.boot:
             self.on_outdated(peer)
             return WrongVersion.reason
+        if candidate.is_seed:
+            self.on_seed(peer)
         if self._is_moot(candidate):  # by now: others told of it while the handshake went on
             self._rounds.stop(candidate.key)
             self._schedule.start(candidate)

@@ -75,7 +75,9 @@ class FrameSources:
             one, other = self._next_links(2) if len(links) > 1 else (None, None)
             chosen = {one: b"", other: one} if one and other else {}
         else:
-            chosen = dict.fromkeys(self._next_links(self._config.apart), b"")
+            # The members of a site that listened only to each other would hear nothing from outside.
+            hubs = filter(self._overlay.may_be_hub, links)
+            chosen = dict.fromkeys((*self._next_links(self._config.apart), *hubs), b"")
             self._turn += 1
             again = [SetTimer(LISTEN, int(self._config.turn_s * SECOND))]
         out: list[Effect] = [Send(peer, Listen(False)) for peer in self._peers if peer not in chosen]

@@ -12,6 +12,10 @@ shuffles add contacts whose record has not arrived yet.
 The paper assumes that every member can dial every other. Behind NAT only a hub can be dialled, so a member that is
 evicted and finds no replacement returns, and says that it needs the link. The hub keeps such a dependant beside its
 active view, until the dependant has enough other links.
+
+A large site has enough links within itself, so their number does not show that it is cut off. Therefore an eviction
+names a witness: a member whose link stays. An evicted member that cannot dial the witness returns, too. A site
+can also lose its link to the hub with the member that held it, so the neighbours of that member make the same check.
 """
 
 from __future__ import annotations
@@ -36,7 +40,10 @@ from mesh.protocol.effects import (
     Leave,
     LinkClosed,
     LinkUp,
+    Reach,
+    Reached,
     Received,
+    SeedFound,
     Send,
     SetTimer,
     Started,
@@ -51,6 +58,7 @@ from mesh.transport.identity import NodeId
 
 Event: TypeAlias = (
     Started | LinkUp | LinkClosed | Wanted | Received | TimerFired | Leave | MemberChanged | MemberForgotten
+    | Reached | SeedFound
 )  # fmt: skip
 
 DUTY = ("overlay", "duty")
@@ -59,6 +67,7 @@ ABSENT_DIALS_MAX = 4  # at once: a dial to a silent host takes one of the dialer
 DEPENDANTS_MAX = 400  # further ones are evicted like any neighbour: a process usually has 1,024 file descriptors
 REPLACE_NS = 2 * SECOND  # an evicted node that has other links looks this long for a replacement, and then returns
 RETURN_NS = 10 * SECOND  # a link that opens this soon after its eviction is a return
+WITNESS_PAUSE_NS_MAX = 15 * SECOND  # between dials of a witness, which fail for as long as the NAT is there
 FIRST_DUTY_S = (0.05, 0.3)  # after the mesh outgrew full links: soon, since each later link disturbs all trees
 
 
@@ -116,6 +125,14 @@ class _Peer(Struct, gc=False):
     is_retried: bool = False  # since it went down
 
 
+class _Witness(Struct, gc=False):
+    """A member that this node has to reach, to show that it is not in a site of its own."""
+
+    member: NodeId
+    dial_at: int
+    pause_ns: int = REPLACE_NS
+
+
 Message: TypeAlias = Disconnect | Shuffle
 
 
@@ -123,8 +140,9 @@ class HyParView:
     """The active view and the wishes for it. State: one ``_Peer`` a member, the links, a bounded passive view."""
 
     __slots__ = (
-        "_absent", "_config", "_dependants", "_evicted_by", "_goodbyes", "_has_outgrown", "_hub",
-        "_passive", "_peers", "_rng", "_started", "_wished", "is_full_mesh", "links", "me", "ring", "size",
+        "_absent", "_config", "_dependants", "_evicted_by", "_goodbyes", "_has_outgrown", "_hub", "_passive",
+        "_peers", "_rng", "_seeds", "_short_since", "_started", "_wished", "_witnesses", "is_full_mesh", "links", "me",
+        "ring", "size",
     )  # fmt: skip
 
     handles = get_args(Message)
@@ -136,8 +154,11 @@ class HyParView:
         self._goodbyes: dict[NodeId, str] = {}  # why a peer said it would close
         self.links: dict[NodeId, None] = {}
         self._evicted_by: dict[NodeId, int] = {}  # when each evicted this node, for ``RETURN_NS``
+        self._witnesses: dict[NodeId, _Witness] = {}  # by the member that evicted this node
+        self._seeds: dict[NodeId, None] = {}  # the members at the addresses that this node was given
         self._dependants: set[NodeId] = set()  # of ``links``: they have returned to this node
         self._hub: NodeId | None = None  # of ``links``: this node has returned to it
+        self._short_since: int | None = None  # since when it has too few links
         self._absent: dict[NodeId, None] = {}  # of ``_peers``
         self.size = 1  # members that are present, this node among them
         self.is_full_mesh = config.full_members_max >= 1  # whether everybody is meant to be linked to everybody
@@ -170,8 +191,19 @@ class HyParView:
     def may_dial(self, member: NodeId) -> bool:
         """Whether one more link, to ``member``, is worth it: this node has all it needs, and nobody is let go of for
         it, here or, most likely, there."""
-        is_present = member in self._peers and self._peers[member].state.is_present
-        return is_present and self._lacks(member) and self.target <= len(self.links) < self._config.active_max
+        has_free_slot = self.target <= len(self.links) < self._config.active_max
+        return has_free_slot and self._is_present(member) and self._lacks(member)
+
+    def _is_present(self, member: NodeId) -> bool:
+        return member in self._peers and self._peers[member].state.is_present
+
+    def _needs(self, peer: NodeId) -> bool:
+        """Whether this node asks ``peer`` to keep their link."""
+        return peer == self._hub or peer in self._witnesses
+
+    def may_be_hub(self, peer: NodeId) -> bool:
+        """Whether the link to ``peer`` may be the only way out of this node's site."""
+        return not self.is_full_mesh and (peer in self._seeds or self._needs(peer))
 
     def serves(self, member: NodeId) -> bool:
         """Whether links to ``member`` are this view's to choose: above a full mesh those of everybody present are."""
@@ -206,8 +238,13 @@ class HyParView:
                 return self._on_link_closed(peer, cause, now)
             case Wanted(member):
                 return self._dial(member) if self.may_dial(member) else []
+            case Reached(member):
+                return self._on_reached(member)
+            case SeedFound(member):
+                self._seeds[member] = None
+                return []
             case MemberForgotten(member):
-                for table in (self._peers, self._wished, self._absent):
+                for table in (self._peers, self._wished, self._absent, self._seeds):
                     table.pop(member, None)
                 self._count()
                 return [Forget(member), CancelTimer(("overlay", "dial", member))]
@@ -249,6 +286,7 @@ class HyParView:
         # One hub at most: the search for its replacement causes evictions elsewhere, and those cause more returns.
         if peer in self._evicted_by and self._hub is None and len(self.links) <= self.target:
             self._hub = peer
+        if self._needs(peer):
             out.append(self._shuffle_to(peer, [], answer=True))
         return out + self._evict(peer)
 
@@ -269,16 +307,33 @@ class HyParView:
         out: list[Effect] = [Emit(LinkLost(peer, cause))]
         if goodbye == "evicted":
             out += self._on_evicted(peer, now)
+        elif cause not in ("evicted", "replaced") and not self.is_full_mesh:
+            out += self._on_neighbour_lost(peer, now)
         return out + self._fill(now)
 
+    def _on_neighbour_lost(self, peer: NodeId, now: int) -> list[Effect]:
+        """It may have held the only link out of this site. So act as if a seed had evicted this node."""
+        unlinked = [seed for seed in self._seeds if seed not in self.links and seed not in self._witnesses]
+        seeds = [seed for seed in unlinked if seed != peer and self._is_present(seed)]
+        if not seeds:
+            return []
+        seed = self._rng.choice(seeds)
+        (witness,) = self._draw(1, besides=(peer, seed)) or [peer]
+        self._witnesses[seed] = _Witness(witness, now)
+        self._evicted_by[seed] = now
+        self._peers[seed].alone_since = now
+        return self._check_witnesses(now)
+
     def _on_evicted(self, peer: NodeId, now: int) -> list[Effect]:
-        """Return at once if that was the only link. Not twice in a row: a hub that is full, or of release 0.3, evicts
-        others for each one that returns."""
+        """Return at once if that was the only link, or if this node has already looked for others in vain. Not twice
+        in a row: a hub that is full, or of release 0.3, evicts others for each one that returns."""
         is_repeated = peer in self._evicted_by
         self._evicted_by[peer] = now
-        if self.links or is_repeated or not self._lacks(peer):
-            return []
-        return self._dial(peer)
+        out = self._check_witnesses(now)
+        has_searched = self._hub is None and self._short_since is not None and now - self._short_since >= REPLACE_NS
+        if (has_searched or not self.links) and not is_repeated and self._lacks(peer):
+            out += self._dial(peer)
+        return out
 
     def _on_member(self, member: NodeId, state: State, addresses: tuple[str, ...], now: int) -> list[Effect]:
         each = self._peers.get(member)
@@ -372,25 +427,63 @@ class HyParView:
         if self.is_full_mesh or active <= self._config.links_max:
             return []
         others = [peer for peer in self.links if peer != newcomer and peer not in self._dependants]
+        evicted = self._rng.sample(others, active - self._config.active_max)
+        staying = [peer for peer in self.links if peer not in evicted and self._is_present(peer)]
         out: list[Effect] = []
-        for peer in self._rng.sample(others, active - self._config.active_max):
+        for peer in evicted:
+            witness = self._rng.choice(staying) if staying else newcomer
             self._wished.pop(peer, None)
-            out += [Send(peer, Disconnect("evicted")), Forget(peer), CloseLink(peer, "evicted")]
+            out += [Send(peer, Disconnect("evicted", witness)), Forget(peer), CloseLink(peer, "evicted")]
         return out
 
     def _review_evictions(self, now: int) -> list[Effect]:
         """Return to the members whose link found no replacement. With enough others, tell the hub so."""
         self._evicted_by = {peer: at for peer, at in self._evicted_by.items() if now - at < RETURN_NS}
+        out = self._check_witnesses(now)
         if self._hub is not None and self._missing <= 0:
-            hub, self._hub = self._hub, None
-            return [self._shuffle_to(hub, [], answer=True)]
-        if self._hub is not None or self._missing <= 0:
-            return []
-        out: list[Effect] = []
+            hub = self._hub
+            self._hub = None
+            out.append(self._shuffle_to(hub, [], answer=True))
+        if self._missing <= 0:
+            self._short_since = None
+        elif self._short_since is None:
+            self._short_since = now
+        seeks_hub = self._hub is None and self._missing > 0
         for peer, at in self._evicted_by.items():
-            if now - at >= REPLACE_NS and self._lacks(peer) and peer not in self._wished:
+            is_due = now - at >= REPLACE_NS and (seeks_hub or peer in self._witnesses)
+            if is_due and self._lacks(peer) and peer not in self._wished:
                 out += self._dial(peer)
         return out
+
+    def _check_witnesses(self, now: int) -> list[Effect]:
+        """Dial the witnesses that are due, outside the overlay: a link within it would cause the next eviction."""
+        out: list[Effect] = []
+        for peer, witness in [*self._witnesses.items()]:
+            is_present = self._is_present(witness.member)
+            # A witness that has left proves nothing, and the next eviction names another. Before the return, it may
+            # be only its record that is missing.
+            is_obsolete = not is_present if peer in self.links else peer not in self._evicted_by
+            if is_obsolete or witness.member in self.links:
+                out += self._drop_witness(peer)
+            elif is_present and now >= witness.dial_at:
+                witness.dial_at = now + witness.pause_ns
+                witness.pause_ns = min(2 * witness.pause_ns, WITNESS_PAUSE_NS_MAX)
+                out.append(Reach(witness.member, self._peers[witness.member].addresses))
+        return out
+
+    def _on_reached(self, member: NodeId) -> list[Effect]:
+        out: list[Effect] = []
+        for peer, witness in [*self._witnesses.items()]:
+            if witness.member != member:
+                continue
+            if peer in self.links and self._lacks(member):
+                out += self._dial(member)  # the site was closed until now, so its other links all end within it
+            out += self._drop_witness(peer)
+        return out
+
+    def _drop_witness(self, peer: NodeId) -> list[Effect]:
+        del self._witnesses[peer]
+        return [self._shuffle_to(peer, [], answer=True)] if peer in self.links else []
 
     def _duty(self, now: int) -> list[Effect]:
         """Who is outside our component, or wished for in vain, is dialled again, for ever: splits must heal."""
@@ -462,16 +555,18 @@ class HyParView:
         return [*out, self._shuffle_to(peer, self._sample(peer), answer=False)]
 
     def _shuffle_to(self, peer: NodeId, contacts: list[Contact], *, answer: bool) -> Send:
-        return Send(peer, Shuffle(contacts, answer, is_needed=peer == self._hub))
+        return Send(peer, Shuffle(contacts, answer, is_needed=self._needs(peer)))
 
     def _on_message(self, peer: NodeId, message: Message, now: int) -> list[Effect]:
         match message:
-            case Disconnect(cause):
+            case Disconnect(cause, witness):
                 if peer not in self.links or cause not in ("left", "evicted", "replaced", "banned"):
                     return []
                 self._goodbyes[peer] = cause
                 if cause != "evicted":
                     return []
+                if witness is not None:
+                    self._witnesses[peer] = _Witness(NodeId(witness), now)
                 self._wished.pop(peer, None)
                 return [Forget(peer), CloseLink(peer, "evicted")]  # a link that just ends is dialled again, for ever
             case Shuffle(contacts, answer, is_needed):

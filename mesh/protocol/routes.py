@@ -173,4 +173,6 @@ class Routes:
                 eager += (peer,)
             elif peer in listeners and listeners[peer] in (b"", author):
                 lazy += (peer,)
+            elif self._overlay.may_be_hub(peer):
+                lazy += (peer,)  # it listens to a few links only, which may all lead to other sites
         return eager, lazy

@@ -2,8 +2,12 @@
 
 import pytest
 
+from mesh.protocol import hyparview
 from sim import World
+from sim.scenarios.size import living
 from tests.sim.test_size import SPARSE
+
+SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 10))]
 
 
 def behind_hub(world, sizes, **options):
@@ -17,18 +21,19 @@ def behind_hub(world, sizes, **options):
 
 
 def check_writes_arrive(world, times):
+    members = living(world)
     for number in range(times):
-        writer = world.nodes[number % len(world.nodes)].node
+        writer = members[number % len(members)].node
         writer.counter("n").increment()
         world.run_for(1.0)
-        assert [each.name for each in world.nodes if each.node.counter("n").value != writer.counter("n").value] == []
+        assert [each.name for each in members if each.node.counter("n").value != writer.counter("n").value] == []
 
 
 def links(member):
     return sum(bool(each.rtt_ms) for each in member.node.members())
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(each, marks=pytest.mark.soak) for each in range(1, 10))])
+@pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.parametrize("sizes", [[1] * 8, [3, 2, 2, 1, 1, 1]], ids=["devices", "sites"])
 def test_a_hub_serves_all_that_need_it_and_only_for_so_long(sizes, seed):
     with World(seed) as world:
@@ -44,6 +49,51 @@ def test_a_hub_serves_all_that_need_it_and_only_for_so_long(sizes, seed):
         world.run_for(20.0)
         check_writes_arrive(world, 3)
         assert links(hub) <= SPARSE.stack.hyparview.links_max
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_sites_with_enough_links_of_their_own_stay_connected(seed):
+    with World(seed) as world:
+        _, nat = behind_hub(world, [4] * 4, config=SPARSE)
+        world.run_for(10.0)
+        check_writes_arrive(world, 17)
+        nat.remove()
+        world.run_for(20.0)
+        check_writes_arrive(world, 2)
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_site_outlives_the_members_that_are_linked_to_the_hub(seed):
+    with World(seed) as world:
+        hub, _ = behind_hub(world, [8, *[1] * 6], config=SPARSE)
+        world.run_for(10.0)
+        linked = {member.name for member in hub.node.members() if member.rtt_ms}
+        for member in world.nodes:
+            if member.name in linked and member.name.startswith("site0"):
+                member.stop()
+        world.run_for(5.0)
+        check_writes_arrive(world, 2)
+
+
+def test_members_beyond_the_limit_of_dependants_take_turns(monkeypatch):
+    monkeypatch.setattr(hyparview, "DEPENDANTS_MAX", 2)
+    with World(0) as world:
+        hub, _ = behind_hub(world, [1] * 9, config=SPARSE)
+        for _ in range(10):
+            world.run_for(1.0)
+            assert links(hub) <= 2 + SPARSE.stack.hyparview.links_max
+        for member in world.nodes:
+            member.node.counter("n").increment()
+        world.run_until(lambda _: all(member.node.counter("n").value == 10 for member in world.nodes), within=30.0)
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("sizes", [[7] * 6, [20, 8, 8, 1, 1]])
+def test_large_sites_stay_connected_with_the_default_settings(sizes):
+    with World(0) as world:
+        behind_hub(world, sizes)
+        world.run_for(20.0)
+        check_writes_arrive(world, len(world.nodes))
 
 
 @pytest.mark.soak
