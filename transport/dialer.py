@@ -209,6 +209,10 @@ class Dialer:
             for each in candidate.addresses.values()
         )
 
+    def seeds(self) -> list[str]:
+        """The addresses that were given to join, and at which a node of the mesh has answered."""
+        return [address for candidate in self._candidates if candidate.is_seed for address in candidate.addresses]
+
     def is_wanted(self, member: NodeId) -> bool:
         """Whether ``connect`` holds for ``member``."""
         return (candidate := self._candidates.get(member)) is not None and candidate.is_wanted

@@ -18,7 +18,7 @@ KNOWN_MAX = 256  # guess: more than any mesh one rejoins by hand; the first ones
 
 class Bootstrap:
     """``transport.base.Discovery`` of what was told: the addresses of ``bootstrap=`` and ``--join``, and ``known``,
-    last time's peers with the addresses where they were reached.
+    last time's peers with the addresses where they were reached. The peer is None for an address that was given then.
 
     Each bootstrap address is a hint of its own (source "bootstrap"), so that a wrong one holds up none; a known peer is
     one hint (source "known"). Raises ``ValueError`` for a bootstrap address that is none: a typing error is told at
@@ -27,7 +27,7 @@ class Bootstrap:
 
     name = "bootstrap"
 
-    def __init__(self, addresses: Iterable[str], known: Iterable[tuple[NodeId, Sequence[str]]] = ()) -> None:
+    def __init__(self, addresses: Iterable[str], known: Iterable[tuple[NodeId | None, Sequence[str]]] = ()) -> None:
         unique = list(dict.fromkeys(addresses))
         for address in unique:
             split_address(address)
