@@ -54,6 +54,7 @@ DEFAULT_MESH = type("str", (str,), {})("default")  # equal to the name, and dist
 SCOUT = b"scout"  # the purpose under which discovery's datagrams are signed
 LOOPBACK = "127.0.0.1"
 KNOWN = "known"  # a table: where others were reached
+SEEDS = b"seeds"  # in ``META``: the addresses at which this node has joined
 SLEPT_NS = 5 * SECOND  # wall time that passed beside monotonic time: the machine slept, or its clock was set
 KNOWN_MAX = 256  # peers remembered for the next start
 ADMISSION_S = 3.0  # a newly invited node waits this long for the answer of a member whose address it was given
@@ -140,6 +141,7 @@ class CoreNode(SharedState, Messenger, Membership):
         self._under_way: asyncio.Event | None = None  # a start, or a stop; set at its end
         self._starting: asyncio.Timeout | None = None  # what calls off the start that is under way
         self._known: list[Put] = []  # as last written down
+        self._seeds: list[str] = []  # the same
         self._storage: Storage | None = None
         self._runtime: Runtime | None = None
         self._listener: Listener | None = None
@@ -240,7 +242,7 @@ class CoreNode(SharedState, Messenger, Membership):
         if not listener.addresses:
             raise OSError(errno.ENETDOWN, "no network interface of this machine is up, not even loopback (lo)")
         runtime.start(self._for_members(listener.addresses))
-        known = [(NodeId(key), value.decode().split("\n")) for key, value in storage.scan(KNOWN, b"")]
+        known = self._recall(storage)
         await self._find(opened, env, mesh, identity, runtime, known)
         opened.push_async_callback(runtime.close)  # says goodbye, before the slow farewells of discovery
         if runtime.admission is not None:
@@ -382,7 +384,7 @@ class CoreNode(SharedState, Messenger, Membership):
 
     async def _find(
         self, opened: contextlib.AsyncExitStack, env: Env, mesh: Mesh, identity: Identity, runtime: Runtime,
-        known: list[tuple[NodeId, list[str]]],
+        known: list[tuple[NodeId | None, list[str]]],
     ) -> None:  # fmt: skip
         self._sources = [Bootstrap(self._bootstrap, known), *self._own_discoveries]
         if self._discover:
@@ -427,8 +429,25 @@ class CoreNode(SharedState, Messenger, Membership):
                 version = runtime.stack.members_version
                 self._remember(runtime)
 
+    def _recall(self, storage: Storage) -> list[tuple[NodeId | None, list[str]]]:
+        """What ``_remember`` has stored. Addresses that are given now replace those of an earlier start."""
+        self._seeds = (storage.get(META, SEEDS) or b"").decode().split()
+        seeds = [] if self._joins else [(None, [address]) for address in self._seeds]
+        members = [(NodeId(key), value.decode().split("\n")) for key, value in storage.scan(KNOWN, b"")]
+        return [*seeds, *members]
+
+    def _remember_seeds(self, runtime: Runtime) -> None:
+        """Keep the given addresses that have led to the mesh. A member that has left is not dialled, but its address
+        is: a hub cannot dial the members behind NAT when it returns."""
+        proven = {*self._seeds, *runtime.dialer.seeds()}
+        seeds = [address for address in self._bootstrap if address in proven]
+        if seeds and seeds != self._seeds and self._data is not None:
+            self._seeds = seeds
+            runtime.spaces.keep([(META, SEEDS, "\n".join(seeds).encode())], [])
+
     def _remember(self, runtime: Runtime) -> None:
         """Keep where the members were reached, for the next start. Who is alone keeps those it knew last."""
+        self._remember_seeds(runtime)
         present = (each.record for each in runtime.stack.swim.table.by_name() if each.state.is_present)
         others = islice((each for each in present if each.node != self._id and each.addresses), KNOWN_MAX)
         known = [(KNOWN, bytes(each.node), "\n".join(each.addresses).encode()) for each in others]

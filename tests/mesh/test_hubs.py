@@ -51,6 +51,7 @@ def test_a_hub_serves_all_that_need_it_and_only_for_so_long(sizes, seed):
         assert links(hub) <= SPARSE.stack.hyparview.links_max
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_sites_with_enough_links_of_their_own_stay_connected(seed):
     with World(seed) as world:
@@ -73,6 +74,45 @@ def test_a_site_outlives_the_members_that_are_linked_to_the_hub(seed):
                 member.stop()
         world.run_for(5.0)
         check_writes_arrive(world, 2)
+
+
+@pytest.mark.parametrize("restarts_meanwhile", [0, 2])
+def test_a_site_that_restarted_without_an_address_finds_its_hub_after_a_reboot(restarts_meanwhile):
+    def restart_in_turn(site):
+        for member in site:
+            member.stop()
+            member.restart(bootstrap=())
+            world.run_for(3.0)
+
+    with World(0) as world:
+        (hub,) = world.spawn(1, discovery=False, data=None)  # it remembers no member, so it dials none
+        site = world.spawn(2, discovery=False, bootstrap=hub.node.addresses[0])
+        world.run_for(1.0)
+        restart_in_turn(site)
+        hub.stop()
+        for _ in range(restarts_meanwhile):
+            restart_in_turn(site)
+        world.run_for(5.0)
+        hub.restart()
+        world.run_for(31.0)
+        check_writes_arrive(world, 3)
+
+
+def test_a_new_address_replaces_the_remembered_one_once_it_has_answered():
+    def remembered_after(bootstrap):
+        for given in (bootstrap, ()):
+            member.stop()
+            member.restart(bootstrap=given)
+            world.run_for(1.0)
+        rows = [row for row in member.node.explain() if row["kind"] == "candidate" and row["node"] is None]
+        return [row["addresses"][0]["address"] for row in rows]
+
+    with World(0) as world:
+        member, *hubs = world.spawn(3, discovery=False)
+        old, new = (hub.node.addresses[0] for hub in hubs)
+        assert remembered_after(old) == [old]
+        assert remembered_after("127.0.0.1:1") == [old]
+        assert remembered_after(new) == [new]
 
 
 def test_members_beyond_the_limit_of_dependants_take_turns(monkeypatch):
