@@ -7,6 +7,8 @@ import re
 from collections.abc import Iterable
 from typing import Any
 
+from .errors import PROXY_REMEDY
+
 DEFAULT_PORT = 17470  # unassigned by IANA; the next free one is taken when a second node runs on this host
 ALL_INTERFACES = "*"  # the host of "every interface, IPv4 and IPv6 on one port"
 _SCHEMES = ("ws", "wss", "http", "https", "tcp")  # what a link looks like to other programs
@@ -57,6 +59,12 @@ def read_address(text: str) -> str:
     scheme, mark, rest = address.partition("://")
     if mark and scheme.lower() in _SCHEMES:
         address = rest.partition("/")[0]
+        has_port = ":" in address.rpartition("]")[2]
+        if scheme.lower() == "wss" and address and not has_port:
+            raise ValueError(
+                f"{address!r} has no port, and a node cannot be reached by a path: write HOST:PORT, as in "
+                f"{address}:{DEFAULT_PORT} or {address}:443; {PROXY_REMEDY}"
+            )
     split_address(address)
     return address
 

@@ -8,6 +8,9 @@ import gossamer.root as root
 
 from .identity import NodeId
 
+NO_NODE = "who listens there is no node"  # the detail of a dial that a web server has answered
+PROXY_REMEDY = "a proxy in front of a node must pass TCP through, and must not end TLS"
+
 
 class TransportError(root.MeshError):
     """Base class of the errors of links between nodes. State is unchanged unless a subclass says otherwise."""
@@ -110,9 +113,10 @@ class UnexpectedPeer(HandshakeError):
 
 
 class BadProof(HandshakeError):
-    """The signature is not valid for this connection: possibly a replay or a man in the middle."""
+    """The signature is not valid for this connection: a proxy that ends TLS, a replay, or a man in the middle."""
 
     reason = "bad-proof"
+    remedy = f"{PROXY_REMEDY}; without a proxy, do not trust this network"
 
 
 class Selfie(HandshakeError):

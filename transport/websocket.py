@@ -23,6 +23,7 @@ from .address import ALL_INTERFACES, split_address
 from .base import MESSAGE_BYTES_MAX, SECOND, Conduit, DialFailed, DialFault
 from .certificate import binding_of, client_context, server_context
 from .conduit import CLOSE_S, WebSocketConduit, printable, report_bug
+from .errors import NO_NODE
 from .host_names import NAMES, Names
 from .interfaces import Interfaces, system_interfaces
 from .listener import PATH, WebSocketListener
@@ -303,7 +304,7 @@ def _fault_of(failed: Exception) -> tuple[DialFault, str]:
         case aiohttp.WSServerHandshakeError(status=503):
             return DialFault.UNREACHABLE, "the node there is full"
         case aiohttp.WSServerHandshakeError(status=status):
-            return DialFault.REFUSED, f"who listens there is no node (HTTP {status})"
+            return DialFault.REFUSED, f"{NO_NODE} (HTTP {status})"
         case aiohttp.ClientSSLError() | ssl.SSLError():
             return DialFault.TLS, detail
         case aiohttp.ClientConnectorDNSError():

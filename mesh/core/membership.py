@@ -22,7 +22,7 @@ from mesh.protocol.members import MemberState, MemberView
 from mesh.protocol.reasons import DropReason
 from mesh.protocol.record import MemberRecord
 from mesh.transport.base import Discovery
-from mesh.transport.errors import KeyCopied, WrongVersion
+from mesh.transport.errors import PROXY_REMEDY, KeyCopied, WrongVersion
 from mesh.transport.identity import NodeId
 
 
@@ -155,7 +155,10 @@ class Membership:
         registries = [{**each, "kind": "registry"} for each in explained if each.get("adapter") == "registry"]
         status = {"id": self.id, "loopback_only": self.is_loopback_only, "adapters": registries}
         _, *causes = diagnose(status, members, explained)
-        cause = next((each.text for each in causes if each.level == "bad"), "no other node was found")
+        finding = next((cause for cause in causes if cause.level == "bad"), None)
+        cause = "no other node was found" if finding is None else finding.text
+        if finding is not None and PROXY_REMEDY in finding.remedy:  # most others name flags of the command line
+            cause += f"; {finding.remedy}"
         if self.is_loopback_only:
             is_invited = any(each["kind"] == "trust" for each in explained)
             remedy = "leave out listen=…" if is_invited else "give secret=… (or listen=…)"
