@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from mesh.transport.errors import WrongVersion
+from mesh.transport.errors import NO_NODE, PROXY_REMEDY, BadProof, WrongVersion
 
 Row = Mapping[str, Any]
 
@@ -33,7 +33,7 @@ OUTCOMES = {
     "wrong-secret": ("it has another secret", "copy the secret file again, or check whether one of the two is --open"),
     "wrong-version": ("it uses another version of the protocol", WrongVersion.remedy),
     "unexpected-peer": ("another node than the expected one answers there", "addresses have changed; nothing to do"),
-    "bad-proof": ("its identity proof is invalid: possibly a man in the middle", "do not trust this network"),
+    "bad-proof": ("its identity proof is invalid: a proxy that ends TLS, or a man in the middle", BadProof.remedy),
     "not-invited": ("one of the two is not invited", "start it with --invite, and a line from `gossamer invite`"),
     "expired": (
         "an invitation or a certificate has expired",
@@ -213,6 +213,9 @@ def _dials(
             )
     for (who, outcome), meeting in met.items():
         means, remedy = OUTCOMES.get(outcome, (outcome, ""))
+        if meeting.detail.startswith(NO_NODE):
+            means = meeting.detail
+            remedy = f"check the port; {PROXY_REMEDY}"
         detail = f" ({meeting.detail})" if meeting.detail and outcome in _WITH_DETAIL else ""
         named = meeting.is_named and outcome in REFUSALS
         # one's own address that comes back as a hint is no fault, nor is a link that was not wanted twice

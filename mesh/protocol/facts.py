@@ -10,7 +10,7 @@ from typing import Any, ClassVar
 
 from gossamer.moved import warn_renamed
 from mesh.protocol.reasons import DropReason
-from mesh.transport.errors import WrongVersion
+from mesh.transport.errors import BadProof, Selfie, UnexpectedPeer, WrongVersion
 from mesh.transport.identity import NodeId, Origin
 
 
@@ -166,9 +166,12 @@ class EventLoopBlocked(Fact):
         return f"{Fact.line(self)} ({why})"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class PeerRefused(Fact):
-    """An incoming or outgoing handshake with ``address`` failed for ``reason``. ``peer`` is None if it is unknown."""
+    """An incoming or outgoing handshake with ``address`` failed for ``reason``. ``peer`` is None if it is unknown.
+
+    Its level is "info" for "selfie" and "unexpected-peer", which are usual where addresses change or sites share them.
+    """
 
     name: ClassVar[str] = "peer.refused"
     level: ClassVar[str] = "warning"
@@ -176,9 +179,15 @@ class PeerRefused(Fact):
     reason: str
     peer: NodeId | None = None
 
+    def __post_init__(self) -> None:
+        if self.reason in (Selfie.reason, UnexpectedPeer.reason):
+            object.__setattr__(self, "level", "info")
+
     def line(self) -> str:
-        remedy = f" ({WrongVersion.remedy})" if self.reason == WrongVersion.reason else ""
-        return Fact.line(self) + remedy
+        for error in (WrongVersion, BadProof):
+            if self.reason == error.reason:
+                return f"{super().line()} ({error.remedy})"
+        return super().line()
 
 
 @dataclass(frozen=True, slots=True)

@@ -23,7 +23,7 @@ from typing import Any, TextIO, TypeAlias
 from mesh.base.loggers import FIELDS
 from mesh.messaging.content.received import at_work, handling
 from mesh.messaging.content.spans import ACTIVE, current_parent
-from mesh.protocol.facts import Fact
+from mesh.protocol.facts import Fact, PeerRefused
 
 ECS_VERSION = "8.11.0"
 BEGINNING = '{"@timestamp":'
@@ -89,7 +89,9 @@ class EcsFormatter(logging.Formatter):
         if action == "ready":
             self.node = {"service.node.name": data["name"], "service.id": data["id"], "gossamer.mesh": data["mesh"]}
         level = next((each.level for each in _kinds(Fact) if each.name == action), "info")
-        if action in ("refused", "dropped") or (action == "member" and data["state"] in ("suspect", "down")):
+        if action == "refused":
+            level = PeerRefused(data["address"], data["reason"]).level
+        elif action == "dropped" or (action == "member" and data["state"] in ("suspect", "down")):
             level = "warning"
         own = {"event.action": action, "gossamer.data": _data(data)}
         return self.line("gossamer.events", logging.getLevelNamesMapping()[level.upper()], text or action, own)
