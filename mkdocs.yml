@@ -105,6 +105,7 @@ nav:
       - The audit log: audit.md
       - Containers and Kubernetes: containers.md
       - Registries: registries.md
+      - Sites, NAT and proxies: sites.md
       - Bridges: bridges.md
       - RabbitMQ, Kafka and Redis: brokers.md
       - The archive: archive.md
