@@ -93,6 +93,7 @@ class Extension:
     """
 
     control: ClassVar[tuple[str, ...]] = ()  # the modules whose ``ControlRequest`` classes the node answers
+    _loads: ClassVar[str] = ""  # the module of an extension that it loads on demand, which stops in its place
     _context: Context | None = None
 
     def __init_subclass__(cls, **options: Any) -> None:

@@ -109,8 +109,36 @@ class Metrics:
     """
 
     def __init__(self) -> None:
-        self.declared: dict[str, Metric] = {}
-        self.queues: dict[str, Queue] = {}
+        self._declared: dict[str, Metric] = {}
+        self._queues: dict[str, Queue] = {}
+        self._deferred: list[Callable[[], object]] = []
+
+    @property
+    def declared(self) -> dict[str, Metric]:
+        """All metrics by name."""
+        self._declare_deferred()
+        return self._declared
+
+    @property
+    def queues(self) -> dict[str, Queue]:
+        """All queues by name."""
+        self._declare_deferred()
+        return self._queues
+
+    def defer(self, declare: Callable[[], object]) -> None:
+        """Call ``declare`` before the metrics are first listed, so that a feature that is not loaded shows zeros."""
+        self._deferred.append(declare)
+
+    def _declare_deferred(self) -> None:
+        while self._deferred:
+            declare = self._deferred.pop()
+            declare()
+
+    def read(self, name: str) -> Mapping[Labels, Any]:
+        """The series of one metric. There are none while its declaration is deferred."""
+        if self._deferred and name not in self._declared:
+            return {}
+        return self._declared[name].read()
 
     def counter(self, name: str, description: str) -> Count:
         """Declare a figure that only grows."""
@@ -126,11 +154,11 @@ class Metrics:
         self, kind: Kind, name: str, description: str, labels: Labels, read: Callable[[], Mapping[Labels, Any]]
     ) -> None:
         """Declare a metric of any kind that ``read`` computes, by the values of ``labels``."""
-        _declare(self.declared, name, Metric(kind, description, labels, read))
+        _declare(self._declared, name, Metric(kind, description, labels, read))
 
     def queue(self, name: str, unit: Unit, description: str, read: Callable[[], Fill]) -> None:
         """Declare a queue. ``description`` names what waits, and what happens at the limit."""
-        _declare(self.queues, name, Queue(unit, description, read))
+        _declare(self._queues, name, Queue(unit, description, read))
 
     def values(self) -> dict[str, float]:
         """The current values of the counters and gauges without labels, by name."""

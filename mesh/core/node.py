@@ -355,8 +355,19 @@ class CoreNode(SharedState, Messenger, Membership):
                 except BaseException:
                     _close(found)
                     raise
-            self._extensions[kind] = found
+            self._insert(found)
         return cast(E, found)
+
+    def _insert(self, extension: Extension) -> None:
+        """Add it after its loader, or else last. So the order of a stop does not depend on when it was loaded."""
+        kind = type(extension)
+        ordered = {}
+        for other_kind, other in self._extensions.items():
+            ordered[other_kind] = other
+            if other._loads == kind.__module__:
+                ordered[kind] = extension
+        ordered.setdefault(kind, extension)
+        self._extensions = ordered
 
     def _use(self, kind: type[E], what: str) -> E:
         """That extension, for the public call ``what``. Raises ``Closed``, ``AnotherLoop`` and ``AnotherThread``."""

@@ -10,9 +10,7 @@ from mesh.observe.metrics.history import Reading
 
 def read_figures(metrics: Metrics) -> Reading:
     """Their values now."""
-
-    def read(name: str) -> Any:
-        return metrics.declared[name].read()
+    read = metrics.read
 
     def finished(state: str) -> Any:
         return sum(count for labels, count in ends.items() if labels[-1] == state)
@@ -28,8 +26,8 @@ def read_figures(metrics: Metrics) -> Reading:
         calls=sum(each.count for each in responses),
         errors=sum(read("agent_errors_total").values()),
         response_s=sum(each.sum for each in responses),
-        tasks_waiting=read("task_queue_length")[()],
-        tasks_running=read("tasks_running")[()],
+        tasks_waiting=read("task_queue_length").get((), 0),
+        tasks_running=read("tasks_running").get((), 0),
         tasks_completed=finished("completed"),
         tasks_failed=finished("failed"),
     )
