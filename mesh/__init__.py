@@ -149,9 +149,15 @@ else:
     }
     _HOMES |= {name: "crdt.core.errors" for name in __all__ if name not in _HOMES}
     _MODULES = (  # all that their ``__all__`` names
-        "mesh.base.errors", "mesh.protocol.facts", "mesh.work.agents.errors", "mesh.work.tasks.journal.errors",
-        "mesh.storage.errors", "mesh.storage.records.errors", "mesh.work.quotas.events", "mesh.storage.records.events",
-    )  # fmt: skip
+        "mesh.base.errors",
+        "mesh.protocol.facts",
+        "mesh.work.agents.errors",
+        "mesh.storage.errors",
+        "mesh.storage.records.errors",
+        "mesh.work.quotas.events",
+        "mesh.storage.records.events",
+        "mesh.work.tasks.journal.errors",  # last, so that no other name loads tasks
+    )
     del __all__  # ``import *`` asks ``__getattr__`` for it, and gets all that type checkers see
 
     def __getattr__(name):

@@ -1,4 +1,4 @@
-"""The extension for consensus. It imports the rest when voters are first used, or if this node has a log."""
+"""The extension for consensus. ``mesh/loaders.py`` loads it, and it imports the rest when voters are used."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from mesh.base.errors import MeshError
-from mesh.consensus.base.names import NOTES, REQUESTS, SPACE, TABLE
+from mesh.base.voter_names import SPACE
 from mesh.core.extension import Context, Extension
 from mesh.core.metrics import EMPTY, Fill, Labels
 from mesh.messaging.content.received import Request
@@ -31,8 +31,6 @@ GAUGES: dict[str, tuple[str, Callable[[Replica], float]]] = {
 class ConsensusExtension(Extension):
     """``new_machine`` creates what the voters replicate. ``url`` names an etcd cluster to use instead of them."""
 
-    control = ("mesh.consensus.voter_requests", "mesh.consensus.control")
-
     def __init__(self) -> None:
         self._group: Group | None = None
         self.new_machine: Callable[[], StateMachine] = self._key_value_machine
@@ -46,8 +44,6 @@ class ConsensusExtension(Extension):
 
     def open(self, context: Context) -> None:
         super().open(context)
-        context.listen(NOTES, self._on_note)
-        context.serve(REQUESTS, self._on_request)
         metrics = context.metrics
         for name, (description, read) in GAUGES.items():
             metrics.computed("gauge", f"consensus_{name}", description, (), self._of_replica(read))
@@ -76,11 +72,6 @@ class ConsensusExtension(Extension):
             "Calls that wait for the voters. At the limit they raise `ConsensusFull`.",
             self._fill,
         )
-
-    def start(self) -> None:
-        table = self.context.table(TABLE)
-        if table.get(b"h") is not None or table.get(b"o") is not None or table.is_damaged:
-            _ = self.group
 
     @property
     def is_founded(self) -> bool:
@@ -117,11 +108,11 @@ class ConsensusExtension(Extension):
                 self.context.emit(VoterFailed(f"cannot open the space {SPACE}", self._fault))
             return None
 
-    def _on_note(self, sender: NodeId, body: bytes) -> None:
+    def on_note(self, sender: NodeId, body: bytes) -> None:
         if (group := self._group_for_message()) is not None:
             group.on_note(sender, body)
 
-    async def _on_request(self, request: Request[bytes]) -> bytes:
+    async def on_request(self, request: Request[bytes]) -> bytes:
         group = self._group_for_message()
         if group is None or (self.url and group.replica is None):  # a user of etcd becomes no voter
             return b""

@@ -7,11 +7,11 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from mesh.base.errors import Closed
+from mesh.base.task_names import FORWARD
 from mesh.core.extension import Context, Extension
 from mesh.messaging.content.received import Request
 from mesh.storage.records.extension import RecordsExtension
 from mesh.work.agents.extension import AgentsExtension
-from mesh.work.tasks.importer.names import IMPORT_ASK, IMPORT_STORE
 from mesh.work.tasks.scheduling.metrics import TaskMetrics
 
 if TYPE_CHECKING:
@@ -22,45 +22,34 @@ if TYPE_CHECKING:
 class TasksExtension(Extension):
     """Creates the engine when this node first submits, runs or keeps a task.
 
-    Each private namespace has an instance of its own. The public one holds the metrics and the agents of all.
+    Each private namespace has an instance of its own. The public one holds the metrics and the agents of all, and
+    gets its requests from ``mesh/loaders.py``.
     """
-
-    control = ("mesh.work.tasks.control", "mesh.work.tasks.client_requests")
 
     def __init__(self) -> None:
         self._engine: Engine | None = None
 
     def open(self, context: Context) -> None:
         super().open(context)
-        context.extension(RecordsExtension).on_change = self._on_task
         if context.namespace is None:
-            context.extension(RecordsExtension).has_old = self._has_pending_import
-            context.serve(IMPORT_ASK, self._on_import_request)
             self._metrics = TaskMetrics(context.metrics, self._engines)
             self._runners: dict[Runner, None] = {}
-            AgentsExtension.of(context.node).task_runner = self
             context.on_rights.add(self._on_rights)
             if context.guard is not None:
                 context.guard.on_shut_out.add(self._on_rights)
-        if context.guard is not None:
-            from mesh.work.tasks.journal.wire import FORWARD
+        else:
+            context.extension(RecordsExtension).on_change = self.on_task
+            context.serve(FORWARD, self.on_forward)
 
-            context.serve(FORWARD, self._on_forward)
-
-    def start(self) -> None:
-        # Tasks of an earlier release must continue even if this program never uses tasks itself.
-        if not self.context.store(IMPORT_STORE).is_empty:
-            _ = self.engine.store.importer
-
-    def _has_pending_import(self) -> bool:
+    def has_pending_import(self) -> bool:
         return self._engine is not None and self._engine.store.has_pending_import
 
-    async def _on_import_request(self, request: Request[bytes]) -> bytes:
+    async def on_import_request(self, request: Request[bytes]) -> bytes:
         with suppress(Closed):
             return await self.engine.store.importer.answer(request)
         return b""  # this node stops, as the asker sees soon
 
-    async def _on_forward(self, request: Request[AsyncIterator[bytes]]) -> list[Any]:
+    async def on_forward(self, request: Request[AsyncIterator[bytes]]) -> list[Any]:
         from mesh.work.tasks.store.forwarding import answer
 
         return await answer(self.context, self.engine, request.sender, request.body)
@@ -115,7 +104,7 @@ class TasksExtension(Extension):
             self._engine = Engine(node, context, records, directory, metrics, _engine_of)
         return self._engine
 
-    def _on_task(self, key: str) -> None:
+    def on_task(self, key: str) -> None:
         """Start the engine on a node that keeps a task. It may be the coordinator, which has to find an agent."""
         if self._engine is None:
             with suppress(Closed):
