@@ -19,7 +19,6 @@ from crdt import Map
 from gossamer.moved import warn_renamed
 from mesh.audit.extension import AuditExtension
 from mesh.base.durations import to_seconds
-from mesh.consensus.extension import ConsensusExtension
 from mesh.control.extension import ClientsExtension
 from mesh.core.config import NodeConfig
 from mesh.core.extension import Extension
@@ -29,6 +28,7 @@ from mesh.integrations.archive.extension import ArchiveExtension
 from mesh.integrations.brokers.extension import BridgesExtension
 from mesh.integrations.connections.extension import AdaptersExtension
 from mesh.integrations.gateway.extension import GatewayExtension
+from mesh.loaders import ConsensusLoader, TasksLoader
 from mesh.observe.metrics.extension import MetricsExtension
 from mesh.observe.tracing.extension import TracingExtension
 from mesh.observe.web.extension import WebExtension
@@ -40,7 +40,6 @@ from mesh.transport.base import Discovery, Env
 from mesh.work.agents.extension import CALL_S, AgentsExtension
 from mesh.work.private.extension import PrivacyExtension
 from mesh.work.quotas.extension import QuotaExtension
-from mesh.work.tasks.extension import TasksExtension
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -115,8 +114,8 @@ class Node(CoreNode, Work):
         BlobsExtension,
         RecordsExtension,
         AgentsExtension,
-        ConsensusExtension,
-        TasksExtension,
+        ConsensusLoader,
+        TasksLoader,
         PrivacyExtension,
         ArchiveExtension,
         ClientsExtension,
@@ -182,6 +181,7 @@ class Node(CoreNode, Work):
             if not isinstance(consensus, str):
                 raise TypeError(f"consensus must be str, not {type(consensus).__name__}")
             from mesh.consensus.etcd.url import EtcdUrl
+            from mesh.consensus.extension import ConsensusExtension
 
             EtcdUrl.parse(consensus)
             ConsensusExtension.of(self).url = consensus
@@ -320,7 +320,7 @@ class Node(CoreNode, Work):
         return self._use(AgentsExtension, f"node.{method}()")
 
     def _tasks(self, method: str) -> Engine:
-        return self._use(TasksExtension, f"node.{method}()").engine
+        return self._use(TasksLoader, f"node.{method}()").tasks.engine
 
     # -- consensus ----------------------------------------------------------------------------------------------------
 
@@ -330,7 +330,7 @@ class Node(CoreNode, Work):
 
         Raises ``ConsensusRefused`` if this node uses an etcd cluster.
         """
-        return self._use(ConsensusExtension, "node.voters").voters
+        return self._use(ConsensusLoader, "node.voters").consensus.voters
 
     def _consensus(self, method: str) -> Callable[[], Service]:
         from mesh.consensus.coordination import CoordinationExtension

@@ -12,7 +12,7 @@ from typing import TypeVar
 from msgspec import DecodeError, msgpack
 
 from mesh.base.errors import MeshError
-from mesh.consensus.base.names import SPACE
+from mesh.base.voter_names import SPACE
 from mesh.consensus.group.disk import LOST
 from mesh.consensus.group.machine import GENERATION_BITS, GENERATION_STEP
 from mesh.consensus.group.wire import Charter, Report, Roster, node_of

@@ -15,7 +15,7 @@ from collections.abc import Callable
 
 from msgspec import Struct, field, msgpack
 
-from mesh.consensus.base.names import TABLE
+from mesh.base.voter_names import TABLE
 from mesh.consensus.group.wire import TOKEN_BYTES, Charter
 from mesh.consensus.raft.interface import Stored, Write
 from mesh.consensus.raft.wire import Entry, HardState, Snapshot

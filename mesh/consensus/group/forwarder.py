@@ -10,8 +10,8 @@ from typing import Literal
 from msgspec import Struct
 
 from mesh.base.errors import AccessDenied, Closed
+from mesh.base.voter_names import SPACE
 from mesh.consensus.base.errors import ConsensusFull, NoQuorum, no_quorum
-from mesh.consensus.base.names import SPACE
 from mesh.consensus.group.directory import Directory
 from mesh.consensus.group.machine import VALUE_BYTES_MAX
 from mesh.consensus.group.wire import Batch, Note, Opened, Probe, Refused, Report, Results, batches, node_of

@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 from msgspec import DecodeError, msgpack, structs
 
 from mesh.base.errors import Closed, MeshError
-from mesh.consensus.base.names import NOTES, REQUESTS
+from mesh.base.voter_names import NOTES, REQUESTS
 from mesh.consensus.group import wire
 from mesh.consensus.group.directory import Directory
 from mesh.consensus.group.disk import DISK_FAILS, LOST, Disk, Head

@@ -12,12 +12,9 @@ from mesh.trust.privacy import may_read
 from mesh.trust.statements import Certificate, Signed
 from mesh.trust.trust import Trust
 from mesh.work.quotas.extension import QuotaExtension
-from mesh.work.tasks.extension import TasksExtension
 
 if TYPE_CHECKING:
     from mesh.work.private.context import PrivateContext
-
-KINDS = (QuotaExtension, BlobsExtension, RecordsExtension, TasksExtension)
 
 
 class PrivacyExtension(Extension):
@@ -58,11 +55,13 @@ class PrivacyExtension(Extension):
         for namespace in sorted(trust.private - self._open.keys()):
             if may_read(trust, root.id, namespace):
                 from mesh.work.private.context import PrivateContext
+                from mesh.work.tasks.extension import TasksExtension
 
                 context = root.private[namespace] = PrivateContext(root, trust, namespace)
                 self._open[namespace] = context, context.may_write(root.id)
                 root.entered.add(namespace)
-                context.extensions = {kind: kind() for kind in KINDS}
+                kinds = (QuotaExtension, BlobsExtension, RecordsExtension, TasksExtension)
+                context.extensions = {kind: kind() for kind in kinds}
                 for each in context.extensions.values():
                     each.open(context)
                     opened.append(each)

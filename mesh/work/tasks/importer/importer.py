@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 
 from mesh.base.errors import Closed, MeshError, StorageFault
 from mesh.base.loggers import escaping_logger
+from mesh.base.task_names import IMPORT_ASK, IMPORT_STORE
 from mesh.core.extension import JOIN_S, Context
 from mesh.messaging.content.received import Request
 from mesh.storage.batcher import LATER, Batcher, encode_reply
@@ -28,7 +29,6 @@ from mesh.trust.policy import WRITE_RECORDS
 from mesh.work.tasks.importer import format_2
 from mesh.work.tasks.importer.format_2 import Claim, Question, decode_questions, expiry_of, is_tombstone
 from mesh.work.tasks.importer.format_2_store import RECORDS, TOMBSTONES, Format2Store
-from mesh.work.tasks.importer.names import IMPORT_ASK, IMPORT_STORE
 from mesh.work.tasks.importer.task_import import TaskImport
 from mesh.work.tasks.journal.head import Head
 

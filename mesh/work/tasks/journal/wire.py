@@ -15,7 +15,6 @@ from msgspec import Meta
 OFFER = "mesh/tasks/offer"
 FREE = "mesh/tasks/free"
 HELD = "mesh/tasks/held"
-FORWARD = "mesh/tasks/forward"  # see ``forwarding``
 OFFERS_MAX = 96  # in one message: with the small records that go with them they have less than 256 KiB
 HELD_MAX = 4000  # ids in one message
 

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from mesh.base.error_values import EXPECTED, from_value, to_value
 from mesh.base.errors import Closed, MeshError, ValueRefused
+from mesh.base.task_names import FORWARD
 from mesh.core.extension import Context
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import WRITE_RECORDS, Need
@@ -22,7 +23,7 @@ from mesh.work.tasks.journal import values
 from mesh.work.tasks.journal.entries import Command, large_of
 from mesh.work.tasks.journal.history import History, Journals
 from mesh.work.tasks.journal.submission import Submission
-from mesh.work.tasks.journal.wire import FORWARD, id_of
+from mesh.work.tasks.journal.wire import id_of
 
 WRITERS_MAX = 3  # how many writers a reader tries
 ANSWER_S = 30.0  # above the time for which a writer waits for a majority
