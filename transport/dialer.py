@@ -90,6 +90,7 @@ class Dialer:
         self._denied: frozenset[NodeId] = frozenset()
         self._outdated: dict[NodeId, bytes] = {}  # the boot of each: see ``refuse_version``
         self.on_outdated: Callable[[NodeId], None] = ignore  # one of those was refused again
+        self.on_seed: Callable[[NodeId], None] = ignore  # it has answered at an address that was given
         self._audit = Audit(self._config.reports_max, _ns(self._config.report_again_s))
         self._is_closed = False
 
@@ -207,6 +208,10 @@ class Dialer:
             if (node := candidate.node or candidate.resolved) is None or not is_known(node)
             for each in candidate.addresses.values()
         )
+
+    def seeds(self) -> list[str]:
+        """The addresses that were given to join, and at which a node of the mesh has answered."""
+        return [address for candidate in self._candidates if candidate.is_seed for address in candidate.addresses]
 
     def is_wanted(self, member: NodeId) -> bool:
         """Whether ``connect`` holds for ``member``."""
@@ -370,6 +375,8 @@ class Dialer:
         if self._outdated.get(peer) == proven.boot:
             self.on_outdated(peer)
             return WrongVersion.reason
+        if candidate.is_seed:
+            self.on_seed(peer)
         if self._is_moot(candidate):  # by now: others told of it while the handshake went on
             self._rounds.stop(candidate.key)
             self._schedule.start(candidate)
