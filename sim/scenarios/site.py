@@ -19,10 +19,10 @@ from sim.node import SimNode
 from sim.scenario import scenario
 from sim.world import World
 
-DAYS = 4
+DAYS = 3
 INVOICES = 6  # each server submits all of them at each start
-READINGS, READING_BYTES = 100, 8000  # of a sensor, each day
-SCRIPT_RUNS = 3  # each day
+READINGS, READING_BYTES = 50, 20_000  # of a sensor, each day
+SCRIPT_RUNS = 2  # each day
 SHORT_NIGHT_S = 20.0  # from one boot to the next, at most
 LONG_NIGHT_S = 330.0  # longer than a node that may be alone waits for the others
 UNSET_CLOCK_S = -7200.0

@@ -29,6 +29,7 @@ OTHERS_BEGIN_S = 10.0  # keepers other than the coordinator begin to sweep this 
 SWEEP_PAUSE_MAX_S = 60.0  # between sweeps that copy nothing, unless members change
 REFILL_S = 0.5  # how long a refill runs at a time
 REFILL_AGAIN_S = 10.0  # after a member could not take its records
+SPREAD_S = 2.0  # how long a stop spends on further copies of records that are safe
 FETCH_S = (0.01, 0.05, 0.2, 1.0)  # pauses while a new keeper fetches a large record
 
 
@@ -57,6 +58,7 @@ class SealedRecords:
         self._stays: dict[bytes, bool] = {}  # what the other keepers have answered to ``Stays``
         self._handed_over: set[tuple[bytes, ...]] = set()  # the records of these keepers are safe, except ``_added``
         self._added: list[tuple[str, Entry]] = []
+        self._has_spread = False
         self.left = 0  # records that are not known to be on a member that stays, also if ``hand_over`` is cancelled
 
     def on_members(self, returned: set[bytes]) -> None:
@@ -117,8 +119,11 @@ class SealedRecords:
         may_others_begin = self._context.clock() - self._members_changed_at > OTHERS_BEGIN_S
         if not may_others_begin and members.coordinator(Config(keepers)) != members.me:
             return False
+        return self._gains_keeper(keepers)
+
+    def _gains_keeper(self, keepers: tuple[bytes, ...]) -> bool:
         # Whether a keeper is added does not depend on the id.
-        target = members.target("", keepers)
+        target = self._members.target("", keepers)
         return any(member not in keepers for member in target)
 
     # -- refill ------------------------------------------------------------------------------------------------------
@@ -183,6 +188,23 @@ class SealedRecords:
         self.left = await self._hand_over_indexed()
         if not self.left:
             self.left = await self._hand_over_added()
+        if not self.left and not self._has_spread:
+            self._has_spread = True
+            with suppress(TimeoutError, StorageFault):
+                async with asyncio.timeout(SPREAD_S):
+                    await self._spread()
+
+    async def _spread(self) -> None:
+        """Give the records their full number of copies on the members that stay, as a search for a key assumes.
+
+        The others would sweep within seconds, but this stop may cut them apart, as that of a hub does.
+        """
+        thin = set(filter(self._gains_keeper, self._index.by_keepers))
+        position = FIRST
+        while thin and position != END:
+            page = self._index.page(position)
+            position = page.last
+            await self._copy_all([name for name, entry in page.entries if entry.keepers in thin])
 
     async def _hand_over_indexed(self) -> int:
         """Make one pass for the sets of keepers that still need one. Return how many records are left."""
