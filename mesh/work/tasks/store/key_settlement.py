@@ -11,8 +11,7 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 
-from mesh.core.extension import Context
-from mesh.protocol.joining import UNREACHED
+from mesh.core.extension import UNREACHED, Context
 from mesh.storage.errors import KeepersUnreachable, UnknownRecord
 from mesh.storage.records.electorate import ABSENT_S, awaited, electors, silent_max
 from mesh.storage.records.errors import NotWritten
