@@ -91,13 +91,13 @@ def test_each_run_adds_at_most_40_bytes_to_a_join(world: World) -> None:
     (home,) = world.spawn(1, config=config())
     script = new_script(world)
     costs = []
-    for _ in range(2):
-        visit(world, script, 319)  # the next is at the same place between two folds
+    for _ in range(520):
         before = world.stats["frames"]["bytes"]
         visit(world, script)
         costs.append(world.stats["frames"]["bytes"] - before)
-    assert visits(home) == 640
-    assert costs[1] - costs[0] <= 40 * 320
+    assert visits(home) == 520
+    # The cost rises from one fold to the next, so the runs just after a fold are compared.
+    assert min(costs[488:520]) - min(costs[88:120]) <= 40 * 400
 
 
 def counted_by(origins: list[Origin], *, is_closed: bool) -> Snapshot:
