@@ -27,7 +27,7 @@ class StateConfig:
     # Bytes in one commit to disk, so that a flush is not delayed long by a burst of writes. The default is an estimate.
     commit_bytes_max: int = 8 << 20
     # The least seconds between commits of other nodes' writes, unless 64 KiB of them are pending or a node waits for
-    # them. A crash loses the pending ones, and they are fetched again. `profile="quiet"` sets 30.
+    # them. A crash loses the pending ones, and they are fetched again. `profile="quiet"` sets 60.
     commit_interval_s: float = 0.0
     # Bytes of received frames, of all spaces, that may wait for earlier frames.
     pending_frames_bytes_max: int = 16 << 20

@@ -21,7 +21,7 @@ QUIET_SETTINGS = {
     "stack.swim.prober.interval_min_ms": 15_000,  # below TCP's keepalive, and what NATs and proxies allow an idle link
     "stack.swim.tick_ms": 5000,
     "stack.antientropy.round_s": 15.0,
-    "state.commit_interval_s": 30.0,
+    "state.commit_interval_s": 60.0,
     "discovery_interval_s": 60.0,
 }
 
