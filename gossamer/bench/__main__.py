@@ -20,6 +20,7 @@ BENCHES = {
     "broadcast": "a write on one of five until all read it, beside Zenoh",
     "replication": "50,000 operations to another node, beside aiohttp",
     "join": "a newcomer that has 20,000 operations to fetch",
+    "idle": "traffic, wake-ups, memory and disk writes at rest, beside Zenoh",
     "messages": "a million messages, latency, questions; Zenoh, ZeroMQ, NATS",
     "agents": "a call by capability, beside node.request and Ray",
     "tasks": "tasks through three processes, beside Ray, DBOS and Temporal",
