@@ -63,15 +63,24 @@ def test_sites_with_enough_links_of_their_own_stay_connected(seed):
         check_writes_arrive(world, 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_site_outlives_the_members_that_are_linked_to_the_hub(seed):
+def test_a_site_outlives_its_only_member_with_a_link_to_the_hub(seed):
     with World(seed) as world:
-        hub, _ = behind_hub(world, [8, *[1] * 6], config=SPARSE)
-        world.run_for(10.0)
-        linked = {member.name for member in hub.node.members() if member.rtt_ms}
-        for member in world.nodes:
-            if member.name in linked and member.name.startswith("site0"):
-                member.stop()
+        hub, _ = behind_hub(world, [1] * 4, config=SPARSE)
+        devices = [member.name for member in world.nodes if member is not hub]
+        names = [f"mate{number}" for number in range(4)]
+        world.partition(devices, ["gateway", *names])
+        # The others find each other first, and have enough links when the hub answers them.
+        cut = world.partition(["hub"], names)
+        options = {"bootstrap": hub.node.addresses[0], "config": SPARSE}
+        world.spawn(names=names, **options)
+        world.run_for(2.0)
+        (gateway,) = world.spawn(names=["gateway"], **options)
+        world.run_for(15.0)
+        cut.remove()
+        world.run_for(15.0)
+        gateway.stop()
         world.run_for(5.0)
         check_writes_arrive(world, 2)
 
