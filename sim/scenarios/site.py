@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from mesh import Agent, MeshError, Node, TaskContext, UnknownTask
+from mesh.base.state_config import StateConfig
 from mesh.storage.blobs.blobs import BlobRef
 from mesh.storage.errors import UnknownBlob
 from sim.base.verdict import Violated
@@ -30,7 +31,7 @@ SETTLE_S = 120.0
 
 # A cost may reach this multiple of that of the new site, plus the logs that are not folded yet, plus that of each run.
 GROWTH = 3
-UNFOLDED_BYTES = 1_000_000
+UNFOLDED_BYTES = StateConfig().fold_bytes
 BYTES_PER_RUN = 40
 
 
@@ -130,6 +131,7 @@ class Site:
     def open(self) -> None:
         node = self.hub.node
         node.map("settings")["tax"] = 7
+        node.register("camera").set(self.rng.randbytes(READING_BYTES))
         self.world.run_in(self.hub, node.space().confirm("all"))
         self.blobs.append(self.world.run_in(self.hub, node.blobs.put(b"a price list")))
         self.world.run_in(self.hub, self.submit_invoices(node))
