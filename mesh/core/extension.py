@@ -196,14 +196,14 @@ class Context:
         self.guard = runtime.guard  # None without invitations: every member then has every right
         self.began = self.clock()
         self.joins = joins
-        self.may_be_alone = node._may_be_alone
+        self.may_be_alone = runtime.joining.may_be_alone
         self.root = self
         self.left_behind: list[str] = []  # what its stop could not hand over: see ``hand_over.py``
         self.private: dict[str, Context] = {}  # of the private namespaces that this node is in
         self.entered: set[str] = set()  # those that it has been in since it started
         self.on_rights = Callbacks[Callable[[], object]]()  # see ``rights_changed``
         self.joining = runtime.joining
-        self.search = Search(runtime, discovers=discovers or remembers, joins=joins, may_be_alone=self.may_be_alone)
+        self.search = Search(runtime, discovers=discovers or remembers, joins=joins)
         exits.callback(self.search.close)
         self._peers: dict[NodeId, Peer] | None = None
         self._last_peers: dict[NodeId, Peer] = {}  # only the members that have changed are made anew

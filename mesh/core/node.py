@@ -231,7 +231,7 @@ class CoreNode(SharedState, Messenger, Membership):
         runtime = Runtime(
             env, identity, mesh, storage, self._config, name=self.name, incarnation=incarnation,
             durable=self._data is not None, tell=self._tell, dropped=self._dropped,
-            registry=self._registry, trust=trust,
+            registry=self._registry, trust=trust, may_be_alone=self._may_be_alone,
         )  # fmt: skip
         opened.push_async_callback(runtime.close, leave=False)
         await runtime.open()

@@ -144,6 +144,7 @@ class Runtime:
         dropped: Counter[DropReason],
         registry: Registry,
         trust: Trust | None = None,
+        may_be_alone: bool = True,
     ) -> None:
         self.env, self.identity, self.mesh, self.storage = env, identity, mesh, storage
         self.trust, self.admission = trust, None if trust is None else Admission(self, trust)
@@ -204,7 +205,7 @@ class Runtime:
             env, self.delivery.out, self.dialer.links, deliver=self._on_tunnelled, on_space=self._on_tunnel_space
         )
         self.delivery.out.link_soon.holders.append(self.spaces.holders.partners)
-        self.joining = Joining()
+        self.joining = Joining(may_be_alone=may_be_alone)
         self._is_limited = self.stack.logs.is_withheld = self.spaces.holders.audience.is_limited
         services.network = Network(
             table=self.stack.swim.table, post=self.tunnel.post, push=self.tunnel.push, arriving=self._arriving,

@@ -31,7 +31,7 @@ class Search:
     """``discovers``: the node searches the LAN, or has addresses on its disk. ``joins``: it was given addresses of
     other nodes, a way to find them, or the word that they exist."""
 
-    def __init__(self, runtime: Runtime, *, discovers: bool, joins: bool, may_be_alone: bool) -> None:
+    def __init__(self, runtime: Runtime, *, discovers: bool, joins: bool) -> None:
         self._runtime = runtime
         self._table = runtime.stack.swim.table
         self._joining = runtime.joining
@@ -43,7 +43,7 @@ class Search:
         self._timer: Timer | None = None  # while it asks
         self.on_met = Callbacks[Callable[[], object]]()
         patience_s = JOIN_S if joins else DISCOVERY_S if discovers else 0.0
-        self._joining.begin(self, patience_s, may_be_alone=may_be_alone)
+        self._joining.begin(self, patience_s)
         runtime.delivery.listeners[NOTE] = self._on_note
         self._end = runtime.on_members.add(self._on_members)
         self._on_members()

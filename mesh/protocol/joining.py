@@ -60,8 +60,8 @@ class Surroundings(Protocol):
 class Joining:
     """The joining state of one run of a node. It is ``searching`` until ``begin``."""
 
-    def __init__(self) -> None:
-        self.may_be_alone = True
+    def __init__(self, *, may_be_alone: bool) -> None:
+        self.may_be_alone = may_be_alone
         self.met_at: float | None = None
         self._sees: Surroundings | None = None
         self._began = 0.0
@@ -71,9 +71,8 @@ class Joining:
 
     # -- inputs ------------------------------------------------------------------------------------------------------
 
-    def begin(self, sees: Surroundings, patience_s: float, *, may_be_alone: bool) -> None:
+    def begin(self, sees: Surroundings, patience_s: float) -> None:
         """``patience_s``: how long calls wait for a first member."""
-        self.may_be_alone = may_be_alone
         self._sees = sees
         self._began = sees.clock()
         self._gives_up_at = self._began + patience_s

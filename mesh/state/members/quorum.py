@@ -139,6 +139,9 @@ class Quorum:
             self._services.journal.append(puts, cuts, saved=nothing)
 
     def _is_over(self, each: Standing) -> bool:
+        may_hold_keys = each.durable and each.state != "left" and not self._is_retired(each.node)
+        if may_hold_keys and not self._services.network.joining.may_be_alone:
+            return False
         forget_ns = self._lease_ns(each) + int(self._services.config.lease_s * SECOND)
         return each.state == "left" or self._away_ns(each) > forget_ns
 

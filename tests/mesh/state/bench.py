@@ -122,6 +122,7 @@ class Peer:
             table=members,
             post=self._reach,
             joining=SimpleNamespace(
+                may_be_alone=True,
                 is_new=lambda: False,
                 is_informed=lambda: True,
                 insists=lambda: False,

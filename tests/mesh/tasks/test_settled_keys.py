@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from mesh import Agent, MeshError, Node, TaskContext
+from gossamer import Agent, MeshError, Node, NodeConfig, StateConfig, TaskContext
 from mesh.storage.records.keeper import Keeper
 from mesh.storage.records.wire import Find
 from sim import SimNode, World
@@ -188,6 +188,26 @@ def test_a_node_that_is_never_alone_waits_until_the_member_is_retired(world: Wor
     assert not shop.ran
     server.node.retire(laptop.name)
     assert world.run(task.result(), 15.0) == "pay"
+
+
+def test_a_node_that_is_never_alone_remembers_members_beyond_their_lease(world: World) -> None:
+    nodes = world.spawn(4, alone=False, config=NodeConfig(state=StateConfig(lease_s=5.0)))
+    world.run_until(everybody_sees_everybody)
+    world.run_for(2.0)
+    for node in nodes:
+        node.crash()
+    server, other = nodes[:2]
+    server.restart()
+    world.run_for(30.0)
+    other.restart()
+    world.run_for(15.0)
+    shop = Shop()
+    shop(server.node.add(Agent("worker")))
+    task = submit(world, server, key="k")
+    world.run_for(15.0)
+    assert not shop.ran
+    nodes[2].restart()
+    assert world.run(task.result(), 30.0) == "pay"
 
 
 def test_a_new_node_that_is_never_alone_runs_no_once_before_it_meets_its_mesh(world: World) -> None:
