@@ -48,8 +48,9 @@ def is_worth(state: SpaceState, members: int, frames: int, size: int) -> bool:
 
 
 def is_overdue(state: SpaceState) -> bool:
-    """Whether the logs are too long to be kept for members that are absent."""
-    return state.bytes >= state.config.absent_log_bytes_max
+    """Whether the logs are too long or too many to be kept for members that are absent."""
+    config = state.config
+    return state.bytes >= config.absent_log_bytes_max or len(state.visitor_logs) >= config.origins_max // 4
 
 
 def fold_stable(state: SpaceState, cut: Mapping[Origin, Head], members: int) -> Actions:

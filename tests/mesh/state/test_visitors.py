@@ -71,13 +71,13 @@ def agree(*hosts: SimNode) -> bool:
     return len({(host.inside.stack.logs.digest(), host.node.space("main").digest()) for host in hosts}) == 1
 
 
-@pytest.mark.parametrize("join_inline_bytes", [0, 1 << 20])
-def test_more_runs_than_the_limit_of_logs_lose_no_write(world: World, join_inline_bytes: int) -> None:
+@pytest.mark.parametrize(("join_inline_bytes", "how"), [(0, "stop"), (1 << 20, "stop"), (1 << 20, "kill")])
+def test_more_runs_than_the_limit_of_logs_lose_no_write(world: World, join_inline_bytes: int, how: str) -> None:
     settings = {"origins_max": 8, "join_inline_bytes": join_inline_bytes}
     home, laptop = world.spawn(2, config=config(**settings))
     script = new_script(world, **settings)
     visit(world, script)
-    laptop.stop()
+    getattr(laptop, how)()
     visit(world, script, 9)
     home.kill()
     for host in (home, laptop, script):
