@@ -173,7 +173,14 @@ class Runtime:
         self._members_version = 0
         self._recount: Timer | None = None  # members changed, and the state room is about to be told
         self.stack = Stack(
-            identity, mesh, config.stack, env.rng("stack"), name=name, incarnation=incarnation, durable=durable
+            identity,
+            mesh,
+            config.stack,
+            env.rng("stack"),
+            name=name,
+            incarnation=incarnation,
+            durable=durable,
+            is_guest=not (durable or may_be_alone),
         )
         self.dialer = Dialer(
             env, identity, mesh, config=config.dialer,
@@ -629,6 +636,10 @@ class Runtime:
 
     def _lacks(self, stream: str) -> bool:
         return any(slot.stream == stream for slot in self.stack.logs.lacking)
+
+    def is_compared(self, peer: NodeId) -> bool:
+        """Whether ``peer`` is no neighbour, or has listed its logs."""
+        return peer not in self._uncompared
 
     def has_compared(self) -> bool:
         """Whether the neighbours have listed their logs, and this node has fetched the directory."""

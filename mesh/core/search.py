@@ -13,7 +13,7 @@ from mesh.base.messages import Note
 from mesh.core.runtime import Runtime
 from mesh.core.timers import STALL_NS
 from mesh.protocol.effects import Slot
-from mesh.protocol.joining import CATCH_UP_S, DISCOVERY_S, JOIN_S, SETTLE_S, TICK_S
+from mesh.protocol.joining import CATCH_UP_S, DISCOVERY_S, JOIN_S, SETTLE_S, TICK_S, TOGETHER_S
 from mesh.protocol.members import Member
 from mesh.transport.base import SECOND, Timer
 from mesh.transport.identity import NodeId
@@ -36,6 +36,7 @@ class Search:
         self._table = runtime.stack.swim.table
         self._joining = runtime.joining
         self._joins = joins
+        self._is_guest = any(member.record.is_guest for member in self._table if member.record.node == self._table.me)
         self._ticker: Timer | None = None  # while it is new
         self._ticked_ns = self._blocked_ns = 0
         self._is_established = False  # it has met a member that is
@@ -73,10 +74,14 @@ class Search:
         self._ticker = env.call_at(self._ticked_ns + TICK_NS, self._tick) if is_new else None
 
     def knows_member(self) -> bool:
-        return len(self._table) > 1
+        return bool(self._hosts()) if self._is_guest else len(self._table) > 1
 
     def reaches_member(self) -> bool:
-        return bool(self._table.others)
+        return any(map(self._table.is_present, self._hosts())) if self._is_guest else bool(self._table.others)
+
+    def _hosts(self) -> list[NodeId]:
+        """The members that are the mesh for a guest. Two scripts that overlap must not confirm each other's writes."""
+        return [member.record.node for member in self._table if not member.record.is_guest]
 
     def has_sign_of_mesh(self) -> bool:
         """A node with a disk has all that members handed over as they left, and the first one starts alone."""
@@ -102,7 +107,13 @@ class Search:
         return max(map(self._runtime.stack.swim.rtt_ns, self._runtime.neighbours), default=0) / SECOND
 
     def has_compared(self) -> bool:
-        return self._runtime.has_compared()
+        runtime = self._runtime
+        if self._is_guest:
+            hosts = self._hosts()
+            is_awaited = self._joining.has_met_within(TOGETHER_S) and runtime.dialer.is_connecting()
+            if not hosts or is_awaited or not all(map(runtime.is_compared, hosts)):
+                return False
+        return runtime.has_compared()
 
     def announced(self) -> dict[Slot, int]:
         return {slot: max(claims.values()) for slot, claims in self._runtime.stack.logs.lacking.items()}
@@ -114,7 +125,7 @@ class Search:
     # -- meeting the mesh --------------------------------------------------------------------------------------------
 
     def _on_members(self) -> None:
-        if self._joining.met_at is None and len(self._table) > 1 and self._timer is None:
+        if self._joining.met_at is None and self.knows_member() and self._timer is None:
             self._look()
 
     def _look(self) -> None:
@@ -156,7 +167,7 @@ class Search:
         elif body == WAITS:
             self._waiting[peer] = self.clock()
             joining.prolong()
-            if self._timer is None and len(self._table) > 1:
+            if self._timer is None and self.knows_member():
                 self._look()
         else:
             self._waiting.pop(peer, None)

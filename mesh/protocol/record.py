@@ -42,6 +42,7 @@ class _Body(msgspec.Struct, frozen=True, array_like=True, gc=False):
     version: Annotated[int, Meta(ge=1, lt=1 << 16)]
     durable: bool
     status: Any = ""  # a value of a newer version counts as none
+    is_guest: Any = False  # sent only if true
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -63,6 +64,7 @@ class MemberRecord(msgspec.Struct, frozen=True):
     order: str  # sorts as name and key do, and several times as fast
     names: tuple[str, str]  # what people call it: its name and its short id
     up: MemberUp  # the event that it is alive
+    is_guest: bool = False  # it has no disk, and may not be alone: such nodes are not the mesh for each other
 
     @property
     def rank(self) -> tuple[int, bool]:
@@ -81,7 +83,7 @@ def _is_signed(raw: bytes, node: NodeId, mesh_id: bytes, suite: Suite) -> bool:
 
 def sign(
     identity: Identity, mesh: Mesh, *, name: str, incarnation: int, left: bool, addresses: tuple[str, ...],
-    durable: bool, status: Status = "",
+    durable: bool, status: Status = "", is_guest: bool = False,
 ) -> MemberRecord:  # fmt: skip
     """This node's record. Raises ``ValueError`` on a name or an incarnation out of bounds; addresses past
     ``ADDRESSES_MAX`` are left out (the most useful come first)."""
@@ -90,7 +92,8 @@ def sign(
     if not 0 <= incarnation <= INCARNATION_MAX:
         raise ValueError(f"an incarnation is within 0..{INCARNATION_MAX}, got {incarnation}")
     kept = list(addresses[:ADDRESSES_MAX])
-    body = _encoder.encode(_Body(bytes(identity.id), name, incarnation, left, kept, PROTOCOL_VERSION, durable, status))
+    fields = [bytes(identity.id), name, incarnation, left, kept, PROTOCOL_VERSION, durable, status]
+    body = _encoder.encode([*fields, True] if is_guest else fields)
     return decode(identity.id, body + identity.sign(PURPOSE, mesh.id, body))
 
 
@@ -128,4 +131,5 @@ def _read(raw: bytes) -> MemberRecord:
         f"{body.name}\0{body.node.hex()}",
         (body.name, node.short),
         MemberUp(node, body.name, body.incarnation),
+        body.is_guest is True,
     )

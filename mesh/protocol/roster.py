@@ -62,9 +62,18 @@ class Roster:
     """
 
     def __init__(
-        self, identity: Identity, mesh: Mesh, *, name: str, incarnation: int, durable: bool, members_max: int
+        self,
+        identity: Identity,
+        mesh: Mesh,
+        *,
+        name: str,
+        incarnation: int,
+        durable: bool,
+        members_max: int,
+        is_guest: bool = False,
     ) -> None:
         self._identity, self._mesh, self._name, self._durable = identity, mesh, name, durable
+        self._is_guest = is_guest
         self._status: Status = ""
         self._record = self._sign(incarnation, left=False, addresses=())
         self.me = identity.id
@@ -97,6 +106,7 @@ class Roster:
             left=left,
             addresses=addresses,
             durable=self._durable,
+            is_guest=self._is_guest,
             status=self._status,
         )
 

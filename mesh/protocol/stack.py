@@ -81,10 +81,12 @@ class Stack:
 
     def __init__(
         self, identity: Identity, mesh: Mesh, config: StackConfig, rng: Random, *, name: str, incarnation: int = 1,
-        durable: bool = False,
+        durable: bool = False, is_guest: bool = False,
     ) -> None:  # fmt: skip
         self.me = identity.id
-        self.swim = Swim(identity, mesh, config.swim, rng, name=name, incarnation=incarnation, durable=durable)
+        self.swim = Swim(
+            identity, mesh, config.swim, rng, name=name, incarnation=incarnation, durable=durable, is_guest=is_guest
+        )
         self.overlay = HyParView(self.me, config.hyparview, rng)
         self.logs = Logs(config.antientropy.claims_max)
         self.tree = Plumtree(self.me, config.plumtree, self.logs, self.overlay, rtt_ns=self.swim.rtt_ns)

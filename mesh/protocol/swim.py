@@ -110,11 +110,18 @@ class Swim:
     def __init__(
         self, identity: Identity, mesh: Mesh, config: SwimConfig, rng: Random, *, name: str, incarnation: int,
         durable: bool,
+        is_guest: bool = False,
     ) -> None:  # fmt: skip
         self._config = config
         self.me = identity.id
         self._roster = Roster(
-            identity, mesh, name=name, incarnation=incarnation, durable=durable, members_max=config.members_max
+            identity,
+            mesh,
+            name=name,
+            incarnation=incarnation,
+            durable=durable,
+            is_guest=is_guest,
+            members_max=config.members_max,
         )
         self.table = self._roster.table
         self.outdated = self._roster.outdated

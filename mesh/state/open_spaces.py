@@ -220,11 +220,9 @@ class OpenSpaces:
     def _is_stranded(self, replica: Replica) -> bool:
         """Whether this node would count itself as the whole mesh, although that is forbidden or it has no disk."""
         network = self._services.network
-        if network.table.others or not may_be_partial(replica.name):
+        if not may_be_partial(replica.name) or (self._services.has_disk and network.joining.may_be_alone):
             return False
-        me = network.table.get(self._services.identity.id)
-        has_disk = me is None or me.record.durable
-        return network.joining.insists() or (not has_disk and network.joining.misses_mesh())
+        return network.joining.misses_mesh() or self._holders.misses_insiders(replica.name)
 
     # -- dropping ------------------------------------------------------------------------------------------------------
 
@@ -252,8 +250,10 @@ class OpenSpaces:
         def is_known() -> bool:
             if self._services.journal.is_closed:
                 raise Closed("node.drop_space()")
+            if network.joining.insists():
+                return False
             if not network.table.others:
-                return not (network.joining.is_new() or network.joining.insists())
+                return not network.joining.is_new()
             self._decisions.look()
             stream = self._decisions.generations.stream_of(name)
             is_coming = stream not in self._replicas and network.lacks(stream)

@@ -187,3 +187,42 @@ def test_a_script_whose_mesh_has_gone_confirms_nothing_and_warns(world, things, 
     caplog.clear()
     script.stop()
     assert caplog.text.count(" lost") == 1
+
+
+@pytest.mark.parametrize("delay_s", [0.001, 0.3])
+def test_scripts_that_overlap_are_not_the_mesh_for_each_other(world, things, delay_s):
+    server = world.named("server")
+    server.stop()
+    script, _ = world.spawn(2, data=None, alone=False)
+    node = script.node
+    for call in (write(node), read_tax(node), node.submit("echo"), node.blobs.put(b"coffee")):
+        with pytest.raises((NotConfirmed, SpaceNotReady, KeepersUnreachable)):
+            world.run_in(script, call)
+    assert len(node.members()) == 2
+    assert node.join_state == "unreached"
+
+    world.latency(0.01, least=delay_s)
+    server.restart()
+    assert world.run_in(script, read_tax(node)) == 7
+
+
+@pytest.mark.parametrize("alone", [True, False])
+def test_an_outsider_is_not_the_mesh_of_a_private_space(alone):
+    with World(seed=1, invited=True) as world:
+        insider, _ = world.spawn(2)
+        world.run_for(3)
+        for name in (insider.name, "script"):
+            world.grant(name, "namespace", "hr", at=insider)
+        world.make_private("hr", at=insider)
+        world.run_for(3)
+        insider.stop()
+        (script,) = world.spawn(names=["script"], data=None, alone=alone)
+        world.run_for(3)
+
+        space = script.node.namespace("hr", private=True).space("pay")
+        space.counter("n").increment()
+        with pytest.raises(NotConfirmed):
+            world.run_in(script, space.confirm("quorum", timeout=5))
+        insider.restart()
+        world.run_in(script, space.confirm("quorum"))
+        assert insider.node.namespace("hr", private=True).space("pay").counter("n").value == 1

@@ -281,7 +281,7 @@ class Holders:
 
         def is_ready() -> bool:
             replica.writer.check_open()
-            if network.joining.insists():
+            if network.joining.insists() or (not network.joining.may_be_alone and self.misses_insiders(replica.name)):
                 return False
             if (holding := self.holdings.get(replica.name)) is not None:
                 return holding.is_ready
@@ -291,6 +291,17 @@ class Holders:
             holding = self.holdings.get(replica.name)
             missing = [] if holding is None else holding.awaited()
             raise network.joining.explained(SpaceNotReady(replica.title, missing, network.table.name_of))
+
+    def misses_insiders(self, stream: str) -> bool:
+        """Whether ``stream`` is private, this node has no disk, and only absent members that may hold it have one."""
+        insiders = self.audience.fixed(stream)
+        if insiders is None or self._services.has_disk:
+            return False
+        table = self._services.network.table
+        others = [member for node in insiders - {self._me} if (member := table.get(node)) is not None]
+        if any(member.state.is_present and not member.record.is_guest for member in others):
+            return False
+        return any(member.record.durable for member in others)
 
     def may_turn_partial(self, stream: str) -> bool:
         """Whether this node takes ``stream`` for an ordinary space, and is about to learn if that is true."""

@@ -345,6 +345,7 @@ class Records:
             if peer.is_present
         )
         # A script that has not reached its mesh would report success, and lose the task when it exits.
+        is_alone = is_alone or self._context.joining.insists()
         if is_alone and self._context.joins and not self._context.peers[self._context.id].has_disk:
             unreached = KeepersUnreachable(id, [NodeId(member) for member in members.away()])
             unreached.args = (
