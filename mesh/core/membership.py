@@ -259,6 +259,8 @@ def _lost_member(runtime: Runtime, name: NodeId | str) -> NodeId | None:
     named = [each for each in runtime.stack.members() if name in (each.name, each.id.short)]
     for state in ("down", "suspect", "left"):
         lost = [each.id for each in named if each.state == state and not spaces.why_gone(each.id)]
+        if state == "down":
+            lost += [node for node in spaces.shown_as(name) if not runtime.knows(node) and not spaces.is_retired(node)]
         if len(lost) > 1:
             raise AmbiguousName(name, lost)
         if lost:
@@ -268,8 +270,8 @@ def _lost_member(runtime: Runtime, name: NodeId | str) -> NodeId | None:
             return NodeId.parse(name)
         unknown = UnknownMember(name)
         unknown.args = (
-            f"no member {name!r} is known. Since its restart this node has not heard from {names_of(unheard)}, and has "
-            "only these ids of them: give one instead of a name",
+            f"no member {name!r} is known. Since its restart this node has not heard from {names_of(unheard)}. "
+            "If you mean one of them, give its id",
         )
         raise unknown
     return None

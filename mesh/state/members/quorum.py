@@ -57,7 +57,7 @@ class Quorum:
         self._services, self._is_retired, self._recount = services, is_retired, recount
         self._members: dict[NodeId, Standing] = {}
         self._unheard: set[NodeId] = set()  # of those: known from disk or by hearsay, and not as members now
-        self._kept: dict[NodeId, tuple[int, int]] = {}  # on disk: the bits, and seconds away
+        self._kept: dict[NodeId, tuple[int, int, str]] = {}  # on disk: the bits, seconds away, and the name
         self._timer: Timer | None = None
         self._is_closed = False
         self._is_stopping = False
@@ -70,7 +70,9 @@ class Quorum:
         now = self._services.env.mono()
         for key, value in self._services.storage.scan(records.COUNTED, b""):
             node = NodeId(key)
-            self._kept[node] = bits, away_s = value[0], int.from_bytes(value[1:], "big")  # 0.1 kept the bits alone
+            bits = value[0]  # 0.1 kept these alone, and 0.3 no name
+            away_s = int.from_bytes(value[1:6], "big")
+            self._kept[node] = bits, away_s, value[6:].decode(errors="replace")
             state = PARTED if bits & WAS_PARTED else "down"
             self._members[node] = Standing(node, state, bool(bits & DURABLE), now - away_s * SECOND, bool(bits & MET))
             self._unheard.add(node)
@@ -128,8 +130,10 @@ class Quorum:
             bits = DURABLE * each.durable | MET * each.met | WAS_PARTED * (each.state == PARTED)
             away_s = 0 if each.state in PRESENT else min(self._away_ns(each), self._lease_ns(each) + SECOND) // SECOND
             held = self._kept.get(node)
-            if held is None or held[0] != bits or away_s < held[1] or away_s >= held[1] + least_s:
-                self._kept[node], put = _record(node, bits, away_s)
+            member = self._services.network.table.get(node) if each.durable else None
+            name = member.record.name if member is not None else held[2] if held is not None else ""
+            if held is None or held[0] != bits or held[2] != name or not held[1] <= away_s < held[1] + least_s:
+                self._kept[node], put = _record(node, bits, away_s, name)
                 puts.append(put)
         gone = [node for node in self._kept if node not in self._members or self._members[node].state == "left"]
         for node in gone:
@@ -237,10 +241,10 @@ class Quorum:
         down = [member for member in self._members.values() if member.state in ("down", PARTED) and member.durable]
         return {member.node: self._away_ns(member) / SECOND for member in down if not self._is_retired(member.node)}
 
-    def shown_as(self, short: str) -> list[NodeId]:
-        """Members that people know by these first letters (``NodeId.short``): an error may name one that is known from
-        disk alone."""
-        return [node for node in self._members if node.short == short]
+    def shown_as(self, name: str) -> list[NodeId]:
+        """The members with this name or ``NodeId.short``, also those that are known from disk alone."""
+        named = {node for node, (_, _, kept_name) in self._kept.items() if name and kept_name == name}
+        return [node for node in self._members if node in named or node.short == name]
 
     def leads(self, space: str | None = None) -> bool:
         """Whether this node is the first of those that are present: it does what one has to do for all. For work in
@@ -277,8 +281,9 @@ def needed(level: str, others: int) -> int:
 
 
 @lru_cache(REMEMBERED_MAX)  # nodes in one process, as in a simulated world, hold the same objects
-def _record(node: NodeId, bits: int, away_s: int) -> tuple[tuple[int, int], Put]:
-    return (bits, away_s), (records.COUNTED, bytes(node), bytes((bits,)) + away_s.to_bytes(5, "big"))
+def _record(node: NodeId, bits: int, away_s: int, name: str) -> tuple[tuple[int, int, str], Put]:
+    value = bytes((bits,)) + away_s.to_bytes(5, "big") + name.encode()
+    return (bits, away_s, name), (records.COUNTED, bytes(node), value)
 
 
 def _is_present(standing: Standing | None) -> bool:

@@ -154,7 +154,7 @@ def test_a_name_means_the_lost_keeper_and_not_its_replacement(world: World) -> N
     assert result_of(world, a, task) == "pay"
 
 
-def test_a_keeper_that_has_restarted_alone_gives_the_ids_to_retire(world: World) -> None:
+def test_a_keeper_that_has_restarted_alone_retires_the_others_by_name_or_id(world: World) -> None:
     a, b, c = start(world, 3, Shop())
     task = waiting_order(world, a)
     ids = [b.node.id.short, c.node.id.short]
@@ -163,9 +163,9 @@ def test_a_keeper_that_has_restarted_alone_gives_the_ids_to_retire(world: World)
     a.crash().remove()
     world.run_for(15.0)
     with pytest.raises(UnknownMember, match=f"({'|'.join(ids)}), ({'|'.join(ids)})"):
-        a.node.retire(b.name)
-    for id in ids:
-        a.node.retire(id)
+        a.node.retire("misspelt")
+    a.node.retire(b.name)
+    a.node.retire(ids[1])
     world.run(a.node.task(task.id).answer(True))
     assert result_of(world, a, task) == "pay"
 

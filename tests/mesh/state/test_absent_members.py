@@ -148,3 +148,22 @@ def test_a_restored_backup_that_writes_much_while_alone_gets_its_writes_back() -
     table.repair()
     assert restored.space().value == other.space().value == {"n": 1001}
     assert restored.told(WritesLost)
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_a_lost_member_keeps_its_name_when_all_others_restart(world, is_replaced):
+    home, lost = world.spawn(2)
+    world.run_for(3.0)
+    lost.crash(disk="replaced")
+    home.stop()
+    home.restart()
+    if is_replaced:
+        lost.restart()
+    else:
+        world.run_in(home, home.node.send(lost.name, "hello", durable=True))
+    world.run_for(12.0)
+
+    home.node.retire(lost.name)
+    home.node.counter("n").increment()
+    world.run_in(home, home.node.space().confirm("all", timeout=5))
+    assert [letter.body for letter in home.node.dead_letters()] == ([] if is_replaced else ["hello"])
