@@ -9,6 +9,7 @@ from msgspec import Meta
 
 from crdt import TypeClash
 from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, Name, NotSo, Seconds
+from mesh.core.extension import UNREACHED
 from mesh.core.node import CoreNode
 from mesh.state.space import Space
 from mesh.trust.policy import Need, space_need
@@ -39,7 +40,8 @@ class Get(SpaceQuery, frozen=True, tag="get"):
         async with node._borrow(self.space) as space:
             value = space.get(self.key, _NOTHING)
             if value is _NOTHING:
-                raise NotSo(f"the space {self.space!r} has no key {self.key!r}")
+                doubt = f", but {UNREACHED}" if node.join_state == "unreached" else ""
+                raise NotSo(f"the space {self.space!r} has no key {self.key!r}{doubt}")
             return value
 
 

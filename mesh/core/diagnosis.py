@@ -356,7 +356,8 @@ def _cleanup(delays: Sequence[Row]) -> Iterator[Finding]:
         text = f"{row['name']} delays the clean-up of {', '.join(map(repr, row['spaces']))}"
         retire = f"If it will not return: gossamer retire {row['id']}"
         if row["reason"] == "absent":
-            text += f": it is absent, and removals are kept for it for up to {row['left_s'] / 3600:.1f} h more"
+            left = f"{row['left_s'] / 3600:.1f} h" if row["left_s"] >= 3600 else f"{row['left_s']:.0f} s"
+            text += f": it is absent, and removals are kept for it for up to {left} more"
             yield Finding("note", text, f"start it. {retire}")
         elif row["reason"] == "older":
             text += ": it runs release 0.3, which needs the logs of all nodes that have left"

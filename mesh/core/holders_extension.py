@@ -40,7 +40,11 @@ class HoldersExtension(Extension):
 
     def _unsent(self) -> list[str]:
         """The spaces with writes that end with this node, since it is meant for a mesh and has met no member."""
-        is_cut_off = self.context.node._expects_members and len(self.context.peers) == 1
+        is_cut_off = (
+            self.context.node._expects_members
+            and self.context.joining.met_at is None
+            and not self.context.search.knows_member()
+        )
         return [each.title for each in self._runtime.spaces.holders.only_here()] if is_cut_off else []
 
     async def hand_over(self, deadline: float) -> None:

@@ -226,3 +226,14 @@ def test_an_outsider_is_not_the_mesh_of_a_private_space(alone):
         insider.restart()
         world.run_in(script, space.confirm("quorum"))
         assert insider.node.namespace("hr", private=True).space("pay").counter("n").value == 1
+
+
+def test_an_app_with_a_disk_is_ready_offline_within_a_short_timeout(world, things):
+    server = world.named("server")
+    (app,) = world.spawn(1, bootstrap=server.node.addresses)
+    world.run_for(3)
+    app.stop()
+    server.stop()
+    app.restart()
+    world.run_in(app, app.node.space().ready(timeout=3))
+    assert app.node.map("settings")["tax"] == 7

@@ -271,9 +271,9 @@ def doctor(data: Path | None, mesh: str | None, as_json: bool) -> int:
     if as_json:
         out.value(full)
     marks = {"ok": "ok  ", "note": "note", "bad": "BAD "}
-    if is_first := all(
-        each["id"] == status_fields["id"] for each in listed
-    ):  # or the only one, which need not be a problem
+    knows_others = any(member["id"] != status_fields["id"] for member in listed)
+    is_first = not knows_others and status_fields.get("join_state") != "unreached"
+    if is_first:  # or the only one, which need not be a problem
         text = "no other member was found yet, which is normal for the first node of a mesh"
         findings[0] = Finding("note", text, findings[0].remedy)
     for number, each in enumerate(findings):

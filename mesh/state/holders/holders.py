@@ -289,6 +289,9 @@ class Holders:
 
         if not await self.until(is_ready, deadline_ns):
             holding = self.holdings.get(replica.name)
+            works_offline = holding is None and self._services.has_disk and network.joining.may_be_alone
+            if works_offline and network.joining.state == "unreached":
+                return
             missing = [] if holding is None else holding.awaited()
             raise network.joining.explained(SpaceNotReady(replica.title, missing, network.table.name_of))
 

@@ -187,10 +187,16 @@ class Writers:
                 "name": self._services.network.table.name_of(node),
                 "reason": reason,
                 "spaces": sorted(titles),
-                "left_s": self._absences.lease_left_s(node) if reason == "absent" else None,
+                "left_s": self._left_s(node) if reason == "absent" else None,
             }
             for (reason, node), titles in sorted(spaces.items())
         ]
+
+    def _left_s(self, node: NodeId) -> float:
+        """For how long an absent node is waited for, at most."""
+        left_s = self._absences.lease_left_s(node)
+        is_visit = self._quorum.counts(node) and not self._quorum.has_disk(node)
+        return min(left_s, self._services.config.diskless_lease_s) if is_visit else left_s
 
 
 def _has_visitors(replica: Replica) -> bool:

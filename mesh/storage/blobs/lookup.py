@@ -60,17 +60,19 @@ async def locate(shard: Shard, id: str) -> Header:
     for pause in (*PAUSES_S, 0.0):
         found = await Lookup.ask(shard, id, placement.holders(id, COPIES))
         if not is_complete(found.best):
+            await shard.context.catch_up()  # a new node may not know the keepers yet
             found = await Lookup.ask(shard, id, placement.here)
         if (best := found.best) is not None and is_complete(best):
             return best
         if is_tombstone(best) and not found.damaged:  # a damaged copy may be of a later put
             raise UnknownBlob(id, "it was deleted")
-        if not found.damaged and not found.silent:
+        unasked = [member for member in placement.here if member not in found.answers]  # silent, or just returned
+        if not (found.damaged or found.silent or unasked):
             break
         await asyncio.sleep(pause)  # a keeper is rebuilding its header, or is slow
     if found.damaged:
         raise BlobDamaged(id, found.damaged)
-    if unreached := found.silent or placement.away:
+    if unreached := found.silent or unasked or placement.away:
         raise KeepersUnreachable(id, unreached)
     placement.require_members(id)
     if shard.context.joining.misses_mesh():

@@ -158,8 +158,10 @@ class TaskStore:
         is_valid = isinstance(id, str) and 0 < len(id) <= ID_CHARS_MAX and id.isprintable() and "/" not in id
         if not is_valid:
             raise UnknownRecord(str(id))
+        was_new = self._context.is_new()
         found = await self._search(id)
-        if found.header is None and self._context.joining.insists() and await self.reach_mesh():
+        if found.header is None and (was_new or self._context.joining.insists()) and await self.reach_mesh():
+            await self._context.catch_up()
             found = await self._search(id)
         if found.header is None:
             # A silent member may have it, so the caller must not conclude that there is no such task.
