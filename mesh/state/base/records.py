@@ -8,6 +8,7 @@
     forks   stream, origin             two stubs of frames that prove equivocation
     ends    stream, origin             the first sequence that its author had no right to write (``revocation.py``)
     apart   stream, origin             nothing: a former log of our own that no peer agreed with yet (``backup.py``)
+    shared  stream, origin             sequence and hash up to which a peer had a log of our own (``backup.py``)
     lost    stream, origin, last seq   a signed frame of our own that can be nobody's history any more
                                        (``rejected_writes.py``)
     store   name of a store, key       what an application keeps for itself (``store.py``)
@@ -27,6 +28,7 @@ from mesh.transport.identity import KEY_BYTES, LOG_BYTES, Origin
 OWN, FRAMES, BASE, FORKS, APART, LOST, COUNTED = "own", "frames", "base", "forks", "apart", "lost", "counted"
 STORE, ENDS = "store", "ends"
 ABSENT = "absent"
+SHARED = "shared"
 SEQ_BYTES = 8
 ORIGIN_BYTES = KEY_BYTES + LOG_BYTES
 
@@ -69,7 +71,7 @@ def after_prefix(prefix: bytes) -> bytes:
 def cut_all(stream: str, *, spare: str = "") -> list[Cut]:
     """Remove all that is kept of a stream, except in the table ``spare``."""
     key = stream_key(stream)
-    tables = OWN, FRAMES, BASE, FORKS, APART, LOST, ENDS
+    tables = OWN, FRAMES, BASE, FORKS, APART, SHARED, LOST, ENDS
     return [(table, key, after_prefix(key)) for table in tables if table != spare]
 
 

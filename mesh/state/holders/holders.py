@@ -312,6 +312,7 @@ class Holders:
     async def release(self, holding: Holding, deadline_ns: int) -> None:
         """See ``Space.close``."""
         holding.is_open, holding.stays_until = False, 0
+        holding.is_given_up = True
         holding.replica.writer.is_suspended = not holding.is_used
         holding.wake()
         await holding.replica.writer.flush()  # only now: the program may open the space again meanwhile

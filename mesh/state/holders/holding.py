@@ -28,6 +28,7 @@ GATHER_NS = 20 * MILLISECOND  # changes of members and failed pushes come in bur
 BUSY_NS = 250 * MILLISECOND  # between steps while something is awaited
 ROUND_NS = 10 * SECOND  # between comparisons with one keeper otherwise
 PASSED_OVER_NS = 60 * SECOND  # a member that ignored three invitations gets no other for this long
+RIGHTS_NS = 300 * SECOND  # between searches for rights in a copy that stays for them; each visits all values
 SOURCES_MAX = 16  # of more holders, a node that opens the space asks only the keepers
 
 
@@ -53,6 +54,7 @@ class Holding:
         self.replicas = 1
         self.keepers: list[NodeId] = []
         self.is_open = False  # by the program
+        self.is_given_up = False  # the program has closed it, and expects the copy to be deleted
         self.borrowers = 0  # commands that use it
         self.stays_until = 0  # monotonic ns
         self.is_stopping = False
@@ -200,6 +202,7 @@ class Holding:
         if not self.is_ready and self._network.joining.is_informed() and not self.awaited():
             self.is_ready = self._is_complete = True
             self.place()
+        self._stay_for_rights(now)
         is_full = self._is_full(self._me)  # it can neither delete its copy nor change its entry, so it does not try
         if not self.is_stopping and (self.is_keeper or self.is_used or is_full or now < self.stays_until):
             self._leaving = None
@@ -224,6 +227,13 @@ class Holding:
         if now < self.stays_until:
             self.wake(self.stays_until - now)
         self._on_step(self)
+
+    def _stay_for_rights(self, now: int) -> None:
+        """Rights in bounded counters belong to this node's log, which would end with the copy."""
+        if self.is_open or (self.is_keeper and self.is_placed):
+            self.is_given_up = False
+        if self.may_delete and not self.is_given_up and self.replica.doc.held_counters():
+            self.stays_until = now + RIGHTS_NS
 
     # -- fetching and handing over -----------------------------------------------------------------------------------
 

@@ -10,13 +10,13 @@ from mesh.base.messages import Want
 from mesh.protocol.effects import Head, Held
 from mesh.state.base import records
 from mesh.state.replica import own_log, rejected_writes
-from mesh.state.replica.actions import Actions, Feed, Pause, Rebuild, Send, Start
-from mesh.state.replica.log import Log
+from mesh.state.replica.actions import Actions, Feed, Pause, Rebuild, Send, Start, Write
+from mesh.state.replica.log import BOTTOM, Log
 from mesh.state.replica.replay import changes_of
 from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.state import SpaceState
 from mesh.transport.base import SECOND
-from mesh.transport.frame import parse
+from mesh.transport.frame import SignedFrame, parse
 from mesh.transport.identity import NodeId
 
 ASK_AGAIN_NS = SECOND
@@ -48,6 +48,8 @@ def doubt(state: SpaceState, log: Log, seq: int, head: bytes, peer: NodeId) -> A
     Only until a peer's history agreed with what this disk brought: from then on, a second one is equivocation.
     """
     state.is_unheard = False
+    if state.shared.get(log.slot.origin, BOTTOM).seq < seq <= log.saved.seq:
+        state.shared[log.slot.origin] = Head(seq, head)
     if not log.brought or log.fork or seq <= log.floor.seq or not is_ours_alone(state, log):
         return
     if _is_history(state, log, Head(seq, head)):
@@ -101,17 +103,38 @@ def is_ours_alone(state: SpaceState, log: Log) -> bool:
     return log.slot.origin.node == state.node and log.slot.origin not in state.lost
 
 
+def save_shared(state: SpaceState) -> Actions:
+    """The node stops, and its disk may be copied: record which of its writes were not made apart from the others."""
+    for origin, head in state.shared.items():
+        if origin in state.logs and origin not in state.doubted:
+            yield Write([(records.SHARED, state.logs[origin].key, head.seq.to_bytes(records.SEQ_BYTES) + head.hash)])
+    state.shared.clear()
+
+
+def _shared_end(state: SpaceState, log: Log, stub: SignedFrame) -> int:
+    """Up to where ``log`` is known to be a part of the history that ends with ``stub``."""
+    raw = state.disk.get(records.SHARED, log.key)
+    if raw is None:
+        return log.floor.seq
+    frame = log.frame_over(state.disk, int.from_bytes(raw[: records.SEQ_BYTES]))
+    if frame is None or frame.digest != raw[records.SEQ_BYTES :]:
+        return log.floor.seq
+    # A later one was written after the restore, and reached a member that did not know the other history.
+    is_earlier = frame.last < stub.last and frame.hlc <= stub.hlc
+    return frame.last if is_earlier else log.floor.seq
+
+
 def give_way(state: SpaceState, snapshot: Snapshot) -> Actions:
     """``snapshot`` is about to be joined. Where it holds a log of our own that is in doubt, the frames that would show
-    where the histories part were folded away: all that this disk has above its own cut is withdrawn, though some of it
+    where the histories part were folded away: all that no peer is known to have had is withdrawn, though some of it
     may be in the snapshot as well."""
     for origin in list(state.doubted):
         log, stub = state.logs[origin], snapshot.stubs.get(origin)
         if stub is None or stub.last <= log.floor.seq or log.saved.seq <= log.floor.seq:
             continue
         if not _is_history(state, log, Head(stub.last, stub.digest)):
-            words = "; the others have folded this log, and may hold some of it"
-            yield from withdraw(state, log, log.floor.seq + 1, words)
+            words = "; the others have folded this log, and may hold some of these writes: check the values first"
+            yield from withdraw(state, log, _shared_end(state, log, stub) + 1, words)
 
 
 def withdraw(state: SpaceState, log: Log, seq: int, words: str = "") -> Actions:

@@ -120,6 +120,7 @@ class SpaceState:
         "refused",
         "rights",
         "seqs",
+        "shared",
         "spool",
         "title",
         "visitor_logs",
@@ -162,6 +163,7 @@ class SpaceState:
         self.proofs: dict[Origin, Evidence] = {}
         self.asked: set[tuple[Origin, NodeId]] = set()  # for another history; once a link is enough
         self.doubted: dict[Origin, set[NodeId]] = {}
+        self.shared: dict[Origin, Head] = {}  # how far peers have said since the start that they hold our own logs
         self.refused: dict[Origin, int] = {}  # up to where it was reported that frames of closed logs were refused
 
         self.is_stale = False  # the document shows what does not count any more, until another takes its place

@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from crdt import Document
+from mesh.base.placement import score
 from mesh.base.state_config import StateConfig
 from mesh.core.config import NodeConfig
 from mesh.core.diagnosis import diagnose
@@ -249,6 +250,55 @@ def test_the_rights_of_a_script_go_to_a_member_that_has_never_written(world: Wor
     till.restart()
     stock = till.node.space("shop").map("stock").bounded_counter("tea")
     assert stock.rights == stock.value == 10
+
+
+def test_a_replaced_keeper_holds_its_copy_for_its_rights_until_the_program_closes_it(world: World) -> None:
+    till, preferred = sorted(world.spawn(2), key=lambda host: score("shop", host.node.id))
+    world.run_until(everybody_sees_everybody, within=5.0)
+    preferred.stop()
+    (script,) = world.spawn(1, data=None)
+    world.run_for(2.0)
+    script.node.space("shop", replicas=1).bounded_counter("tea").increment(10)
+    script.stop()
+    preferred.restart()
+    world.run_for(2.0)
+    till.stop()
+    world.run_for(2.0)
+    till.restart()
+    world.run_for(15.0)
+    shop = till.node.space("shop")
+    world.run_in(till, shop.ready())
+    assert shop.bounded_counter("tea").rights == 10
+    world.run_in(till, shop.close())
+    assert "shop" not in till.inside.spaces.names
+
+
+@pytest.mark.parametrize("offline_writes", [[], [100]])
+def test_a_backup_from_before_a_pruning_returns_no_confirmed_write(world: World, offline_writes: list[int]) -> None:
+    home, laptop = world.spawn(2, config=config(origins_max=8))
+
+    def write() -> None:
+        laptop.node.counter("visits").increment()
+        world.run_in(laptop, laptop.node.space("main").confirm("one"))
+
+    write()
+    laptop.stop()
+    backup = laptop.machine.disk.copy()
+    laptop.restart()
+    write()
+    write()
+    visit(world, new_script(world), 3)
+    world.run_until(lambda: base_of(home).pruned, within=20.0)
+    laptop.stop()
+    laptop.machine.disk.restore(backup)
+    for amount in offline_writes:
+        with world.partition([home], [laptop]):
+            laptop.restart()
+            laptop.node.counter("visits").increment(amount)
+            laptop.stop()
+    laptop.restart()
+    world.run_until(lambda: visits(laptop) == 6 and agree(home, laptop), within=20.0)
+    assert [lost.fields["amount"] for lost in laptop.node.space("main").rejected_writes()] == offline_writes
 
 
 def test_no_log_is_pruned_until_a_member_of_the_previous_release_is_upgraded(world: World, monkeypatch) -> None:
