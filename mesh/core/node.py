@@ -467,7 +467,10 @@ class CoreNode(SharedState, Messenger, Membership):
         present = (each.record for each in runtime.stack.swim.table.by_name() if each.state.is_present)
         others = islice((each for each in present if each.node != self._id and each.addresses), KNOWN_MAX)
         known = [(KNOWN, bytes(each.node), "\n".join(each.addresses).encode()) for each in others]
-        if known and known != self._known and self._data is not None:
+        if not known:
+            ended = runtime.stack.swim.table.left_for_good()
+            known = [(table, node, addresses) for table, node, addresses in self._known if node not in ended]
+        if known != self._known and self._data is not None:
             self._known = known
             runtime.spaces.keep(known, [(KNOWN, b"", b"\xff" * 33)])
 

@@ -353,3 +353,14 @@ def test_every_confirmed_visit_counts_while_members_fail_and_return(seed: int) -
         world.run_until(lambda: agree(*hosts, script) and all(base_of(host).pruned for host in hosts), within=90.0)
         assert visits(script) == 30
         assert sorted(script.node.list("runs").value) == list(range(30))
+
+
+def test_a_visitor_that_has_left_is_not_dialed_after_a_restart(world: World) -> None:
+    (home,) = world.spawn(1, discovery=False)
+    (script,) = world.spawn(1, data=None, bootstrap=home.node.addresses, discovery=False)
+    world.run_for(5.0)
+    script.stop()
+    world.run_for(0.1)
+    home.stop()
+    home.restart()
+    assert [row for row in home.node.explain() if row["kind"] == "candidate"] == []
