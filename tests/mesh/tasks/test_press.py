@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import select
 import subprocess
 import sys
 from pathlib import Path
@@ -19,6 +20,20 @@ def read_until(process: subprocess.Popen[str], wanted: str) -> str:
     """The first line that has ``wanted``."""
     assert process.stdout is not None
     return next(line for line in process.stdout if wanted in line)
+
+
+def first_to_print(processes, wanted):
+    """The name of that process."""
+    names = {process.stdout.fileno(): name for name, process in processes.items()}
+    printed = dict.fromkeys(names, b"")
+    while True:
+        readable, _, _ = select.select(names, [], [])
+        for pipe in readable:
+            data = os.read(pipe, 4096)
+            assert data, f"{names[pipe]} has ended"
+            printed[pipe] += data
+            if wanted in printed[pipe]:
+                return names[pipe]
 
 
 @pytest.mark.slow
@@ -46,6 +61,10 @@ def test_a_report_is_finished_though_its_node_is_killed(tmp_path: Path) -> None:
         for _ in presses:
             read_until(third, "alive:")
         id = gossamer("task", "submit", "report", '{"topic": "tea"}')["id"]
+        # The kill comes before the watcher, which may take longer to start than the step lasts.
+        owner = first_to_print(presses, b"writing")
+        presses[owner].kill()
+        (other,) = presses.keys() - {owner}
         watcher = subprocess.Popen(
             [*GOSSAMER, "task", "watch", id, "--data", "three", "--json"],
             env=env,
@@ -56,9 +75,6 @@ def test_a_report_is_finished_though_its_node_is_killed(tmp_path: Path) -> None:
         assert watcher.stdout is not None
         events = [json.loads(next(watcher.stdout)) for _ in range(3)]
         assert [each["text"] for each in events] == ["", "", "search"]
-        owner, other = events[-1]["node"], ({*presses} - {events[-1]["node"]}).pop()
-        read_until(presses[owner], "writing")
-        presses[owner].kill()
         events.append(json.loads(read_until(watcher, "waiting_input")))
         assert events[-1]["node"] == other and events[-1]["value"] == "All about tea, from 2 sources"
         gossamer("task", "answer", id, "true")
