@@ -638,8 +638,8 @@ class Runtime:
         return any(slot.stream == stream for slot in self.stack.logs.lacking)
 
     def is_compared(self, peer: NodeId) -> bool:
-        """Whether ``peer`` is no neighbour, or has listed its logs."""
-        return peer not in self._uncompared
+        """Whether ``peer`` is a neighbour, and has listed its logs."""
+        return peer in self.neighbours and peer not in self._uncompared
 
     def has_compared(self) -> bool:
         """Whether the neighbours have listed their logs, and this node has fetched the directory."""

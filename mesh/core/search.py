@@ -13,7 +13,7 @@ from mesh.base.messages import Note
 from mesh.core.runtime import Runtime
 from mesh.core.timers import STALL_NS
 from mesh.protocol.effects import Slot
-from mesh.protocol.joining import CATCH_UP_S, DISCOVERY_S, JOIN_S, SETTLE_S, TICK_S, TOGETHER_S
+from mesh.protocol.joining import CATCH_UP_S, DISCOVERY_S, JOIN_S, SETTLE_S, TICK_S
 from mesh.protocol.members import Member
 from mesh.transport.base import SECOND, Timer
 from mesh.transport.identity import NodeId
@@ -107,13 +107,12 @@ class Search:
         return max(map(self._runtime.stack.swim.rtt_ns, self._runtime.neighbours), default=0) / SECOND
 
     def has_compared(self) -> bool:
-        runtime = self._runtime
-        if self._is_guest:
-            hosts = self._hosts()
-            is_awaited = self._joining.has_met_within(TOGETHER_S) and runtime.dialer.is_connecting()
-            if not hosts or is_awaited or not all(map(runtime.is_compared, hosts)):
+        if self._is_guest and not any(map(self._runtime.is_compared, self._hosts())):
+            # What another guest has listed is not enough, unless that is the only way to the mesh.
+            joining = self._joining
+            if joining.met_at is None or joining.has_met_within(CATCH_UP_S):
                 return False
-        return runtime.has_compared()
+        return self._runtime.has_compared()
 
     def announced(self) -> dict[Slot, int]:
         return {slot: max(claims.values()) for slot, claims in self._runtime.stack.logs.lacking.items()}

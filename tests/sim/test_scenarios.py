@@ -38,6 +38,12 @@ def test_chaos_holds(name: str, seed: int) -> None:
 
 
 @pytest.mark.soak
+@pytest.mark.parametrize("seed", [3, 8, 16, 38, 141])
+def test_found_a_site_pays_once_finds_its_blobs_and_serves_its_scripts(seed):
+    find("site")(seed)
+
+
+@pytest.mark.soak
 def test_a_site_holds_for_ten_times_as_long():
     with World(seed=0) as world:
         site.live(world, 10 * site.DAYS)
