@@ -128,7 +128,9 @@ class Search:
             self._look()
 
     def _look(self) -> None:
-        was_asking, runtime, now = self._timer is not None, self._runtime, self.clock()
+        runtime = self._runtime
+        now = self.clock()
+        was_asking = self._timer is not None
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None

@@ -227,7 +227,8 @@ class Space(Objects):
         before it heard of the space. Further calls return at once until the space is closed. Any other space has all
         that this node's neighbours have announced.
 
-        Raises ``SpaceNotReady`` after ``timeout`` seconds; None means no limit.
+        Raises ``SpaceNotReady`` after ``timeout`` seconds; None means no limit. While the mesh is unreached, an
+        ordinary space on a node with a disk is ready with what it has instead, unless the node has ``alone=False``.
         """
         self._replica.writer.check_home()
         await self._replication.ready(self, to_seconds(timeout))

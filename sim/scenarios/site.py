@@ -61,7 +61,7 @@ def shop(paid: Counter[str], name: str, **options: Any) -> Node:
 
 
 class Site:
-    """The machines, and what their users were told."""
+    """The machines, and the answers that their users got."""
 
     def __init__(self, world: World) -> None:
         self.world = world

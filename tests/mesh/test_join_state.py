@@ -237,3 +237,11 @@ def test_an_app_with_a_disk_is_ready_offline_within_a_short_timeout(world, thing
     app.restart()
     world.run_in(app, app.node.space().ready(timeout=3))
     assert app.node.map("settings")["tax"] == 7
+
+
+def test_a_script_that_has_met_only_another_script_warns_of_its_lost_writes(world, caplog):
+    script, _ = world.spawn(2, data=None, alone=False)
+    world.run_until(lambda: len(script.node.members()) == 2, within=5)
+    script.node.counter("runs").increment()
+    script.stop()
+    assert caplog.text.count("its writes to 'main' are lost") == 1

@@ -34,7 +34,14 @@ class Reception:
     """``claim`` finds or makes a replica; of a stream that ``is_over`` there is none."""
 
     __slots__ = (
-        "_ahead_told", "_authorization", "_claim", "_in_time_ms", "_is_over", "_replicas", "_services", "verifier",
+        "_authorization",
+        "_claim",
+        "_in_time_ms",
+        "_is_over",
+        "_replicas",
+        "_reported",
+        "_services",
+        "verifier",
     )  # fmt: skip
 
     def __init__(
@@ -47,7 +54,7 @@ class Reception:
             services.env, services.mesh, services.config, accept=self._accept, is_ready=self._is_ready,
             give_way_ns=services.journal.give_way_ns,
         )  # fmt: skip
-        self._ahead_told: dict[Origin | None, int] = {}
+        self._reported: dict[Origin | None, int] = {}
         self._in_time_ms = 0  # a stamp that is not too far ahead: nor is any before it
 
     def members(self, present: int) -> None:
@@ -117,11 +124,11 @@ class Reception:
             return
         mono = self._services.env.mono()
         suspect = None if is_unset(now) else frame.origin
-        told = self._ahead_told.get(suspect)
-        if told is None or mono - told >= TOLD_EVERY_NS:
-            if len(self._ahead_told) >= AHEAD_TOLD_MAX:
-                del self._ahead_told[next(iter(self._ahead_told))]
-            self._ahead_told[suspect] = mono
+        reported_at = self._reported.get(suspect)
+        if reported_at is None or mono - reported_at >= TOLD_EVERY_NS:
+            if len(self._reported) >= AHEAD_TOLD_MAX:
+                del self._reported[next(iter(self._reported))]
+            self._reported[suspect] = mono
             self._services.tell(ClockUnset(ahead) if suspect is None else ClockAhead(suspect, ahead))
 
     # -- what they say about logs ------------------------------------------------------------------------------------

@@ -1,6 +1,6 @@
 """Handles closed logs: refuses their frames, and deletes what is no longer needed.
 
-Closing is an act of ``crdt.engine.retirement``: an operation in somebody's log. A node closes by itself only logs that
+Closing is an act of ``crdt.engine.retirement``: an operation in a writer's log. A node closes by itself only logs that
 no node writes any more: its own former ones (a lost disk, a restored backup), and those of a node without a disk that
 has signed that it left. Those of any other member that does not come back are closed by ``gossamer retire``. If it
 comes back all the same it finds its log closed: it goes on in a new one, on what the others have. What it had written

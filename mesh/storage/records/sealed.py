@@ -5,7 +5,7 @@ three kinds of passes through the index:
 
 sweep      copies records to the members that replace their keepers
 refill     gives a keeper that has returned the records that it lacks
-hand-over  makes sure, when this node stops, that each record is on a member that stays
+hand-over  makes sure, when this node stops, that each record is on a member that stays, and then adds further copies
 """
 
 from __future__ import annotations
