@@ -82,7 +82,7 @@ class ChangeTooLarge(CrdtError, UsageError):
 class TransactionOpen(CrdtError, UsageError):
     """The call is not possible inside a transaction.
 
-    Transactions do not nest, and changes and snapshots cannot be exported or applied while one is open.
+    Changes and snapshots cannot be exported or applied while one is open.
     """
 
 

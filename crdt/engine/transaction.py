@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
 from types import TracebackType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from crdt.core.causal import Op, Store
 from crdt.core.clock import INDEX_BITS, Dot
+from crdt.core.errors import TransactionOpen
 from crdt.core.path import Route, Step, as_steps
 from crdt.core.slots import Slot, copy_slot
 from crdt.types.map import Delete
@@ -17,25 +16,42 @@ if TYPE_CHECKING:
     from crdt.engine.writer import Writer
 
 
+class _Savepoint(NamedTuple):
+    """The state of the outermost transaction when a nested one began."""
+
+    outer: Transaction
+    ops_count: int
+    undo_count: int
+    names_count: int
+    places_count: int
+
+
 class Transaction:
     """The context manager that ``Document.transaction`` returns. Its writes become one change, or are all undone.
 
-    Internal: ``upcoming``, ``write``, ``part``.
+    Internal: ``upcoming``, ``write``.
     """
 
-    __slots__ = ("_doc", "_grown", "_ops", "_places", "_seq", "_stamp", "_undo")
+    __slots__ = ("_doc", "_grown", "_ops", "_places", "_savepoint", "_seq", "_stamp", "_undo")
 
     def __init__(self, doc: Writer) -> None:
         self._doc = doc
         self._ops: list[Op] = []
         self._undo: list[Any] = []  # what to restore, and how it was, in turns: no function for each, nor a tuple
         self._grown: Store | None = None  # what the latest operation only added to
-        self._places: dict[tuple[Step, ...], None] = {}  # what was written at
+        self._places: list[tuple[Step, ...]] = []  # what was written at
         self._seq = self._stamp = 0
+        self._savepoint: _Savepoint | None = None  # while it is open inside another one
 
     def __enter__(self) -> None:
         doc = self._doc
-        doc._settled()
+        if doc.on_access is not None:
+            doc.on_access()
+        if doc._transaction is not None:
+            if doc._transaction is self or self._savepoint is not None:
+                raise TransactionOpen("this transaction is already open: call `transaction()` for each block")
+            self._savepoint = doc._transaction._save()
+            return
         if doc.guard is not None:
             doc.guard()
         if doc._root.closed:
@@ -63,23 +79,21 @@ class Transaction:
         self._ops.append(op)
         doc._perform(op, dot, doc._refs, self._stamp)
 
-    @contextmanager
-    def part(self) -> Iterator[None]:
-        """Writes of which all are made, or none when they raise; what came before them stays either way."""
-        doc, before, undone = self._doc, len(self._ops), len(self._undo)
-        names, places = len(doc._refs), self._places
-        self._grown, self._places = None, {}
-        try:
-            yield
-        except BaseException:
-            self._take_back(undone)
-            del self._ops[before:], doc._refs[names:]
-            doc._names = dict(list(doc._names.items())[:names])
-            for steps in self._places:
-                doc.settle(steps, False)
-            raise
-        finally:
-            self._places = {**places, **self._places}
+    def _save(self) -> _Savepoint:
+        self._grown = None  # the next write needs an undo entry of its own
+        return _Savepoint(self, len(self._ops), len(self._undo), len(self._doc._refs), len(self._places))
+
+    def _roll_back_to(self, savepoint: _Savepoint) -> None:
+        """Undo the writes since ``savepoint``."""
+        doc = self._doc
+        if doc._transaction is not self:
+            return  # it was aborted as a whole, and the document may be in another transaction by now
+        self._take_back(savepoint.undo_count)
+        del self._ops[savepoint.ops_count :]
+        del doc._refs[savepoint.names_count :]
+        doc._names = dict(list(doc._names.items())[: savepoint.names_count])
+        for steps in dict.fromkeys(self._places[savepoint.places_count :]):
+            doc.settle(steps, False)
 
     def _take_back(self, kept: int) -> None:
         """Undo all operations but the first ones."""
@@ -89,6 +103,11 @@ class Transaction:
         self._grown = None
 
     def __exit__(self, kind: type[BaseException] | None, *rest: BaseException | TracebackType | None) -> None:
+        if (savepoint := self._savepoint) is not None:
+            self._savepoint = None
+            if kind is not None:
+                savepoint.outer._roll_back_to(savepoint)
+            return
         doc, ops = self._doc, self._ops
         try:
             if kind is None and ops:
@@ -113,7 +132,7 @@ class Transaction:
     def _prune(self) -> None:
         """While it was open nothing was forgotten, so that it could be taken back. Elements of lists show by what is in
         them now."""
-        for steps in self._places:
+        for steps in dict.fromkeys(self._places):
             self._doc.settle(steps, True)
 
     def _remember(self, op: Op, dot: Dot) -> None:
@@ -124,7 +143,7 @@ class Transaction:
         if len(steps) > 1:
             parent = doc.holders(steps)[-1]
         key = steps[-1]
-        self._places[steps] = None
+        self._places.append(steps)
         if isinstance(op, Delete):
             self._grown = None
             # The copy is reset and goes on living; the original waits, untouched, for the undo of what came before.

@@ -97,8 +97,10 @@ class Writer(Tree):
     def transaction(self) -> Transaction:
         """Return a context manager whose writes become one change at the end of the block.
 
-        The writes are visible at once. An exception undoes all of them. The block must not contain an ``await`` or
-        another transaction.
+        The writes are visible at once. An exception undoes all of them. The block must not contain an ``await``.
+
+        Transactions nest. An exception that leaves an inner block undoes only the writes of that block, and nothing is
+        committed before the outermost block ends.
         """
         return Transaction(self)
 
@@ -169,9 +171,7 @@ class Writer(Tree):
 
     def together(self) -> AbstractContextManager[None]:
         """For handles: what is written inside is kept whole or not at all, also as a part of an open transaction."""
-        if self.on_access is not None:
-            self.on_access()
-        return Transaction(self) if self._transaction is None else self._transaction.part()
+        return Transaction(self)
 
     def spelled(self, path: Iterable[Step]) -> tuple[WireStep, ...]:
         """For handles: steps in the shape they travel in, for the operation about to be written."""
@@ -327,4 +327,4 @@ class Writer(Tree):
         if self.on_access is not None:
             self.on_access()
         if self._transaction is not None:
-            raise TransactionOpen("a transaction is open: nothing is read out of it, taken in or begun meanwhile")
+            raise TransactionOpen("a transaction is open, and this call needs committed state: move it after the block")

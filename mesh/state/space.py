@@ -44,11 +44,13 @@ class Transaction:
 
     def __enter__(self) -> None:
         replica = self._replica
-        self._inner = replica.doc.transaction()
-        self._inner.__enter__()
-        self._owner = running_task()
-        replica.writer.open_transaction = self
-        replica.doc.on_access = self._on_access
+        if self._timer is None:  # else it is entered twice, which the document refuses
+            self._inner = replica.doc.transaction()
+        self._inner.__enter__()  # aborts the transaction of another task
+        if replica.writer.open_transaction is None:
+            self._owner = running_task()
+            replica.writer.open_transaction = self
+            replica.doc.on_access = self._on_access
         env = replica.services.env
         self._timer = env.call_at(env.mono(), self._turn)  # rings only if the loop gets a turn before the end
 
@@ -85,6 +87,10 @@ class Transaction:
         """Commit, or roll back if there is an ``error``."""
         if self._timer is not None:
             self._timer.cancel()
+            self._timer = None
+        if self._replica.writer.open_transaction is not self:
+            self._inner.__exit__(error)  # it is nested, and the outermost one commits
+            return
         self._replica.doc.on_access = None
         try:
             self._inner.__exit__(error)
@@ -174,6 +180,8 @@ class Space(Objects):
         An exception in the block undoes all its writes. So does an ``await`` during which other code ran: the block
         then raises ``TransactionSpansAwait`` at its end, or at its next write. A transaction belongs to the task that
         opened it: other tasks never see its writes before its end, and their own writes stay.
+
+        Transactions nest. An exception that leaves an inner block undoes only the writes of that block.
         """
         self._replica.writer.check_home()
         return Transaction(self._replica)

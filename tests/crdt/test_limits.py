@@ -113,13 +113,13 @@ def test_a_transaction_is_one_change_or_none() -> None:
     require_same([doc, twin])
 
 
-def test_a_transaction_does_not_nest_and_nothing_passes_its_border() -> None:
+def test_nothing_passes_the_border_of_a_transaction() -> None:
     doc, other = Document("a"), Document("b")
     other.counter("n").increment()
     with doc.transaction():
         doc.counter("n").increment()
         for use in (
-            lambda: doc.transaction().__enter__(), doc.snapshot, doc.digest, lambda: doc.changes_since({}),
+            doc.snapshot, doc.digest, lambda: doc.changes_since({}),
             lambda: doc.apply(other.changes_since({})), lambda: doc.join(other.snapshot()), lambda: doc.renew("c"),
         ):  # fmt: skip
             with pytest.raises(TransactionOpen):

@@ -113,6 +113,20 @@ def test_a_transaction_is_one_change_or_none_and_other_threads_wait_for_it() -> 
         assert b.value == 1
 
 
+def test_transactions_nest() -> None:
+    with quiet("ann") as node:
+        space = node.space()
+        watch = space.watch()
+        with space.transaction():
+            with space.transaction():
+                space.counter("n").increment(1)
+            with pytest.raises(KeyError), space.transaction():
+                space.counter("n").increment(10)
+                raise KeyError
+            space.counter("n").increment(100)
+        assert [event.value for event in watch.take_all()] == [101]
+
+
 def test_the_large_value_of_an_event_is_read_on_the_nodes_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     readers: set[str] = set()
     read = SetStore.value

@@ -259,6 +259,31 @@ def test_watchers_learn_what_was_taken_back() -> None:
 # -- transactions ----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.parametrize("awaits_inside", [True, False])
+def test_the_transaction_of_another_task_does_not_nest(awaits_inside: bool) -> None:
+    table, a, b, _ = trio()
+    space = a.space()
+
+    async def other() -> None:
+        with space.transaction():
+            space.counter("other").increment()
+
+    async def story() -> None:
+        with space.transaction():
+            space.counter("outer").increment()
+            with space.transaction():
+                space.counter("inner").increment()
+                if awaits_inside:
+                    await asyncio.create_task(other())
+            if not awaits_inside:
+                await asyncio.create_task(other())
+
+    with pytest.raises(TransactionSpansAwait):
+        asyncio.run(story())
+    table.env.run_for(0.1)
+    assert space.value == b.space().value == {"other": 1}
+
+
 def test_a_transaction_that_spans_an_await_keeps_nothing_and_says_so() -> None:
     table, a, b, _ = trio()
 
