@@ -14,13 +14,14 @@ class Event:
 
     ``path`` consists of keys and current list indices. ``type`` is the name of the value's type, or "delete" for a
     removal. ``origin`` is the actor that made the change, or "" if it came from a snapshot. ``local`` is true if that
-    actor is this document's own.
+    actor is this document's own. ``skipped`` counts that actor's earlier changes of this place that were applied in
+    the same call, and so have no event.
 
     The value of a collection with more than 256 elements is computed when you first read it. It may therefore be newer
     than the event, but never older.
     """
 
-    __slots__ = ("_later", "_value", "key", "local", "origin", "path", "present", "type")
+    __slots__ = ("_later", "_value", "key", "local", "origin", "path", "present", "skipped", "type")
 
     def __init__(
         self, key: str, path: tuple[str | int, ...], type: str, value: Value, origin: str, local: bool,
@@ -29,6 +30,7 @@ class Event:
         self.key, self.path, self.type, self.origin = key, path, type, origin
         self.local, self.present = local, present
         self._value, self._later = value, later
+        self.skipped = 0
 
     @property
     def value(self) -> Value:

@@ -21,6 +21,8 @@ from crdt.types.map import MapStore
 
 __all__ = ["Conflict", "Event", "Events", "conflicts_under", "event_at", "events_at", "fold", "touched"]
 
+Touch = tuple[Path | Route, str, int]  # where a change wrote, its actor, and its sequence number
+
 
 @dataclass(frozen=True, slots=True)
 class Conflict:
@@ -63,22 +65,24 @@ def event_at(root: MapStore, path: tuple[Step, ...], names: ActorTable, origin: 
     return Event(key, place, node.kind, node.value(names), origin, local)  # type: ignore[arg-type]
 
 
-def events_at(
-    root: MapStore, touched: Iterable[tuple[Path | Route, str]], names: ActorTable, own: str
-) -> list[Event]:  # fmt: skip
+def events_at(root: MapStore, touched: Iterable[Touch], names: ActorTable, own: str) -> list[Event]:
     """Events for paths that were touched, by whom: each place and origin once, with the values as they are now."""
-    places: dict[tuple[Step, ...], Event] = {}
+    by_path: dict[tuple[Path | Route, str], Event] = {}
     events: dict[tuple[str, tuple[str | int, ...], str], Event] = {}
-    for path, origin in dict.fromkeys(touched):
-        steps: tuple[Step, ...] = (path,) if type(path) is str else path  # type: ignore[assignment]
-        event = places.get(steps)
-        if event is None or event.origin != origin:
-            event = places[steps] = event_at(root, steps, names, origin, origin == own)
-        events.setdefault((event.key, event.path, origin), event)
+    latest_seqs: dict[int, int] = {}  # by the id of an event
+    for path, origin, seq in touched:
+        event = by_path.get((path, origin))
+        if event is None:
+            steps: tuple[Step, ...] = (path,) if type(path) is str else path  # type: ignore[assignment]
+            event = event_at(root, steps, names, origin, origin == own)
+            event = by_path[path, origin] = events.setdefault((event.key, event.path, origin), event)
+        if latest_seqs.get(id(event), seq) != seq:  # the values inside one transaction were never visible
+            event.skipped += 1
+        latest_seqs[id(event)] = seq
     return list(events.values())
 
 
-def touched(root: MapStore, changes: Iterable[Change]) -> Iterator[tuple[Path | Route, str]]:
+def touched(root: MapStore, changes: Iterable[Change]) -> Iterator[Touch]:
     """Where these wrote, and who. Forgetting counts only where it may have changed what shows."""
     for change in changes:
         for op in change.ops:
@@ -89,7 +93,7 @@ def touched(root: MapStore, changes: Iterable[Change]) -> Iterator[tuple[Path | 
                 purged = None if op.shows or op.store is None else find(root, as_keys(path), op.store)
                 is_displaced = purged is not None and change.seq <= purged.displaced <= change.last
                 if op.shows or is_displaced or change.actor in root.names.unasked:
-                    yield path, change.actor
+                    yield path, change.actor, change.seq
 
 
 class Events(list[Event]):
@@ -112,7 +116,7 @@ class Events(list[Event]):
         (root, names, own, changes), self.pending = self.pending, None
         places = [*touched(root, changes)]
         if len(places) == 1:  # mostly
-            ((path, origin),) = places
+            ((path, origin, _),) = places
             steps: Any = (path,) if type(path) is str else path
             list.append(self, event_at(root, steps, names, origin, origin == own))
         else:

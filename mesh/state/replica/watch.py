@@ -15,7 +15,9 @@ class Watch(Reader[Event]):
 
     Writers never wait for a watcher. Once more than ``watch_events_max`` events wait, only the latest event of each
     place (key, path and type) is kept until the reader has caught up. The reader then misses intermediate values, but
-    never the last one, and the queue is bounded by the number of places. ``coalesced`` counts the skipped events.
+    never the last one, and the queue is bounded by the number of places. Writes of another node that arrive together
+    also give one event for each place. ``coalesced`` counts the events that were skipped in either way. A snapshot has
+    no history, so the values that it passes over are not counted.
 
     Internal: ``feed``, ``queued``.
     """
@@ -39,6 +41,7 @@ class Watch(Reader[Event]):
         for event in events:
             if self.key is not None and event.key != self.key:
                 continue
+            self.coalesced += event.skipped
             self._number += 1
             place: Place = (event.key, tuple(event.path), event.type)
             if self._is_behind and (older := self._latest.get(place)) is not None:

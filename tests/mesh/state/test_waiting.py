@@ -236,6 +236,22 @@ def test_a_slow_watcher_loses_intermediate_values_never_the_last_and_is_told_how
     run(table, story())
 
 
+def test_a_remote_watcher_receives_or_counts_each_event_of_a_local_one() -> None:
+    table, a, b, _ = trio()
+    local = a.space().watch("order")
+    remote = b.space().watch("order")
+    order = a.space().map("order")
+    for state in ("paid", "packed", "sent"):
+        a.space().counter("unwatched").increment()
+        with a.space().transaction():
+            order["state"] = "never visible"
+            order["state"] = state
+            order[state] = True
+    table.env.run_for(0.1)
+    assert (len(local.take_all()), local.coalesced) == (6, 0)
+    assert (len(remote.take_all()), remote.coalesced) == (4, 2)
+
+
 def test_watchers_learn_what_was_taken_back() -> None:
     table, a, _, _ = trio()
 
