@@ -316,6 +316,7 @@ class CoreNode(SharedState, Messenger, Membership):
         opened, self._opened = self._opened, None
         if opened is None:
             return
+        self._env.release(asyncio.current_task())  # a callback that stops the node must not be cancelled by that
         if (handler := at_work.get()) is not None:
             self._env.release(handler)
             if self._runtime is not None and isinstance(letter := handling.get(), Message):
