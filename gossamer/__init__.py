@@ -106,6 +106,7 @@ __all__ = [
     "LinkLost",
     "LinkOpened",
     "List",
+    "Listener",
     "LocalBackend",
     "Lock",
     "LockTimeout",
@@ -262,6 +263,7 @@ __all__ = [
     "UnknownTask",
     "Url",
     "UsageError",
+    "ValueChange",
     "ValueRefused",
     "VersionMismatch",
     "Voter",
@@ -448,6 +450,7 @@ if TYPE_CHECKING:
     from mesh.protocol.stack import StackConfig
     from mesh.protocol.suspicion import SuspicionConfig
     from mesh.protocol.swim import SwimConfig
+    from mesh.state.listener import Listener, ValueChange
     from mesh.state.replica.rejected_writes import LostWrite
     from mesh.state.replica.watch import Watch
     from mesh.state.space import Space, Transaction
@@ -590,6 +593,8 @@ else:
         "Traced": "mesh.messaging.content.trace.Arrived",
         "Transaction": "mesh.state.space.Transaction",
         "Turn": "mesh.integrations.gateway.backends.base.Turn",
+        "Listener": "mesh.state.listener.Listener",
+        "ValueChange": "mesh.state.listener.ValueChange",
         "Watch": "mesh.state.replica.watch.Watch",
         "Broker": "mesh.integrations.brokers.broker.Broker",
         "Record": "mesh.integrations.brokers.broker.Record",

@@ -18,7 +18,7 @@ from crdt.types.map import MapStore
 class Tree:
     """Typed objects in maps and lists, which are made on the way to what is written. See ``Document``.
 
-    Internal: ``actors``, ``on_access``, ``shown_path``, ``find``, ``target``, ``holders``, ``settle``.
+    Internal: ``actors``, ``on_access``, ``shown_path``, ``value_at``, ``find``, ``target``, ``holders``, ``settle``.
     """
 
     def __init__(self) -> None:
@@ -37,6 +37,25 @@ class Tree:
                 holder = self.find(path[:at], ListStore)
                 shown.append(0 if holder is None else holder.index_of_name(step))
         return tuple(shown)
+
+    def value_at(self, path: tuple[str | int, ...], default: Any) -> Any:
+        """The plain value at a path of keys and indices, or ``default``. Other keys of a map are not read."""
+        if self.on_access is not None:
+            self.on_access()
+        store: Store | None = self._root
+        while path and isinstance(store, MapStore) and isinstance(path[0], str):
+            store = store.shown(path[0])
+            path = path[1:]
+        if store is None:
+            return default
+        value = store.value(self.actors)
+        for step in path:
+            has_key = isinstance(value, dict) and step in value
+            has_index = isinstance(value, list) and isinstance(step, int) and -len(value) <= step < len(value)
+            if not (has_key or has_index):
+                return default
+            value = value[step]
+        return value
 
     def find(self, path: tuple[Step, ...], store: type[Store]) -> Any:
         """The object of that type at ``path``, live or not, or ``None``."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable, Sequence
 from datetime import timedelta
 from types import TracebackType
 from typing import Any, Protocol
@@ -14,6 +15,7 @@ from gossamer.moved import Renamed
 from mesh.base.durations import to_seconds
 from mesh.base.errors import TransactionSpansAwait
 from mesh.base.own_loop import running_task
+from mesh.state.listener import Listener, ValueChange
 from mesh.state.members.quorum import Level
 from mesh.state.replica.rejected_writes import LostWrite, forget, writes
 from mesh.state.replica.replica import Replica
@@ -197,12 +199,29 @@ class Space(Objects):
 
         In a private namespace it raises ``AccessDenied`` when this node loses its grant.
         """
-        self._replica.writer.check_home()
-        if denial := self._replica.read_denial():
-            raise denial
+        self._check_watchable()
         if key is not None:
             check_key(key)
         return Watch(self._replica.watches, key, self._replica.services.config.watch_events_max)
+
+    def on_change(self, callback: Callable[[ValueChange], object], path: str | Sequence[str | int] = ()) -> Listener:
+        """Call ``callback(change)`` whenever the value at ``path`` has changed, for any cause.
+
+        ``path`` is a key, or a sequence of keys and list indices; the default is the whole space. Each call copies the
+        value at ``path``, so use ``watch`` for a large one.
+
+        The callback runs on the node's event loop, after the write has returned. It may be async, and it may write. An
+        exception in it is logged. Its calls never overlap: all writes since the previous call give one change.
+
+        It ends with ``cancel()`` of the result, when the space is closed, or when the node stops.
+        """
+        self._check_watchable()
+        return Listener(self._replica, callback, path)
+
+    def _check_watchable(self) -> None:
+        self._replica.writer.check_home()
+        if denial := self._replica.read_denial():
+            raise denial
 
     async def flush(self) -> None:
         """Wait until all writes so far are on this node's disk. Raises ``SpaceReadOnly`` if writing failed."""

@@ -113,6 +113,28 @@ def test_a_transaction_is_one_change_or_none_and_other_threads_wait_for_it() -> 
         assert b.value == 1
 
 
+def test_a_callback_can_write_through_the_blocking_node() -> None:
+    with quiet("ann") as node:
+        copies = node.space().watch("copy")
+        listener = node.space().on_change(lambda change: node.register("copy").set([change.new, change.member]), "n")
+        node.counter("n").increment()
+        assert next(copies).value == [1, "ann"]
+        listener.cancel()
+
+
+async def test_a_callback_can_stop_its_node() -> None:
+    stopped = asyncio.Event()
+
+    async def stop(change: object) -> None:
+        await node.stop()
+        stopped.set()
+
+    async with quiet("ann") as node:
+        node.space().on_change(stop, "quit")
+        node.flag("quit").enable()
+        await asyncio.wait_for(stopped.wait(), 60)
+
+
 def test_transactions_nest() -> None:
     with quiet("ann") as node:
         space = node.space()
