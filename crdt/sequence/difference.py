@@ -11,18 +11,42 @@ from typing import TypeAlias
 Edit: TypeAlias = tuple[int, int, str]  # begin and end in the old text, and what is there now
 STEPS_MAX = 10_000_000  # of comparing, about a second; what was not compared by then is taken as replaced whole
 
+# Scripts that put no spaces between words.
+_UNSPACED = (
+    r"\u0e00-\u109f"  # Thai, Lao, Tibetan, Myanmar
+    r"\u1780-\u17ff\u1950-\u1aaf\u1b00-\u1b7f"  # Khmer, Tai scripts, Buginese, Balinese
+    r"\u3005-\u312f\u31a0-\u31ff\uff66-\uff9f"  # kana, Bopomofo
+    r"\u3400-\u9fff\uf900-\ufaff\U00020000-\U0003ffff"  # Han
+    r"\ua000-\ua4cf\ua980-\ua9ff\uaa60-\uaadf"  # Yi, Javanese, more of Myanmar, Tai Viet
+)
+
 _words = re.compile(r"\w+|\s|[^\w\s]").findall
 
 
+def _lines(text: str) -> list[str]:
+    return text.splitlines(keepends=True)
+
+
+def _unspaced_letters(text: str) -> list[str]:
+    """Each letter of a script without spaces, and the runs of other text between them."""
+    return re.findall(f"[^{_UNSPACED}]+|.", text)  # compiled on first use, since that takes milliseconds
+
+
 def difference(old: str, new: str) -> list[Edit]:
-    """Edits that make ``new`` of ``old``, in ascending order: by lines, by words inside of changed lines, and of a
-    changed word only what is between its equal ends, so that two people may correct two letters of it."""
-    edits: list[Edit] = []
-    changed, steps = _compared(old.splitlines(keepends=True), new.splitlines(keepends=True), STEPS_MAX)
-    for begin, end, text in changed:
-        inside, steps = _compared(_words(old[begin:end]), _words(text), steps)
-        edits += [_trimmed(old, begin + a, begin + b, each) for a, b, each in inside]
-    return edits
+    """Edits that make ``new`` of ``old``, in ascending order.
+
+    It compares lines, then the words of changed lines, and then letters where a script has no spaces. Of a changed word
+    only what is between its equal ends is replaced, so that two people may correct two letters of it.
+    """
+    edits: list[Edit] = [(0, len(old), new)]
+    steps = STEPS_MAX
+    for split in (_lines, _words, _unspaced_letters):
+        finer: list[Edit] = []
+        for begin, end, text in edits:
+            inside, steps = _compared(split(old[begin:end]), split(text), steps)
+            finer += [(begin + low, begin + high, part) for low, high, part in inside]
+        edits = finer
+    return [_trimmed(old, *edit) for edit in edits]
 
 
 def _trimmed(old: str, begin: int, end: int, text: str) -> Edit:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -13,7 +14,7 @@ some = settings(max_examples=60, deadline=None, suppress_health_check=[HealthChe
 
 
 @some
-@given(st.text("ab \n", max_size=30), st.text("ab \n", max_size=30))
+@given(st.text("ab茶水 \n", max_size=30), st.text("ab茶水 \n", max_size=30))
 def test_the_difference_leads_from_one_to_the_other(old: str, new: str) -> None:
     made = old
     for begin, end, text in reversed(difference(old, new)):
@@ -57,6 +58,24 @@ def test_two_corrections_of_one_word_are_both_there() -> None:
     bob.text("t").edit("a nonexistent! difference here")
     meet(ann, bob)
     assert str(ann.text("t")) == str(bob.text("t")) == "a Nonexistent! difference here"
+
+
+@pytest.mark.parametrize(
+    "sentence",
+    ["我们明天下午在北京开会", "きのうカフェで本を読んだ", "ผมชอบกินข้าว", "ສະບາຍດີທຸກຄົນ", "ខ្ញុំចូលផទះ", "𠀀𠀁𠀂𠀃𠀄𠀅𠀆𠀇"],
+)
+def test_edits_of_different_letters_merge_in_a_script_without_spaces(sentence: str) -> None:
+    first, middle, last, *letters = sentence
+    base = "".join(letters)
+    for index in range(2, len(base) - 2):
+        ann, bob = apart("ann", "bob")
+        ann.text("t").append(base)
+        meet(ann, bob)
+        bobs = base[:index] + middle + base[index + 1 :]
+        ann.text("t").edit(first + base[1:-1] + last)
+        bob.text("t").edit(bobs)
+        meet(ann, bob)
+        assert str(ann.text("t")) == first + bobs[1:-1] + last
 
 
 def test_what_repeats_itself_is_compared_no_longer_than_anything_else(monkeypatch) -> None:
