@@ -229,7 +229,7 @@ class SequenceStore(Fugue, Store):
         for actor, block in [(actor, block) for actor, author in self.authors.items() for block in author.blocks]:
             starts = [(span.first >> INDEX_BITS, span.size) for span in block if not span.live]
             ranges = removable(self, [(actor, start, start + size - 1) for start, size in starts])
-            found += [(actor, self._edges(*each)) for each in ranges]
+            found += [(actor, self.edges(*each)) for each in ranges]
             while len(found) >= PURGED_MAX:
                 yield found[:PURGED_MAX]
                 del found[:PURGED_MAX]
@@ -238,7 +238,7 @@ class SequenceStore(Fugue, Store):
         yield found
 
     def forgetting(self, found: Any, clock: Clock, path: Path, doc: Owner) -> Iterator[tuple[Op, int]]:
-        ranges = removable(self, sorted(self._between(*each) for each in found if each[0] in self.authors))
+        ranges = removable(self, sorted(self.between(*each) for each in found if each[0] in self.authors))
         del ranges[RANGES_MAX:]  # if many were shown again since; the next census finds the rest
         if ranges:
             ranges.sort(key=lambda each: (each[0] != doc.index, each))
@@ -250,12 +250,13 @@ class SequenceStore(Fugue, Store):
         if any(author.forgotten for author in self.authors.values()):
             close_up(self)
 
-    def _edges(self, actor: int, low: int, high: int) -> tuple[int, int, int, int]:
+    def edges(self, actor: int, low: int, high: int) -> tuple[int, int, int, int]:
         """Operation and offset of two elements: what they are called for good."""
         author = self.authors[actor]
         return *author.outside(low)[:2], *author.outside(high)[:2]
 
-    def _between(self, actor: int, edges: tuple[int, int, int, int]) -> Range:
+    def between(self, actor: int, edges: tuple[int, int, int, int]) -> Range:
+        """The present numbers of the elements from one of ``edges`` to the other."""
         seq, offset, last, end = edges
         author = self.authors[actor]
         return actor, author.before(seq, offset) + 1, author.before(last, end + 1)

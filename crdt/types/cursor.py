@@ -3,11 +3,19 @@
 from __future__ import annotations
 
 import operator
-from typing import Any, ClassVar
+from typing import Annotated, Any, ClassVar
 
+import msgspec
+
+from crdt.core.errors import InvalidValue
 from crdt.sequence.edits import RANGES_MAX, Erase, Place
 from crdt.sequence.sequence import SequenceStore
+from crdt.sequence.successors import Run, first_kept, runs_from
 from crdt.types.handle import Container
+
+# An anchor is JSON: the names of actors, and runs that refer to them by index. Programs store it, so keep reading it.
+_Number = Annotated[int, msgspec.Meta(ge=0)]
+_Anchor = tuple[list[str], list[tuple[_Number, tuple[_Number, _Number, _Number, _Number]]]]
 
 
 class SequenceHandle(Container):
@@ -31,11 +39,24 @@ class SequenceHandle(Container):
         size, index = len(self), operator.index(index)
         if not 0 <= index <= size:
             raise IndexError(f"index {index} of {size}")
-        if index == size:
-            return Cursor(self, None)
-        ((actor, number, _),) = store.named(*store.spans.find(index), 1)
-        seq, offset, _ = store.authors[actor].outside(number)
-        return Cursor(self, (self._doc.actors.names[actor], seq, offset))
+        return self._cursor_of([] if index == size else list(runs_from(store, index)))
+
+    def cursor_from(self, anchor: str) -> Cursor:
+        """Return the cursor with this ``anchor``, which any replica may have made for this text or list.
+
+        Raises ``InvalidValue`` if it is not an anchor.
+        """
+        try:
+            actors, entries = msgspec.json.decode(anchor, type=_Anchor)
+            runs = [Run(actors[actor], edges) for actor, edges in entries]
+        except (msgspec.DecodeError, IndexError, TypeError, UnicodeError):
+            raise InvalidValue(f"cursor_from() takes the `anchor` of a cursor, not {anchor!r:.80}") from None
+        return self._cursor_of(runs)
+
+    def _cursor_of(self, runs: list[Run]) -> Cursor:
+        cursor = Cursor(self, (runs[0].actor, *runs[0].edges[:2]) if runs else None)
+        cursor._runs = runs
+        return cursor
 
     def _place(self, store: SequenceStore | None, index: int) -> Place:
         """Where to put something in before ``index``, for the operation about to be written."""
@@ -82,23 +103,39 @@ class SequenceHandle(Container):
 class Cursor:
     """A position in a text or list that follows its element when others are inserted or removed.
 
-    ``name`` identifies that element on every replica as ``(actor, seq, offset)``, so it can be sent to other nodes.
+    ``name`` identifies that element on every replica as ``(actor, seq, offset)``. To store a cursor or send it to other
+    nodes, use ``anchor``.
     """
 
-    __slots__ = ("_handle", "name")
+    __slots__ = ("_handle", "_runs", "name")
 
     def __init__(self, handle: SequenceHandle, name: tuple[str, int, int] | None) -> None:
-        self._handle, self.name = handle, name
+        self._handle = handle
+        self.name = name
+        self._runs: list[Run] = []
+        if name is not None:
+            actor, seq, offset = name
+            self._runs.append(Run(actor, (seq, offset, seq, offset)))
 
     @property
     def index(self) -> int:
-        """The current position. If the element was removed, this is where it was. After garbage collection has dropped
-        the element, it is the end."""
-        doc = self._handle._doc
-        store = doc.find(self._handle._path, self._handle._store)
+        """The current position. If the element was removed, this is where it was.
+
+        Once garbage collection has dropped the element, the cursor follows the next one that remains of those that came
+        after it when the cursor was made. If none remains, it is at the end.
+        """
+        store = self._handle._doc.find(self._handle._path, self._handle._store)
         if self.name is None or store is None:
             return len(self._handle)
         actor, seq, offset = self.name
-        index = doc.actors.find(actor)
+        index = self._handle._doc.actors.find(actor)
         element = 0 if index is None else store.element(index, seq, offset)
+        element = element or first_kept(store, self._runs)
         return store.index_of(store.where(element)) if element else len(self._handle)
+
+    @property
+    def anchor(self) -> str:
+        """The cursor as a string that can be stored or sent. ``cursor_from`` of its text or list reads it."""
+        actors = list(dict.fromkeys(run.actor for run in self._runs))
+        entries = [(actors.index(run.actor), run.edges) for run in self._runs]
+        return msgspec.json.encode((actors, entries)).decode()

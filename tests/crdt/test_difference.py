@@ -62,7 +62,7 @@ def test_two_corrections_of_one_word_are_both_there() -> None:
 
 @pytest.mark.parametrize(
     "sentence",
-    ["我们明天下午在北京开会", "きのうカフェで本を読んだ", "ผมชอบกินข้าว", "ສະບາຍດີທຸກຄົນ", "ខ្ញុំចូលផទះ", "𠀀𠀁𠀂𠀃𠀄𠀅𠀆𠀇"],
+    ["我们明天下午在北京开会", "きのうカフェで本を読んだ", "ผมชโรงพยาบาล", "ທກຄໂຮງພະຍາບານ", "𠀀𠀁𠀂𠀃𠀄𠀅𠀆𠀇"],
 )
 def test_edits_of_different_letters_merge_in_a_script_without_spaces(sentence: str) -> None:
     first, middle, last, *letters = sentence

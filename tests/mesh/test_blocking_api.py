@@ -122,7 +122,7 @@ ARGUMENTS: dict[str, Any] = {
     **dict.fromkeys(["body", "value", "element", "text", "new", "message", "topic", "pattern", "url", "server"], "a"),
     **dict.fromkeys(["amount", "units", "count"], 1),
     **dict.fromkeys(["index", "source"], 0),
-    "callback": lambda change: None,
+    "anchor": "[[],[]]", "callback": lambda change: None,
     **dict.fromkeys(["items", "values"], ("a",)),
     "to": "ann", "capability": "echo", "type": Counter, "other": {"a"}, "how": "", "data": b"a", "changes": {"a": 1},
     "handler": lambda message: None, "hook": lambda call: nullcontext(), "nodes": (), "token": "eyJhIjoxfQ.e30",

@@ -1,0 +1,50 @@
+"""The elements after a cursor, by which it finds its place once garbage collection has dropped its own element.
+
+The cursor carries their names, so the sequence keeps nothing for it, and it works on any replica at any later time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from typing import NamedTuple
+
+from crdt.core.clock import INDEX_BITS
+from crdt.sequence.author import Element
+from crdt.sequence.sequence import SequenceStore
+
+ADJACENT_RUNS = 8  # guess: covers a sentence with a few corrections
+
+
+class Run(NamedTuple):
+    """Consecutive elements of one actor. ``edges``: the operation and offset of the first, and of the last."""
+
+    actor: str
+    edges: tuple[int, int, int, int]
+
+
+def runs_from(store: SequenceStore, index: int) -> Iterator[Run]:
+    """Runs of visible elements from ``index`` on.
+
+    After ``ADJACENT_RUNS`` the distance doubles with each run. So their number is logarithmic, and a cursor is off by
+    at most the length of what was removed after it.
+    """
+    distance = 0
+    count = 0
+    while index + distance < store.size():
+        span, offset = store.spans.find(index + distance)
+        actor, low, high = store.named(span, offset, span.size - offset)[0]
+        yield Run(store.names.names[actor], store.edges(actor, low, high))
+        distance += high - low + 1
+        count += 1
+        if count >= ADJACENT_RUNS:
+            distance *= 2
+
+
+def first_kept(store: SequenceStore, runs: Iterable[Run]) -> Element:
+    """The first element of ``runs`` that ``store`` has, visible or not; 0 if it has none."""
+    for run in runs:
+        actor = store.names.find(run.actor)
+        if actor is not None and actor in store.authors:
+            for _, number, _ in store.spans_among(*store.between(actor, run.edges)):
+                return number << INDEX_BITS | actor
+    return 0
