@@ -72,7 +72,7 @@ CORE_NEVER = frozenset(
 DOORS = (
     "mesh/cli/process/guard.py",
     "mesh/cli/process/held_command.py",  # they supervise real processes, and never run in a world
-    "transport/system/__init__.py", "transport/threads.py", "transport/host_names.py", "sim/*",
+    "transport/system/*", "transport/threads.py", "transport/host_names.py", "sim/*",
     "transport/switch_interval.py", "mesh/core/function_threads.py",
     "mesh/core/reserved_loop.py",  # for threads of the program, which the simulator does not have
     "mesh/client.py", "mesh/control/client/background.py",  # the same

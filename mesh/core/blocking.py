@@ -14,7 +14,7 @@ import dataclasses
 import inspect
 import logging
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from enum import Enum
 from functools import cache, cached_property, partial, wraps
 from types import GenericAlias
@@ -28,6 +28,7 @@ from mesh.base.errors import Closed
 from mesh.core.reserved_loop import is_reserved, reserve, run_reserved
 from mesh.transport.errors import Misuse
 from mesh.transport.system import LoopThread
+from mesh.transport.system.program_end import watching
 
 _VALUES = (Struct, Enum, BaseException, Event, str, bytes, tuple, list, dict)
 _ASYNC_PROTOCOLS = ("__aiter__", "__aenter__")
@@ -269,12 +270,14 @@ def _iterate(self: Blocking) -> Any:
 def _next(self: Blocking) -> Any:
     if self._thread.is_here():
         raise Misuse("a blocking iterator cannot be read inside a call to its node: pass list(…) of it")
+    ends_with_node = getattr(self._live, "_ends_with_node", False)
     try:
-        return self._do(anext, self._live)
+        with watching() if ends_with_node else nullcontext():
+            return self._do(anext, self._live)
     except StopAsyncIteration:
         raise StopIteration from None
     except Closed:
-        if getattr(self._live, "_ends_with_node", False):  # any other would seem complete
+        if ends_with_node:  # any other would seem complete
             raise StopIteration from None
         raise
 

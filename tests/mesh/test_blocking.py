@@ -276,3 +276,37 @@ def test_a_program_that_just_ends_keeps_what_it_wrote_and_a_fork_of_it_is_told(t
         assert node.counter("n").value == 1000
         assert {"run", "counter", "members"} <= set(dir(node)) and "one node" in str(node.send.__doc__)
     node.stop()
+
+
+THREADS = """
+import asyncio, threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from gossamer import Node
+
+node = ExitStack().enter_context(Node("ann", listen="127.0.0.1:0", discovery=False))
+idle_pool = ThreadPoolExecutor()
+idle_pool.submit(int)
+changes = node.space().watch()
+has_seen = threading.Event()
+
+def watch():
+    for change in changes:
+        print(change.value)
+        has_seen.set()
+    print("ended")
+
+def serve():
+    threading.main_thread().join()
+    node.counter("n").increment(node.run(lambda _: asyncio.to_thread(int, "7")))
+    has_seen.wait()
+
+threading.Thread(target=watch).start()
+threading.Thread(target=serve).start()
+"""
+
+
+@pytest.mark.skipif((3, 12) <= sys.version_info < (3, 12, 3), reason="it starts no thread after the main one")
+def test_a_node_runs_until_only_watching_threads_are_left() -> None:
+    done = subprocess.run([sys.executable, "-c", THREADS], capture_output=True, text=True, timeout=60)
+    assert (done.stdout, done.stderr) == ("7\nended\n", "")

@@ -36,6 +36,7 @@ from ..switch_interval import SHARING
 from ..tasks import start_later
 from ..threads import Worker
 from ..worker_process import Helper
+from .program_end import LastingExecutor, at_program_end
 
 __all__ = ["LoopThread", "SystemEnv", "aside", "fetch_ahead", "host_name", "uptime_s"]
 
@@ -76,7 +77,7 @@ def aside(work: Callable[[], object]) -> Callable[[float], None]:
 
 class LoopThread:
     """An event loop in a thread of its own, for callers that have none. ``farewell`` is called when the program ends
-    while it still runs: early enough, other than ``atexit``, for threads to do their work."""
+    while it still runs (``program_end``)."""
 
     _is_closing = False
 
@@ -84,6 +85,7 @@ class LoopThread:
         self.farewell: Callable[[], None] | None = None
         self._begun: set[asyncio.Task[Any]] = set()  # asyncio itself holds tasks weakly
         self._loop = asyncio.new_event_loop()
+        self._loop.set_default_executor(LastingExecutor())
         self._thread = threading.Thread(target=self._loop.run_forever, name="gossamer", daemon=True)
         self._thread.start()
         _LOOP_THREADS.add(self)
@@ -377,7 +379,7 @@ def _forked() -> None:
         each._websockets.abandon()
 
 
-threading._register_atexit(_say_farewell)  # type: ignore[attr-defined]  # runs before that of concurrent.futures
+at_program_end(_say_farewell)
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_forked)
 

@@ -1,0 +1,88 @@
+"""Finds the end of a program: its main thread has returned, and each other thread has ended or only watches a node."""
+
+from __future__ import annotations
+
+import atexit
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import contextmanager
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+POLL_S = 0.1  # Python reports neither the start nor the end of a thread
+OWN_PREFIX = "gossamer-loop"  # of the threads that work for a node, and must not keep it running
+
+_watching: set[threading.Thread] = set()
+_outlives_main = threading.Event()
+
+
+@contextmanager
+def watching() -> Iterator[None]:
+    """Mark the current thread as waiting in an iterator that ends only with its node."""
+    thread = threading.current_thread()
+    _watching.add(thread)
+    try:
+        yield
+    finally:
+        _watching.discard(thread)
+
+
+def _working_thread() -> threading.Thread | None:
+    for thread in threading.enumerate():
+        is_ignored = thread.daemon or thread is threading.main_thread() or thread.name.startswith(OWN_PREFIX)
+        if not is_ignored and thread.is_alive() and thread not in _watching:
+            return thread
+    return None
+
+
+def at_program_end(callback: Callable[[], None]) -> None:
+    """Call ``callback`` once, at the end of the program."""
+    once = threading.Lock()
+
+    def call() -> None:
+        if once.acquire(blocking=False):
+            callback()
+
+    def call_after_threads() -> None:
+        while (thread := _working_thread()) is not None:
+            thread.join(POLL_S)
+        call()
+
+    def on_main_returned() -> None:
+        if _working_thread() is None:
+            call()
+            return
+        atexit.register(call)  # Ctrl-C ends Python's wait for threads
+        try:
+            # The main thread cannot wait here: others may wait for it, and it has yet to end the idle threads of pools.
+            threading.Thread(target=call_after_threads, name=f"{OWN_PREFIX}-end", daemon=False).start()
+        except RuntimeError:  # Python 3.12.0 to 3.12.2 start no thread once the main thread has returned
+            call()
+        else:
+            _outlives_main.set()
+
+    threading._register_atexit(on_main_returned)  # type: ignore[attr-defined]  # runs before that of concurrent.futures
+
+
+class LastingExecutor(ThreadPoolExecutor):
+    """The default executor of a node's loop. Python's own refuses all work once the main thread has returned."""
+
+    def __init__(self) -> None:
+        super().__init__(thread_name_prefix=OWN_PREFIX)
+
+    def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
+        if not _outlives_main.is_set():
+            return super().submit(fn, *args, **kwargs)
+        result: Future[T] = Future()
+        result.set_running_or_notify_cancel()
+
+        def work() -> None:
+            try:
+                result.set_result(fn(*args, **kwargs))
+            except BaseException as error:  # noqa: BLE001 - raised in the caller
+                result.set_exception(error)
+
+        threading.Thread(target=work, name=OWN_PREFIX, daemon=False).start()
+        return result
