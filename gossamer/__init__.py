@@ -294,6 +294,7 @@ if TYPE_CHECKING:
         TransactionOpen,
         TypeClash,
     )
+    from crdt.typed.registration import register_type
     from gossamer.root import MayHaveHappened, NotPermitted, TryAgain, UsageError
     from mesh.agent_types import Agent
     from mesh.audit.events import AuditLogAltered
@@ -344,7 +345,6 @@ if TYPE_CHECKING:
     from mesh.base.state_config import StateConfig
     from mesh.base.urls.errors import AdapterError, InvalidUrl, MissingExtra
     from mesh.base.urls.url import Url
-    from mesh.base.values.registration import register_type
     from mesh.blocking_types import BlockingClient, BlockingNode
     from mesh.client import Client
     from mesh.consensus.base.errors import (
@@ -645,7 +645,7 @@ else:
         "ExtensionContext": "mesh.core.extension.Context",
         "Peer": "mesh.core.extension.Peer",
         "Timer": "mesh.transport.base.Timer",
-        "register_type": "mesh.base.values.registration.register_type",
+        "register_type": "crdt.typed.registration.register_type",
     }
     _NAMES = globals().pop("__all__")  # ``import *`` asks ``__getattr__``, which adds the old names of events
 

@@ -71,7 +71,7 @@ OLD_PATHS = {
     "mesh.agents.tasks.status": "mesh.work.tasks.journal.status",
     "mesh.agents.threads": "mesh.core.function_threads",
     "mesh.agents.usage": "mesh.work.quotas.usage",
-    "mesh.agents.values": "mesh.base.values",
+    "mesh.agents.values": "crdt.typed",
     "mesh.blocking": "mesh.core.blocking",
     "mesh.callbacks": "mesh.base.callbacks",
     "mesh.cli.admin_commands": "mesh.cli.commands.admin",

@@ -88,7 +88,7 @@ DOORS = (
     "mesh/integrations/mcp/transports.py",  # a thread reads the error output of a real process
     "mesh/observe/tracing/pipeline.py",  # threads send the last spans to a real collector
     "mesh/integrations/connections/worker.py",  # a thread for the client library of a real server
-    "mesh/base/values/validation.py", "mesh/work/tasks/journal/failures.py",  # import the class UUID, and generate none
+    "crdt/typed/validation.py", "mesh/work/tasks/journal/failures.py",  # import the class UUID, and generate none
 )  # fmt: skip
 WORLD_MODULES = frozenset({"time", "uuid", "secrets", "threading", "concurrent", "multiprocessing"})
 WORLD_CALLS = ("os.urandom", "os.getrandom", "datetime.now", "datetime.utcnow", "date.today", "asyncio.to_thread")
@@ -372,7 +372,7 @@ PLAIN_ENGLISH = (
     "mesh/control/*",
     "mesh/base/http/*",
     "mesh/base/urls/*",
-    "mesh/base/values/*",
+    "crdt/typed/*",
     "mesh/storage/blobs/*",
     "mesh/observe/tracing/*",
     "mesh/storage/records/*",

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from mesh.base.values.bodies import as_type, encode_stored
+from mesh.base.bodies import as_type, encode_stored
 from mesh.state.base import records
 from mesh.transport.base import FRAME_BYTES_MAX, Storage, StorageFault
 from mesh.transport.codec import encode_value

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from typing import Any
 
-from mesh.base.values.schema_reader import (
+from crdt.typed.schema_reader import (
     PARAMETERS,
     Schema,
     choices_of,

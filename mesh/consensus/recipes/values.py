@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
+from crdt.typed.conversion import Mismatch
+from crdt.typed.packing import pack, unpack
+from crdt.typed.plain import SCALARS
+from crdt.typed.round_trip import is_copy
 from mesh.base.errors import ValueRefused
-from mesh.base.values.conversion import Mismatch
-from mesh.base.values.packing import pack, unpack
-from mesh.base.values.plain import SCALARS
-from mesh.base.values.round_trip import is_copy
 from mesh.consensus.base.backend import refused
 
 NAME_BYTES_MAX = 256

@@ -16,8 +16,8 @@ from a2a.helpers import new_text_message
 from a2a.types import Artifact, Task, TaskArtifactUpdateEvent, TaskState, TaskStatusUpdateEvent
 from a2a.utils.errors import TaskNotCancelableError, TaskNotFoundError
 
+from crdt.typed.schema_reader import Schema, is_untyped, options_of
 from mesh.base.errors import MeshError, NoHandler, UnknownMember
-from mesh.base.values.schema_reader import Schema, is_untyped, options_of
 from mesh.core.extension import Context, Extension
 from mesh.integrations.a2a.parts import to_a2a
 from mesh.integrations.a2a.task_view import ENDED, OMITTED, OUTPUT, SHAPE, apply_event, status

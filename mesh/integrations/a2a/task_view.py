@@ -18,7 +18,7 @@ from a2a.types import (
 )
 from google.protobuf.timestamp_pb2 import Timestamp
 
-from mesh.base.values.schema_reader import Schema
+from crdt.typed.schema_reader import Schema
 from mesh.integrations.a2a.output import Output
 from mesh.integrations.a2a.parts import to_a2a
 from mesh.integrations.a2a.raw import Fragments, unpacked

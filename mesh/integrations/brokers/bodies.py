@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from mesh.base.values.schema_reader import ANY_KIND, PARAMETERS, Schema, is_binary, kinds_of, options_of
+from crdt.typed.schema_reader import ANY_KIND, PARAMETERS, Schema, is_binary, kinds_of, options_of
 from mesh.integrations.brokers.broker import Record
 from mesh.integrations.brokers.errors import NotNow, Unusable
 

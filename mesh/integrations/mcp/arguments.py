@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from mesh.base.values.schema_reader import Schema, items_of, options_of, takes
+from crdt.typed.schema_reader import Schema, items_of, options_of, takes
 from mesh.integrations.gateway.base.values import to_json
 
 KINDS = {

@@ -13,7 +13,7 @@ from jsonschema import Draft202012Validator
 from jsonschema.validators import validator_for
 from referencing import Registry
 
-from mesh.base.values.schema_reader import Schema, items_of, options_of
+from crdt.typed.schema_reader import Schema, items_of, options_of
 from mesh.integrations.gateway.backends.base import describe
 from mesh.integrations.gateway.base.numbers import with_integers
 from mesh.integrations.gateway.base.schemas import as_field, for_clients, is_part

@@ -14,8 +14,8 @@ import msgspec
 from mcp import MCPError
 from mcp_types.version import MODERN_PROTOCOL_VERSIONS
 
+from crdt.typed.schema_reader import Schema
 from mesh.base.loggers import escaping_logger
-from mesh.base.values.schema_reader import Schema
 from mesh.integrations.gateway.base.mesh_access import Event, Offer, is_answer, value_of
 from mesh.integrations.gateway.base.numbers import with_integers
 from mesh.integrations.gateway.base.schemas import for_clients

@@ -9,7 +9,7 @@ from functools import partial
 from itertools import count
 from typing import Any, TypeVar, get_args, get_origin
 
-from mesh.base.values.bodies import as_type, check_type, encode_typed
+from mesh.base.bodies import as_type, check_type, encode_typed
 from mesh.messaging.content.received import Encoded, Message, Request
 from mesh.transport.codec import decode_value, encode_value
 from mesh.transport.errors import ValueRefused

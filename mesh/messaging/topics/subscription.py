@@ -10,8 +10,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from mesh.base.bodies import as_type, check_type
 from mesh.base.loggers import escaping_logger
-from mesh.base.values.bodies import as_type, check_type
 from mesh.messaging.content.metadata import NOTHING, Accompanied, Context, read_about
 from mesh.messaging.topics.pattern import Pattern
 from mesh.protocol.reasons import DropReason

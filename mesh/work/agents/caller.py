@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from crdt.typed.plain import plain
 from mesh.base.errors import (
     AnswerLost,
     BodyInvalid,
@@ -22,7 +23,6 @@ from mesh.base.errors import (
     RequestTimeout,
     UnknownMember,
 )
-from mesh.base.values.plain import plain
 from mesh.core.extension import CATCH_UP_S, JOIN_S, Context
 from mesh.messaging.content.part import is_parts
 from mesh.messaging.content.received import Encoded

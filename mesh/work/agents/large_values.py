@@ -14,9 +14,9 @@ from typing import Any
 
 import msgspec
 
+from crdt.typed import packing
+from crdt.typed.conversion import Mismatch
 from mesh.base.errors import Busy
-from mesh.base.values import packing
-from mesh.base.values.conversion import Mismatch
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
 from mesh.messaging.content.received import Encoded, Request

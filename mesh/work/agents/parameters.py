@@ -12,15 +12,15 @@ from typing import Annotated, Any, get_args, get_origin, get_type_hints
 import msgspec
 from msgspec import UNSET
 
-from mesh.base.values.constraints import is_pydantic_field
-from mesh.base.values.conversion import Mismatch
-from mesh.base.values.converter import Converter, converter_of, schema_of
-from mesh.base.values.differences import Difference, differences
-from mesh.base.values.fields import fields_of, is_structure, keys_of
-from mesh.base.values.hints import field_types
-from mesh.base.values.plain import SCALARS, plain
-from mesh.base.values.schema import default_keyword
-from mesh.base.values.schema_reader import PARAMETERS
+from crdt.typed.constraints import is_pydantic_field
+from crdt.typed.conversion import Mismatch
+from crdt.typed.converter import Converter, converter_of, schema_of
+from crdt.typed.differences import Difference, differences
+from crdt.typed.fields import fields_of, is_structure, keys_of
+from crdt.typed.hints import field_types
+from crdt.typed.plain import SCALARS, plain
+from crdt.typed.schema import default_keyword
+from crdt.typed.schema_reader import PARAMETERS
 from mesh.work.agents.call import Call
 
 __all__ = ["ArgumentsRefused", "Parameters", "plain", "schema_of"]  # the last two were once defined here

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from mesh.base.values.converter import converter_of
-from mesh.base.values.hints import type_name
-from mesh.base.values.plain import plain
+from crdt.typed.converter import converter_of
+from crdt.typed.hints import type_name
+from crdt.typed.plain import plain
 from mesh.messaging.content.part import is_parts
 from mesh.work.agents.errors import UnexpectedResult
 

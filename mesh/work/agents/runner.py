@@ -11,9 +11,9 @@ from typing import Any, Literal
 
 import msgspec
 
+from crdt.typed.plain import plain
 from mesh.base.errors import MeshError
 from mesh.base.loggers import escaping_logger
-from mesh.base.values.plain import plain
 from mesh.core import function_threads as threads
 from mesh.core.extension import Context
 from mesh.core.function_threads import HERE

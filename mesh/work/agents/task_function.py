@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from crdt.typed.differences import differences
+from crdt.typed.plain import plain
 from mesh.base.callbacks import log
 from mesh.base.durations import to_seconds
-from mesh.base.values.differences import differences
-from mesh.base.values.plain import plain
 from mesh.work.agents.parameters import Parameters
 from mesh.work.agents.records import Capability
 

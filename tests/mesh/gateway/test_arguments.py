@@ -20,8 +20,8 @@ from a2a.utils.errors import InvalidParamsError
 from google.protobuf.json_format import MessageToDict, ParseDict
 from jsonschema import Draft202012Validator
 
+from crdt.typed.plain import plain
 from mesh import Agent, Part
-from mesh.base.values.plain import plain
 from mesh.integrations.a2a.parts import EXACT, from_a2a, to_a2a
 from mesh.integrations.a2a.replies import ReplyBuilder
 from mesh.integrations.a2a.request_info import arguments_for

@@ -20,10 +20,10 @@ from mcp import Client, MCPError
 from mcp.client.streamable_http import streamable_http_client
 from mcp.shared._httpx_utils import create_mcp_http_client
 
+from crdt.typed.plain import plain
 from mesh import Agent, Node, Part, TaskContext
 from mesh.base.http.admission import REQUEST_BYTES_MAX, Limits
 from mesh.base.http.callers import Caller
-from mesh.base.values.plain import plain
 from mesh.integrations.gateway.base.mesh_access import Offer
 from mesh.integrations.gateway.base.values import with_parts
 from mesh.integrations.mcp.content import from_result, to_result

@@ -18,8 +18,8 @@ from a2a.types import Part as OutsidePart
 from google.protobuf.json_format import MessageToJson, Parse
 from google.protobuf.struct_pb2 import Value
 
+from crdt.typed.plain import plain as as_plain
 from mesh import Part
-from mesh.base.values.plain import plain as as_plain
 from mesh.integrations.a2a.parts import from_a2a, to_a2a
 from mesh.integrations.gateway.base.numbers import may_be_rounded
 from mesh.integrations.gateway.base.values import NoParameter, to_arguments, to_json, to_reply, with_parts

@@ -22,7 +22,7 @@ import pydantic
 from referencing import Registry
 from referencing.jsonschema import DRAFT202012
 
-from mesh.base.values.plain import plain
+from crdt.typed.plain import plain
 from mesh.integrations.mcp.content import input_schema, output_schema, to_result
 from mesh.work.agents.large_values import pack
 from mesh.work.agents.parameters import Parameters

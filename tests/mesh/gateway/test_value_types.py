@@ -17,8 +17,8 @@ from a2a.client import create_client
 from a2a.types import GetTaskRequest, Message, TaskState
 from mcp import Client
 
+from crdt.typed.plain import plain
 from mesh import Agent, Node, Part, TaskContext
-from mesh.base.values.plain import plain
 from mesh.cli.process.node_access import ControlAccess
 from mesh.control.server import ControlServer
 from mesh.integrations.a2a.gateway import A2AGateway

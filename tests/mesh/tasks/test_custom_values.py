@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
+from crdt.typed.converter import forget_converters
+from crdt.typed.custom import REGISTERED
 from gossamer import Agent, TaskContext, register_type
-from mesh.base.values.converter import forget_converters
-from mesh.base.values.custom import REGISTERED
 from mesh.storage.blobs.blobs import BlobRef
 from mesh.work.agents.parameters import ArgumentsRefused, Parameters, schema_of
 from mesh.work.tasks.journal.values import ValueUnfit, answer_schema, check_answer, decode, encode, fingerprint

@@ -38,7 +38,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import Meta
 
-from mesh.base.values.packing import DEPTH_MAX
+from crdt.typed.packing import DEPTH_MAX
 from mesh.work.agents.parameters import plain, schema_of
 from mesh.work.tasks.journal.values import (
     ValueUnfit,

@@ -17,10 +17,10 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from crdt.typed.converter import forget_converters
+from crdt.typed.custom import REGISTERED
 from gossamer import Agent, BodyInvalid, HandlerFailed, Message, Node, Request, TaskContext, ValueRefused, register_type
 from gossamer.sim import World
-from mesh.base.values.converter import forget_converters
-from mesh.base.values.custom import REGISTERED
 from tests.mesh.values.samples import ORDER, SAMPLES, Bill, Order, Row, Size
 
 INTEGERS = st.integers(-(2**63), 2**63 - 1)

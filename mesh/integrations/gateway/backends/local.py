@@ -6,7 +6,7 @@ import inspect
 from collections.abc import Callable
 from typing import Any
 
-from mesh.base.values.plain import plain
+from crdt.typed.plain import plain
 from mesh.integrations.gateway.backends.base import NoEndpoint, Reply, Turn
 from mesh.integrations.gateway.base.values import to_arguments, to_parts, with_parts
 from mesh.work.agents.agent import Agent

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, Protocol, cast
 
 import msgspec
 
+from crdt.typed.schema_reader import Schema
 from mesh.base.loggers import escaping_logger
-from mesh.base.values.schema_reader import Schema
 from mesh.core.node import CoreNode
 from mesh.integrations.gateway.base.schemas import any_result
 from mesh.integrations.gateway.base.task_owners import VIA, Origin, Scope, origin_in

@@ -9,8 +9,7 @@ from typing import Any
 
 import msgspec
 
-from mesh.base.loggers import escaping_logger
-from mesh.base.values.schema_reader import (
+from crdt.typed.schema_reader import (
     ANY_KIND,
     Schema,
     field_options,
@@ -19,6 +18,7 @@ from mesh.base.values.schema_reader import (
     kinds_of,
     options_of,
 )
+from mesh.base.loggers import escaping_logger
 from mesh.messaging.content.part import Part
 
 SAFE_MAX = (1 << 53) - 1  # a larger float stands for several integers (RFC 7493, section 2.2)

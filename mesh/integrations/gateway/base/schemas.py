@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from mesh.base.values.schema_reader import DEFS, Schema, definitions_of, options_of, rewritten, takes, target_of
+from crdt.typed.schema_reader import DEFS, Schema, definitions_of, options_of, rewritten, takes, target_of
 from mesh.messaging.content.part import Part
 
 # RFC 3339 has no time without a zone, and no duration that is negative or has a fraction. Some clients check that.

@@ -15,8 +15,8 @@ from typing import Any
 
 import msgspec
 
-from mesh.base.values.plain import plain
-from mesh.base.values.schema_reader import Schema, is_untyped, items_of, options_of, takes
+from crdt.typed.plain import plain
+from crdt.typed.schema_reader import Schema, is_untyped, items_of, options_of, takes
 from mesh.integrations.gateway.base.schemas import is_bytes, is_part
 from mesh.messaging.content.part import Part, is_parts
 from mesh.transport.errors import ValueRefused

@@ -19,9 +19,9 @@ from typing import Any, TypeVar
 from msgspec import Raw
 from msgspec.structs import replace
 
+from crdt.typed.hints import type_name
 from mesh.base.errors import Closed, ValueRefused
 from mesh.base.loggers import escaping_logger
-from mesh.base.values.hints import type_name
 from mesh.core.extension import Context
 from mesh.storage.errors import KeepersUnreachable
 from mesh.storage.records.log import is_majority

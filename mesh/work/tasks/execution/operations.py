@@ -13,8 +13,8 @@ from typing import Any
 from msgspec import Raw
 from msgspec.structs import replace
 
+from crdt.typed.hints import Unresolved
 from mesh.base.loggers import escaping_logger
-from mesh.base.values.hints import Unresolved
 from mesh.messaging.content.part import is_parts
 from mesh.messaging.content.spans import Span
 from mesh.transport.tasks import start_later

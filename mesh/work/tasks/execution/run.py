@@ -15,10 +15,10 @@ from typing import Any, NamedTuple, TypeVar
 from msgspec import Raw
 from msgspec.structs import replace
 
+from crdt.typed.plain import SCALARS
 from mesh.audit.extension import AuditExtension
 from mesh.base.errors import Closed
 from mesh.base.loggers import escaping_logger
-from mesh.base.values.plain import SCALARS
 from mesh.core.extension import Context
 from mesh.core.function_threads import HERE
 from mesh.core.node import CoreNode

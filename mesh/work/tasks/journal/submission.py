@@ -9,10 +9,10 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from crdt.typed.fields import has_fields
+from crdt.typed.hints import Unresolved
 from mesh.base.durations import positive_seconds, seconds
 from mesh.base.loggers import escaping_logger
-from mesh.base.values.fields import has_fields
-from mesh.base.values.hints import Unresolved
 from mesh.messaging.content.spans import parent_text
 from mesh.storage.records.wire import Place
 from mesh.work.agents.parameters import ArgumentsRefused

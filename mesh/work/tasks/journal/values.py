@@ -1,6 +1,6 @@
 """The boundary that every value of a task crosses: it is encoded, checked, recorded, and decoded again.
 
-``mesh.base.values`` has the rules. This adds what a replay needs: the same defaults and the same type in each run.
+``crdt.typed`` has the rules. This adds what a replay needs: the same defaults and the same type in each run.
 """
 
 from __future__ import annotations
@@ -19,17 +19,17 @@ from typing import Any, ForwardRef, Literal, NamedTuple, Union, get_args, get_or
 
 import msgspec
 
-from mesh.base.values.conversion import Mismatch
-from mesh.base.values.converter import converter_of
-from mesh.base.values.defaults import Keys, Made, is_equal, made_parts, with_parts
-from mesh.base.values.fields import TYPES_CACHED, fields_of, has_fields
-from mesh.base.values.hints import annotations_of, resolved, type_name, with_self
-from mesh.base.values.loose import convert_loosely
-from mesh.base.values.packing import describe, is_as_wanted, pack, unpack
-from mesh.base.values.plain import SCALARS, plain
-from mesh.base.values.round_trip import changes, is_damage, refuse_losses
-from mesh.base.values.schema_reader import kind_of, parts_of, takes
-from mesh.base.values.validation import validate
+from crdt.typed.conversion import Mismatch
+from crdt.typed.converter import converter_of
+from crdt.typed.defaults import Keys, Made, is_equal, made_parts, with_parts
+from crdt.typed.fields import TYPES_CACHED, fields_of, has_fields
+from crdt.typed.hints import annotations_of, resolved, type_name, with_self
+from crdt.typed.loose import convert_loosely
+from crdt.typed.packing import describe, is_as_wanted, pack, unpack
+from crdt.typed.plain import SCALARS, plain
+from crdt.typed.round_trip import changes, is_damage, refuse_losses
+from crdt.typed.schema_reader import kind_of, parts_of, takes
+from crdt.typed.validation import validate
 from mesh.work.agents.parameters import Parameters
 from mesh.work.tasks.journal.entries import Reading
 

@@ -19,9 +19,9 @@ def encode_typed(value: Any, bytes_max: int = VALUE_BYTES_MAX) -> bytes:
 
     They are canonical if its plain form allows that, since 0.3 reads no others.
     """
-    from mesh.base.values.conversion import Mismatch
-    from mesh.base.values.packing import pack
-    from mesh.base.values.plain import plain
+    from crdt.typed.conversion import Mismatch
+    from crdt.typed.packing import pack
+    from crdt.typed.plain import plain
 
     check_nesting(value)  # first, since a conversion copies a list as often as it is referred to
     with suppress(Exception):  # the usual case is fast; what went wrong is found and named below
@@ -38,8 +38,8 @@ def encode_typed(value: Any, bytes_max: int = VALUE_BYTES_MAX) -> bytes:
 
 def encode_stored(value: Any, bytes_max: int) -> bytes:
     """As ``encode_typed``, for the only copy of a value: its objects must come back whole."""
-    from mesh.base.values.conversion import Mismatch
-    from mesh.base.values.round_trip import check_objects
+    from crdt.typed.conversion import Mismatch
+    from crdt.typed.round_trip import check_objects
 
     raw = encode_typed(value, bytes_max)
     try:
@@ -60,8 +60,8 @@ def as_type(value: Any, wanted: Any) -> Any:
     except TypeError as wrong:
         refusal = wrong
 
-    from mesh.base.values.conversion import Mismatch
-    from mesh.base.values.converter import converter_of
+    from crdt.typed.conversion import Mismatch
+    from crdt.typed.converter import converter_of
 
     converter = converter_of(wanted)
     if any(form.kind == "unknown" for form in converter.root.below()):  # the converter would let anything pass there
@@ -77,6 +77,6 @@ def check_type(wanted: Any) -> None:
     try:
         msgspec.json.schema(wanted)
     except TypeError:
-        from mesh.base.values.converter import schema_of
+        from crdt.typed.converter import schema_of
 
         schema_of(wanted)

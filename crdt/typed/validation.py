@@ -15,10 +15,10 @@ from uuid import UUID
 
 import msgspec
 
-from mesh.base.values.conversion import Mismatch
-from mesh.base.values.plain import SCALARS, is_same
-from mesh.base.values.schema import FIELDS, KEYS, LAX, LIMITS
-from mesh.base.values.schema_reader import definitions_of
+from crdt.typed.conversion import Mismatch
+from crdt.typed.plain import SCALARS, is_same
+from crdt.typed.schema import FIELDS, KEYS, LAX, LIMITS
+from crdt.typed.schema_reader import definitions_of
 
 _FORMATS: dict[str, Any] = {
     "base64": bytes,

@@ -11,12 +11,12 @@ from typing import Any
 
 import msgspec
 
-from mesh.base.values.differences import differences
-from mesh.base.values.fields import is_pydantic_dataclass, keys_of
-from mesh.base.values.forms import Form
-from mesh.base.values.hints import type_name
-from mesh.base.values.models import build_custom
-from mesh.base.values.plain import SCALARS, is_same, plain
+from crdt.typed.differences import differences
+from crdt.typed.fields import is_pydantic_dataclass, keys_of
+from crdt.typed.forms import Form
+from crdt.typed.hints import type_name
+from crdt.typed.models import build_custom
+from crdt.typed.plain import SCALARS, is_same, plain
 
 _LOCATION = re.compile(r"(.*) - at `\$([^`]*)`", re.DOTALL)
 

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from mesh.base.values.differences import differences
-from mesh.base.values.fields import factories_of, fields_of, keys_of
-from mesh.base.values.plain import SCALARS, plain
+from crdt.typed.differences import differences
+from crdt.typed.fields import factories_of, fields_of, keys_of
+from crdt.typed.plain import SCALARS, plain
 
 Keys = tuple[Any, ...]  # the keys and indexes that lead to a part of a plain value
 

@@ -6,13 +6,13 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
 
-from mesh.base.values.conversion import Mismatch
-from mesh.base.values.converter import converter_of
-from mesh.base.values.custom import is_registered
-from mesh.base.values.differences import Difference
-from mesh.base.values.fields import fields_of, has_fields, keys_of
-from mesh.base.values.packing import describe, pack, parts_of, unpack
-from mesh.base.values.plain import SCALARS, plain
+from crdt.typed.conversion import Mismatch
+from crdt.typed.converter import converter_of
+from crdt.typed.custom import is_registered
+from crdt.typed.differences import Difference
+from crdt.typed.fields import fields_of, has_fields, keys_of
+from crdt.typed.packing import describe, pack, parts_of, unpack
+from crdt.typed.plain import SCALARS, plain
 
 
 def changes(value: Any, back: Any, wanted: Any) -> Iterable[Difference]:

@@ -12,11 +12,11 @@ from typing import Any
 
 import msgspec
 
-from mesh.base.values.conversion import Mismatch
-from mesh.base.values.converter import converter_of
-from mesh.base.values.fields import fields_of
-from mesh.base.values.hints import type_name
-from mesh.base.values.plain import SCALARS, plain
+from crdt.typed.conversion import Mismatch
+from crdt.typed.converter import converter_of
+from crdt.typed.fields import fields_of
+from crdt.typed.hints import type_name
+from crdt.typed.plain import SCALARS, plain
 
 DEPTH_MAX = 128  # levels of nesting; the decoder takes one of Python's 1,000 stack frames for each
 

@@ -1,6 +1,6 @@
-"""Typed values: what messages, calls, tasks, keys and private records carry. Shared state has canonical values.
+"""Typed values: what tables, messages, calls, tasks, keys and private records carry.
 
-- to plain values and bytes: ``plain`` and ``packing``; within the bounds of a message: ``bodies``
+- to plain values and bytes: ``plain`` and ``packing``
 - back to an annotated type: ``converter``; what that would lose: ``round_trip``
 - JSON schemas: ``schema`` writes them, ``schema_reader`` reads them, ``validation`` checks a value against one
 

@@ -10,9 +10,9 @@ from typing import Any, TypeAlias
 
 import msgspec
 
-from mesh.base.values.fields import alias_paths, cached, is_model, keys_of, model_fields
-from mesh.base.values.forms import Form, forms_of
-from mesh.base.values.plain import SCALARS
+from crdt.typed.fields import alias_paths, cached, is_model, keys_of, model_fields
+from crdt.typed.forms import Form, forms_of
+from crdt.typed.plain import SCALARS
 
 Build: TypeAlias = Callable[[Form, Any], Any]  # converts a plain value to the type of a form, or raises ``ValueError``
 

@@ -7,13 +7,13 @@ from functools import lru_cache
 from types import NoneType
 from typing import Any, get_args
 
-from mesh.base.values.conversion import Mismatch, build
-from mesh.base.values.custom import is_registered
-from mesh.base.values.differences import Difference, differences
-from mesh.base.values.fields import TYPES_CACHED, factories_of
-from mesh.base.values.forms import COLLECTIONS, MAPPINGS, forms_of
-from mesh.base.values.plain import SCALARS
-from mesh.base.values.schema import SchemaWriter
+from crdt.typed.conversion import Mismatch, build
+from crdt.typed.custom import is_registered
+from crdt.typed.differences import Difference, differences
+from crdt.typed.fields import TYPES_CACHED, factories_of
+from crdt.typed.forms import COLLECTIONS, MAPPINGS, forms_of
+from crdt.typed.plain import SCALARS
+from crdt.typed.schema import SchemaWriter
 
 
 class Converter:

@@ -7,9 +7,9 @@ from contextlib import suppress
 from enum import Enum
 from typing import Any, NamedTuple
 
-from mesh.base.values.custom import is_registered
-from mesh.base.values.fields import fields_of, is_model, keys_of
-from mesh.base.values.plain import SCALARS, plain
+from crdt.typed.custom import is_registered
+from crdt.typed.fields import fields_of, is_model, keys_of
+from crdt.typed.plain import SCALARS, plain
 
 
 class Difference(NamedTuple):

@@ -9,8 +9,8 @@ from typing import Any
 
 import msgspec
 
-from mesh.base.values.custom import REGISTERED, CustomType, custom_type, is_registered
-from mesh.base.values.fields import fields_of, is_text
+from crdt.typed.custom import REGISTERED, CustomType, custom_type, is_registered
+from crdt.typed.fields import fields_of, is_text
 
 SCALARS = frozenset({NoneType, bool, int, float, str, bytes})
 _PLAIN = SCALARS | {dict, list, tuple}

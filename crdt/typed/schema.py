@@ -16,11 +16,11 @@ from typing import Any, get_origin
 
 import msgspec
 
-from mesh.base.values.fields import TEXT_TYPES, constant_defaults, is_model, keys_of, model_fields
-from mesh.base.values.forms import Form, forms_of
-from mesh.base.values.hints import type_name
-from mesh.base.values.plain import plain
-from mesh.base.values.schema_reader import DEFS
+from crdt.typed.fields import TEXT_TYPES, constant_defaults, is_model, keys_of, model_fields
+from crdt.typed.forms import Form, forms_of
+from crdt.typed.hints import type_name
+from crdt.typed.plain import plain
+from crdt.typed.schema_reader import DEFS
 
 # Keywords that a schema for answers has beyond JSON Schema, which other validators ignore.
 LIMITS = "x-limits"  # arguments of `msgspec.Meta` that JSON Schema cannot express

@@ -25,9 +25,9 @@ from typing import (
 
 import msgspec
 
-from mesh.base.values.constraints import Constraints, constraints_of
-from mesh.base.values.custom import CustomType, custom_type
-from mesh.base.values.fields import (
+from crdt.typed.constraints import Constraints, constraints_of
+from crdt.typed.custom import CustomType, custom_type
+from crdt.typed.fields import (
     has_fields,
     is_model,
     is_pydantic_dataclass,
@@ -37,7 +37,7 @@ from mesh.base.values.fields import (
     model_fields,
     optional_fields,
 )
-from mesh.base.values.hints import field_types, substituted
+from crdt.typed.hints import field_types, substituted
 
 COLLECTIONS: dict[Any, type] = {
     **dict.fromkeys((list, abc.Sequence, abc.MutableSequence, abc.Collection), list),

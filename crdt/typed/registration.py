@@ -6,10 +6,10 @@ import inspect
 from collections.abc import Callable
 from typing import Any, TypeVar
 
-from mesh.base.values.converter import forget_converters
-from mesh.base.values.custom import REGISTERED, CustomType
-from mesh.base.values.forms import forms_of
-from mesh.base.values.hints import annotations_of, resolved
+from crdt.typed.converter import forget_converters
+from crdt.typed.custom import REGISTERED, CustomType
+from crdt.typed.forms import forms_of
+from crdt.typed.hints import annotations_of, resolved
 
 T = TypeVar("T")
 
