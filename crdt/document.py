@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
 from typing import Any
 
 from crdt import genesis
 from crdt.core.causal import Store
 from crdt.core.clock import VectorClock
-from crdt.core.errors import ActorReused, HistoryCut, LogClosed
-from crdt.core.path import Step
+from crdt.core.errors import ActorReused, HistoryCut, InvalidValue, LogClosed
+from crdt.core.hlc import DEFAULT_STAMP
+from crdt.core.path import Step, as_wire
 from crdt.core.value import Value
+from crdt.defaults import copies, declared, reconciliation
 from crdt.engine import garbage, json_values
 from crdt.engine import snapshot as snapshots
 from crdt.engine.change import Change
@@ -19,9 +22,13 @@ from crdt.engine.digest import Digest
 from crdt.engine.events import Conflict, Event, conflicts_under, event_at
 from crdt.engine.intake import Intake
 from crdt.engine.join_events import Marks
+from crdt.tables.model import stored_form
+from crdt.tables.table import Record, Table
 from crdt.types.bounded import Bounded, bounded_paths
 from crdt.types.objects import Objects
+from crdt.types.register import assign
 from gossamer.moved import Renamed
+from gossamer.root import MeshError
 
 
 class Document(Intake, Objects):
@@ -37,7 +44,7 @@ class Document(Intake, Objects):
     the wall clock and still advance this document's clock.
 
     Internal: ``conflicts_below``, ``collect``, ``state_in_steps``, ``is_in_transaction``, ``is_finished``,
-    ``held_counters``.
+    ``held_counters``, ``write_weakly``.
     """
 
     def __init__(
@@ -46,6 +53,7 @@ class Document(Intake, Objects):
     ) -> None:  # fmt: skip
         super().__init__(actor, clock_ms, on_change, keep_history)
         self._path = ()
+        self._is_reconciling = False
 
     @property
     def _doc(self) -> Document:  # type: ignore[override]
@@ -97,6 +105,48 @@ class Document(Intake, Objects):
         """For handles: those of the map or list at ``path``."""
         place = self.shown_path(path)
         return [each for each in self.conflicts() if each.path[: len(place)] == place]
+
+    # -- tables and defaults -----------------------------------------------------------------------------------------
+
+    def table(self, key: str, model: type[Record], *, index: str | Iterable[str] = ()) -> Table[Record]:
+        """Return the table at ``key``, with records of the class ``model``. ``index`` names fields for ``where``."""
+        return Table(self, key, model, index)
+
+    def defaults(self, values: Mapping[str, Any]) -> None:
+        """Declare initial values. Dicts and records become maps, lists become lists, and the rest become registers.
+
+        A default is identified by its path. It is there once however many replicas declare it, loses to every write,
+        and stays deleted once it is deleted. For that, ``apply`` and ``join`` may write a change. Raises
+        ``InvalidValue``, and ``TransactionOpen`` inside a transaction.
+        """
+        plain = stored_form(dict(values) if isinstance(values, Mapping) else values)
+        if type(plain) is not dict:
+            raise InvalidValue(f"defaults are a dict by key, got {type(values).__name__}")
+        declared.declare(self, plain)
+
+    def write_weakly(self, path: tuple[Step, ...], value: Value) -> None:
+        """For ``setdefault``."""
+        stamp = self.hlc.weak()
+        if stamp == DEFAULT_STAMP and type(path) is tuple and declared.is_declared(self, path):
+            stamp += 1  # else it would be taken for the deleted default
+        with self.weakly(stamp):
+            assign(self, as_wire(path), value)
+
+    def expand(self, path: tuple[Step, ...], kind: str, value: Value) -> None:
+        copies.expand(self, path, kind, value)
+
+    def reconcile(self) -> None:
+        if not self.stale.defaults or self._is_reconciling or self._transaction is not None:
+            return
+        unread = self._unread
+        self._unread = None  # those events are to show the values after this
+        self._is_reconciling = True
+        try:
+            with suppress(MeshError):  # this replica cannot write now; another one can, or a later call
+                reconciliation.reconcile(self)
+        finally:
+            self._is_reconciling = False
+            self._unread = unread
 
     # -- whole states ------------------------------------------------------------------------------------------------
 
@@ -210,6 +260,7 @@ class Document(Intake, Objects):
             self._stamp = 0
         self._note_news(advanced)
         self._digest = None
+        self.stale.note_all(self._root)
         self._census = None  # what was asked and answered in there is not known
         self.hlc.observe(theirs.hlc)
         if self._history is not None:
@@ -221,6 +272,7 @@ class Document(Intake, Objects):
         except ActorReused as reused:
             reused.events = self._events_at(changed) + self._events_of(waited or [])
             raise
+        self._reconcile_if_allowed()
         return self._events_at(changed) + self._events_of(waited) if waited else self._events_at(changed)
 
     @classmethod
@@ -234,7 +286,9 @@ class Document(Intake, Objects):
         everything that the actor has written; otherwise use a new name.
         """
         doc = cls(actor, clock_ms, on_change, keep_history=keep_history)
+        doc.reconciles_at_once = False
         doc.join(raw, events=False)
+        doc.reconciles_at_once = True
         return doc
 
     @classmethod

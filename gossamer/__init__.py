@@ -183,6 +183,7 @@ __all__ = [
     "QuotaReclaimed",
     "QuotaRevoked",
     "Record",
+    "RecordChange",
     "RecordFenced",
     "RecordsRefused",
     "Register",
@@ -226,6 +227,8 @@ __all__ = [
     "Subscription",
     "SuspicionConfig",
     "SwimConfig",
+    "Table",
+    "TableWatch",
     "TaskCanceled",
     "TaskContext",
     "TaskDuplicated",
@@ -455,6 +458,7 @@ if TYPE_CHECKING:
     from mesh.state.replica.watch import Watch
     from mesh.state.space import Space, Transaction
     from mesh.state.store import Scan, Store
+    from mesh.state.table import RecordChange, Table, TableWatch
     from mesh.storage.blobs.blobs import BlobRef, Blobs
     from mesh.storage.errors import (
         BlobDamaged,
@@ -593,6 +597,9 @@ else:
         "Traced": "mesh.messaging.content.trace.Arrived",
         "Transaction": "mesh.state.space.Transaction",
         "Turn": "mesh.integrations.gateway.backends.base.Turn",
+        "Table": "mesh.state.table.Table",
+        "TableWatch": "mesh.state.table.TableWatch",
+        "RecordChange": "mesh.state.table.RecordChange",
         "Listener": "mesh.state.listener.Listener",
         "ValueChange": "mesh.state.listener.ValueChange",
         "Watch": "mesh.state.replica.watch.Watch",

@@ -111,6 +111,10 @@ class Store:
         """Whether the object has a visible value."""
         raise NotImplementedError
 
+    def is_default(self) -> bool:
+        """Whether it holds nothing but a default, which any other object at its place hides."""
+        return False
+
     def is_bottom(self) -> bool:
         """Whether the object can be discarded: it has no value, and nothing that a late removal or join needs."""
         return not self.is_live()

@@ -8,6 +8,12 @@ LOGICAL_BITS = 16
 HLC_MAX = (1 << 63) - 1
 AHEAD_MS_MAX = 60_000  # guess: a minute covers any clock somebody still looks after
 
+# A weak write has a timestamp from the first minute of 1970, so that it loses to concurrent writes in every release.
+DEFAULT_STAMP = 0
+EXPANDED_STAMP = 1  # of the entries of a dict that became a map
+WEAK_STAMP_MAX = 1 << 32
+CLOCK_SET_S = 1 << 30  # 2004: a clock that shows less was never set
+
 
 class Hlc:
     """One int, ``ms << 16 | logical``; strictly rises with every ``tick``, whatever the wall clock does.
@@ -37,6 +43,11 @@ class Hlc:
             raise OverflowError("the hybrid clock ran out of 63 bits")
         self.now = stamp
         return stamp
+
+    def weak(self) -> int:
+        """A timestamp for a weak write. It falls by one each second, so the earlier of two such writes wins."""
+        seconds = 0 if self._clock_ms is None else int(self._clock_ms()) // 1000
+        return WEAK_STAMP_MAX - seconds if CLOCK_SET_S < seconds < WEAK_STAMP_MAX else DEFAULT_STAMP
 
     def observe(self, stamp: int) -> int:
         """Follow another's ``stamp``. Returns by how many ms it is too far ahead to be followed, mostly 0."""

@@ -47,8 +47,8 @@ class Owner(Protocol):
     def find(self, path: tuple[Step, ...], store: type[Store]) -> Any:
         """The object of that type at ``path``, or ``None``."""
 
-    def target(self, path: Path | tuple[Step, ...], store: type[Store]) -> Any:
-        """``find`` for writing. Raises ``TypeClash`` or ``ObjectRemoved``."""
+    def target(self, path: Path | tuple[Step, ...], store: type[Store], expands: bool = True) -> Any:
+        """``find`` for writing. Raises ``TypeClash`` or ``ObjectRemoved``. It ``expands`` a default."""
 
     def write(self, op: Op, checked: bool = False, found: Any = None) -> None:
         """Perform one local operation. ``checked``: ``target`` has just been asked for its place, and returned
@@ -65,6 +65,12 @@ class Owner(Protocol):
 
     def together(self) -> AbstractContextManager[None]:
         """What is written inside is kept whole or not at all."""
+
+    def weakly(self, stamp: int) -> AbstractContextManager[None]:
+        """Like ``together``. The registers that are written inside get ``stamp``."""
+
+    def write_weakly(self, path: tuple[Step, ...], value: Any) -> None:
+        """Write a register so that it loses to every concurrent ordinary write."""
 
     def shown_path(self, path: tuple[Step, ...]) -> tuple[str | int, ...]:
         """``path`` with indices, as they are now, for elements of lists."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from operator import methodcaller
 from typing import Any, TypeAlias
 
 import msgspec
@@ -19,7 +20,8 @@ class Slots(msgspec.Struct, gc=False, eq=False):
     """Objects at places of any kind, each there while anything of it is left.
 
     Join   place by place and type by type. Two that make the same object at one place make one.
-    Clash  objects of different types at one place are all kept; the one whose type name sorts first is shown.
+    Clash  objects of different types at one place are all kept; the one whose type name sorts first is shown, and a
+           default last.
     Cost   O(1) a place. No object refers to what holds it, so the garbage collector passes this by.
     """
 
@@ -79,13 +81,14 @@ class Slots(msgspec.Struct, gc=False, eq=False):
 
     def live(self, key: Any) -> list[Store]:
         """Live objects at ``key``, the one that is shown first."""
-        return [store for store in self.at(key) if store.is_live()]
+        live = [store for store in self.at(key) if store.is_live()]
+        return sorted(live, key=methodcaller("is_default")) if len(live) > 1 else live
 
     def shown(self, key: Any) -> Store | None:
         """The object that is shown at ``key``."""
         slot = self.children.get(key)
         if type(slot) is dict:
-            return next((store for store in self.at(key) if store.is_live()), None)
+            return next(iter(self.live(key)), None)
         return slot if slot is not None and slot.is_live() else None  # type: ignore[union-attr, return-value]
 
     def stores(self) -> Iterator[Store]:

@@ -2,8 +2,9 @@
 
 An *item* is a change as an entry of a frame's body: ``[deps, step, operations]``, and a fourth field with the names
 that deps and operations refer to, when there are any. ``deps`` is 0 or reference, count, reference, count, …; ``step``
-the HLC's difference from the actor's previous change. Actor, sequence and absolute HLC are the frame's; the standalone
-form carries them itself.
+the HLC's difference from the actor's previous change. A fifth field is true if the HLC has fallen, which only that of a
+weak write does: ``step`` is then the HLC itself. Actor, sequence and absolute HLC are the frame's; the standalone form
+carries them itself.
 """
 
 from __future__ import annotations
@@ -39,13 +40,14 @@ class Item(msgspec.Struct, array_like=True, gc=False):
     """The content of a change, as an entry in the body of a frame.
 
     ``ops`` are the operations. ``names`` lists the actors that ``deps`` and the operations refer to. ``step`` is the
-    difference between its timestamp and that of the actor's previous change.
+    difference between its timestamp and that of the actor's previous change, or the timestamp if ``is_absolute``.
     """
 
     deps: int | list[int]
     step: Annotated[int, Meta(ge=0, le=HLC_MAX)]  # the HLC's difference from the actor's previous change
     ops: Sequence[Op]
     names: tuple[Annotated[str, Meta(max_length=ACTOR_BYTES_MAX)], ...] = ()
+    is_absolute: bool = False
 
 
 class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
@@ -117,6 +119,8 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
         """The fields of its item, where it was made here; without names if there are none."""
         what = self.what
         ops = what.ops if len(what.ops) == 1 else packed(what.ops)
+        if what.is_absolute:
+            return (what.deps, what.step, ops, what.names, True)
         return (what.deps, what.step, ops, what.names) if what.names else (0, what.step, ops)
 
     def encode(self) -> bytes:
@@ -177,7 +181,7 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
         changes: list[Change] = []
         seq, hlc = first, hlc - decoded[0].step  # the frame says the first one's stamp, its step is from before
         for at, item in enumerate(decoded):
-            hlc += item.step
+            hlc = item.step if item.is_absolute else hlc + item.step
             ops = item.ops
             if len(ops) == 1 and not item.names and not item.deps and type(op := ops[0]) is not Additions:
                 try:  # as above

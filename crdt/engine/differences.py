@@ -7,6 +7,7 @@ from functools import partial
 from itertools import repeat
 
 from crdt.core.causal import Store
+from crdt.core.marks import TABLE_MARKS, is_reserved
 from crdt.engine.events import Event, event_at
 from crdt.types.map import MapStore
 from crdt.types.register import RegisterStore
@@ -23,7 +24,7 @@ def differences(
     """An event for each key, or each of ``keys``, that shows something else in ``current()``, and ``None`` after every
     few microseconds of work. Between two steps that may change or be replaced; ``old`` must stay as it is."""
     for key in _keys(old, current) if keys is None else keys:
-        if key is None or (yield from _is_same(old.shown(key), current().shown(key), old, current())):
+        if key is None or is_reserved(key) or (yield from _is_same_with_marks(key, old, current)):
             yield None
             continue
         new = current()
@@ -41,6 +42,13 @@ def _keys(old: MapStore, new: Callable[[], MapStore]) -> Iterator[str | None]:
     yield from repeat(None, len(new().children) // STEP_COPIES)  # so a long copy does not follow other long work
     copy = tuple(new().children)  # the garbage collector looks at a tuple of texts once, at a list again and again
     yield from (None if key in old.children else key for key in copy)
+
+
+def _is_same_with_marks(key: str, old: MapStore, current: Callable[[], MapStore]) -> Generator[None, None, bool]:
+    for compared in (key, TABLE_MARKS + key):
+        if not (yield from _is_same(old.shown(compared), current().shown(compared), old, current())):
+            return False
+    return True
 
 
 def _is_same(before: Store | None, now: Store | None, old: MapStore, new: MapStore) -> Generator[None, None, bool]:

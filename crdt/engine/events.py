@@ -11,6 +11,7 @@ from typing import Any
 from crdt.core.actors import ActorTable
 from crdt.core.causal import Store
 from crdt.core.event import EAGER_ELEMENTS_MAX, Event
+from crdt.core.marks import DEFAULT_MARKS, is_reserved, subject_of
 from crdt.core.path import Path, Route, Step, as_keys, is_deep, resolved
 from crdt.core.value import Value
 from crdt.engine.change import Change
@@ -88,6 +89,11 @@ def touched(root: MapStore, changes: Iterable[Change]) -> Iterator[Touch]:
         for op in change.ops:
             if op.shows or isinstance(op, Purge):
                 path: Any = op.path
+                key = path if path.__class__ is str else path[0]
+                if is_reserved(key):
+                    if key != DEFAULT_MARKS:  # a mark alone can change a record
+                        yield subject_of(as_keys(path)), change.actor, change.seq
+                    continue
                 if path.__class__ is tuple and is_deep(path):
                     path = resolved(as_keys(path), [change.actor, *change.names])
                 purged = None if op.shows or op.store is None else find(root, as_keys(path), op.store)
@@ -163,7 +169,8 @@ def conflicts_under(node: Store, names: ActorTable, above: tuple[str | int, ...]
             continue
         others: list[Any] = live[0].others(names)
         for each in live[1:]:
-            others += [each.value(names), *each.others(names)]
+            if not each.is_default():
+                others += [each.value(names), *each.others(names)]
         if others:
             found.append(Conflict(path, tuple(each.kind for each in live), live[0].value(names), tuple(others)))
         for each in live:

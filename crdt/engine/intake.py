@@ -8,6 +8,7 @@ from weakref import ref as weakref
 
 from crdt.core.clock import INDEX_BITS, ONE
 from crdt.core.errors import ActorReused, LogClosed
+from crdt.core.marks import DEFAULT_MARKS
 from crdt.core.path import Path, as_keys, is_deep
 from crdt.engine.buffer import CausalBuffer
 from crdt.engine.change import NOBODY, Change
@@ -17,7 +18,12 @@ from crdt.types.map import MapStore
 
 
 class Intake(Writer):
-    """Others' changes: each is applied once, whole, and after all it depends on. See ``Document``."""
+    """Others' changes: each is applied once, whole, and after all it depends on. See ``Document``.
+
+    Internal: ``reconciles_at_once``.
+    """
+
+    reconciles_at_once = True  # false where the owner calls ``reconcile`` itself, once it may write
 
     def __init__(
         self, actor: str, clock_ms: Callable[[], int] | None, on_change: Callable[[Change], None] | None,
@@ -101,6 +107,9 @@ class Intake(Writer):
         if self._history is not None:
             source = change.source  # as ``append`` does
             self._history.fresh.append(source if type(source) is bytes else change)
+        if self.stale.indexes or DEFAULT_MARKS in root.children:
+            self._note_stale(batch)
+            self._reconcile_if_allowed()
         if not events:
             return []
         unread = Events()  # as ``_later`` does
@@ -160,6 +169,8 @@ class Intake(Writer):
                 self.hlc.observe(change.hlc)
         if self._history is not None:
             self._history.extend(batch)
+        self._note_stale(batch)
+        self._reconcile_if_allowed()
         return self._later(batch) if events else []
 
     def _apply_each(self, batch: list[Change], events: bool, admitted: bool = False) -> list[Event]:
@@ -173,7 +184,17 @@ class Intake(Writer):
         except ActorReused as reused:
             reused.events = self._events_of(out or [])
             raise
+        self._reconcile_if_allowed()
         return self._later(out) if out else []
+
+    def _note_stale(self, changes: Iterable[Change]) -> None:
+        if self.stale.indexes or DEFAULT_MARKS in self._root.children:
+            for change in changes:
+                self.stale.note(change.ops, self._root)
+
+    def _reconcile_if_allowed(self) -> None:
+        if self.stale.defaults and self.reconciles_at_once:
+            self.reconcile()
 
     def _later(self, changes: Sequence[Change]) -> list[Event]:
         """Events of what was just taken in, made when somebody looks at them."""
@@ -274,6 +295,7 @@ class Intake(Writer):
             self._perform(op, dot, refs, stamp)
             dot += ONE
         self._clock[index] += change.count
+        self._note_stale((change,))
         if self._digest is not None:
             self._digest = self._digest.after((change,))
         if index == self.index:

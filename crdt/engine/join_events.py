@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from crdt.core.actors import ActorTable
+from crdt.core.marks import DEFAULT_MARKS, TABLE_MARKS
 from crdt.core.value import sorted_keys
 from crdt.types.map import MapStore
 
@@ -25,7 +26,8 @@ class Marks:
         before = self._before
         changed = [key for key, mark in before.items() if mark is not None and mark != self._mark(root, key)]
         new = [key for key, mark in before.items() if mark is None and root.shown(key) is not None]
-        return sorted_keys(changed) + sorted_keys(new)
+        keys = sorted_keys(changed) + sorted_keys(new)
+        return list(dict.fromkeys(key.removeprefix(TABLE_MARKS) for key in keys if key != DEFAULT_MARKS))
 
     def _mark(self, root: MapStore, key: str) -> Any:
         """Something that is equal as long as the same shows there, which later changes do not touch."""

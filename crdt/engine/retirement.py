@@ -17,10 +17,13 @@ from typing import ClassVar
 
 import msgspec
 
+from crdt.core.actors import ActorTable
 from crdt.core.causal import Clock, Needs, Op, enter_operation
 from crdt.core.clock import Dot
 from crdt.core.errors import InvalidBytes
+from crdt.core.marks import is_reserved
 from crdt.core.slots import Slots
+from crdt.core.value import Value, sorted_keys
 from crdt.types.map import MapStore
 
 PATIENCE = 2  # attempts to lead: enough where all answer at once, and two that lead do not drop each other's for ever
@@ -33,6 +36,13 @@ class Root(MapStore):
     forgets: bool = False  # whether a ``Mark`` was seen: what is removed may have to be forgotten
     is_asked: bool = False  # whether somebody waits for a change that saw its ``Mark``
     patience: int = 0  # how often to wait for that one before asking oneself
+
+    def live_keys(self) -> list[str]:
+        return [key for key in super().live_keys() if not is_reserved(key)]
+
+    def value(self, names: ActorTable) -> Value:
+        keys = sorted_keys(key for key in self.children if not is_reserved(key))
+        return {key: store.value(names) for key in keys if (store := self.shown(key)) is not None}
 
     def close(self, index: int, seq: int) -> None:
         """Close a log at ``seq``, or further up than it was."""

@@ -8,9 +8,11 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from crdt.core.causal import Op, Store
 from crdt.core.clock import INDEX_BITS, Dot
 from crdt.core.errors import TransactionOpen
-from crdt.core.path import Route, Step, as_steps
+from crdt.core.marks import subject_of
+from crdt.core.path import Route, Step, as_steps, as_wire
 from crdt.core.slots import Slot, copy_slot
 from crdt.types.map import Delete
+from crdt.types.register import RegisterStore, Write, Written
 
 if TYPE_CHECKING:
     from crdt.engine.writer import Writer
@@ -24,6 +26,12 @@ class _Savepoint(NamedTuple):
     undo_count: int
     names_count: int
     places_count: int
+    weak_stamp: int | None
+
+
+class _WeakWrite(NamedTuple):
+    path: tuple[Step, ...]
+    written: Written
 
 
 class Transaction:
@@ -32,10 +40,12 @@ class Transaction:
     Internal: ``upcoming``, ``write``.
     """
 
-    __slots__ = ("_doc", "_grown", "_ops", "_places", "_savepoint", "_seq", "_stamp", "_undo")
+    __slots__ = ("_doc", "_grown", "_ops", "_places", "_savepoint", "_seq", "_stamp", "_undo", "_weak", "_weak_stamp")
 
-    def __init__(self, doc: Writer) -> None:
+    def __init__(self, doc: Writer, weak_stamp: int | None = None) -> None:
         self._doc = doc
+        self._weak_stamp = weak_stamp  # for the writes of the innermost block
+        self._weak: list[_WeakWrite] = []  # those whose timestamp is not that of the change
         self._ops: list[Op] = []
         self._undo: list[Any] = []  # what to restore, and how it was, in turns: no function for each, nor a tuple
         self._grown: Store | None = None  # what the latest operation only added to
@@ -51,6 +61,8 @@ class Transaction:
             if doc._transaction is self or self._savepoint is not None:
                 raise TransactionOpen("this transaction is already open: call `transaction()` for each block")
             self._savepoint = doc._transaction._save()
+            if self._weak_stamp is not None:
+                doc._transaction._weak_stamp = self._weak_stamp
             return
         if doc.guard is not None:
             doc.guard()
@@ -58,7 +70,7 @@ class Transaction:
             doc.require_open()
         doc._tell()
         self._seq = doc._clock[doc.index] + 1
-        self._stamp = doc.hlc.tick()
+        self._stamp = doc.hlc.tick() if self._weak_stamp is None else self._weak_stamp
         doc._names, doc._refs = {}, []
         doc._transaction = self
 
@@ -77,11 +89,19 @@ class Transaction:
         dot = self._seq + len(self._ops) << INDEX_BITS | doc.index
         self._remember(op, dot)
         self._ops.append(op)
-        doc._perform(op, dot, doc._refs, self._stamp)
+        stamp = self._stamp
+        if self._weak_stamp is not None and self._weak_stamp != stamp and type(op) is Write:
+            stamp = self._weak_stamp
+            self._weak.append(_WeakWrite(self._places[-1], (dot, stamp, op.value)))
+        doc._perform(op, dot, doc._refs, stamp)
+        if doc.stale.indexes:
+            doc.stale.invalidate(subject_of(self._places[-1]))
 
     def _save(self) -> _Savepoint:
         self._grown = None  # the next write needs an undo entry of its own
-        return _Savepoint(self, len(self._ops), len(self._undo), len(self._doc._refs), len(self._places))
+        return _Savepoint(
+            self, len(self._ops), len(self._undo), len(self._doc._refs), len(self._places), self._weak_stamp
+        )
 
     def _roll_back_to(self, savepoint: _Savepoint) -> None:
         """Undo the writes since ``savepoint``."""
@@ -94,6 +114,7 @@ class Transaction:
         doc._names = dict(list(doc._names.items())[: savepoint.names_count])
         for steps in dict.fromkeys(self._places[savepoint.places_count :]):
             doc.settle(steps, False)
+            doc.stale.invalidate(subject_of(steps))
 
     def _take_back(self, kept: int) -> None:
         """Undo all operations but the first ones."""
@@ -105,6 +126,7 @@ class Transaction:
     def __exit__(self, kind: type[BaseException] | None, *rest: BaseException | TracebackType | None) -> None:
         if (savepoint := self._savepoint) is not None:
             self._savepoint = None
+            savepoint.outer._weak_stamp = savepoint.weak_stamp
             if kind is not None:
                 savepoint.outer._roll_back_to(savepoint)
             return
@@ -120,14 +142,35 @@ class Transaction:
             return
         doc._transaction = None
         self._prune()
-        if ops:
-            doc._commit(ops, self._seq, self._stamp)
+        try:
+            if ops:
+                doc._commit(ops, self._seq, self._stamp)
+        finally:
+            if self._weak:
+                self._repeat_weak_writes()
+
+    def _repeat_weak_writes(self) -> None:
+        """A change has one timestamp, so other replicas took these for ordinary writes. Replace them there."""
+        doc = self._doc
+        guard = doc.guard
+        doc.guard = None  # it has admitted the transaction, of which this is the end
+        try:
+            for path, written in self._weak:
+                store = doc.find(path, RegisterStore)
+                if store is not None and store.last == written:
+                    _, stamp, raw = written
+                    with doc.weakly(stamp):
+                        doc.write(Write(as_wire(path), raw, ()))
+        finally:
+            doc.guard = guard
 
     def _roll_back(self) -> None:
         self._take_back(0)
         self._doc._transaction = None
         self._doc._names, self._doc._refs = {}, []
         self._prune()
+        for steps in self._places:
+            self._doc.stale.invalidate(subject_of(steps))
 
     def _prune(self) -> None:
         """While it was open nothing was forgotten, so that it could be taken back. Elements of lists show by what is in

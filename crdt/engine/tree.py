@@ -10,15 +10,18 @@ from crdt.core.actors import ActorTable
 from crdt.core.causal import Store
 from crdt.core.errors import ObjectRemoved, TypeClash
 from crdt.core.path import Path, Step, as_keys
+from crdt.core.value import Value
 from crdt.engine.retirement import Root
 from crdt.sequence.nested import ListStore
 from crdt.types.map import MapStore
+from crdt.types.placeholders import stands_for
 
 
 class Tree:
     """Typed objects in maps and lists, which are made on the way to what is written. See ``Document``.
 
-    Internal: ``actors``, ``on_access``, ``shown_path``, ``value_at``, ``find``, ``target``, ``holders``, ``settle``.
+    Internal: ``actors``, ``on_access``, ``shown_path``, ``value_at``, ``find``, ``target``, ``expand``,
+    ``holders``, ``settle``.
     """
 
     def __init__(self) -> None:
@@ -63,9 +66,10 @@ class Tree:
             self.on_access()
         return self._root.child(path[0], store) if len(path) == 1 else find(self._root, path, store)
 
-    def target(self, path: Path | tuple[Step, ...], store: type[Store]) -> Any:
+    def target(self, path: Path | tuple[Step, ...], store: type[Store], expands: bool = True) -> Any:
         """``find`` for writing: raises ``TypeClash`` if something of another type is live on the way, ``ObjectRemoved``
-        if an element on the way is not there."""
+        if an element on the way is not there. A default that stands for the wanted object is no clash: it becomes
+        that object, unless ``expands`` is false."""
         if self.on_access is not None:
             self.on_access()
         parent: Any = self._root
@@ -75,13 +79,13 @@ class Tree:
             for key in path[:-1]:
                 parent = parent.children.get(key)
                 if parent.__class__ is not MapStore:
-                    return self._target(path, store)  # type: ignore[arg-type]
+                    return self._target(path, store, expands)  # type: ignore[arg-type]
             slot = parent.children.get(path[-1]) if path else parent
         if slot is None or slot.__class__ is store:
             return slot
-        return self._target(as_keys(path), store)  # type: ignore[arg-type]
+        return self._target(as_keys(path), store, expands)  # type: ignore[arg-type]
 
-    def _target(self, path: tuple[Step, ...], store: type[Store]) -> Any:
+    def _target(self, path: tuple[Step, ...], store: type[Store], expands: bool) -> Any:
         """The same where something is absent on the way, or of another type, or an element of a list."""
         node: Any = self._root
         for depth, step in enumerate(path, 1):
@@ -98,10 +102,19 @@ class Tree:
             if slot is not None and slot.__class__ is not wanted:
                 live = [each.kind for each in node.live(step)]
                 if live and wanted.kind not in live:
-                    raise TypeClash(self.shown_path(path[:depth]), wanted.kind, live)
+                    shown = node.shown(step)
+                    if not stands_for(shown, wanted.kind, path[:depth], self.actors):
+                        raise TypeClash(self.shown_path(path[:depth]), wanted.kind, live)
+                    if expands:
+                        self.expand(path[:depth], wanted.kind, shown.value(self.actors))
+                        return self._target(path, store, expands)
                 slot = node.child(step, wanted)
             node = slot
         return node
+
+    def expand(self, path: tuple[Step, ...], kind: str, value: Value) -> None:
+        """Replace what is at ``path`` with an object of that kind which shows ``value``."""
+        raise NotImplementedError
 
     def holders(self, steps: tuple[Step, ...]) -> list[Any]:
         """The objects along a path, each of which holds the next step, made at need."""

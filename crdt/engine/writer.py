@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from typing import TYPE_CHECKING, Any, Final, cast
 from weakref import ref as weakref
 
@@ -19,12 +19,14 @@ from crdt.core.errors import (
     TransactionOpen,
 )
 from crdt.core.hlc import Hlc
+from crdt.core.marks import DEFAULT_MARKS
 from crdt.core.path import Name, Route, Step, WireStep, as_keys, is_deep, resolved, whose
 from crdt.engine.change import CHANGE_BYTES_MAX, Change, Item
 from crdt.engine.digest import Digest
 from crdt.engine.events import Events
 from crdt.engine.history import History
 from crdt.engine.retirement import Mark, Retire
+from crdt.engine.stale import Stale
 from crdt.engine.transaction import Transaction
 from crdt.engine.tree import Tree
 
@@ -39,7 +41,7 @@ class Writer(Tree):
     """Typed objects under one clock, and the way of a local write into them. See ``Document``.
 
     Internal: ``bundle_causes``, ``write``, ``seen``, ``refer``, ``upcoming``, ``together``, ``spelled``,
-    ``require_open``, ``forgets``, ``check_op``.
+    ``require_open``, ``forgets``, ``check_op``, ``weakly``, ``bulk``, ``stale``, ``reconcile``.
     """
 
     def __init__(
@@ -57,6 +59,7 @@ class Writer(Tree):
         self._transaction: Transaction | None = None
         self._digest: Digest | None = None
         self._census: Census | None = None
+        self.stale = Stale()
         self._become(actor)
         self._unread: weakref[Events] | None = None  # the events that were returned last
 
@@ -116,7 +119,6 @@ class Writer(Tree):
         if self._unread is not None:
             self._tell()
         index = self.index
-        seq = self._clock[index] + 1
         try:
             if self.guard is not None:
                 self.guard()
@@ -127,6 +129,7 @@ class Writer(Tree):
             store = op.store
             if store is not None and not checked:
                 self.target(op.path, store)
+            seq = self._clock[index] + 1
             if op.path.__class__ is Route:
                 op.path = self.spelled(op.path)
                 found = None
@@ -172,6 +175,26 @@ class Writer(Tree):
     def together(self) -> AbstractContextManager[None]:
         """For handles: what is written inside is kept whole or not at all, also as a part of an open transaction."""
         return Transaction(self)
+
+    def weakly(self, stamp: int) -> AbstractContextManager[None]:
+        """Like ``together``. The registers that are written inside get ``stamp``, and lose to concurrent writes."""
+        return Transaction(self, stamp)
+
+    @contextmanager
+    def bulk(self) -> Iterator[None]:
+        """Ask the guard once for all changes in the block, so that a full backlog does not stop a load halfway."""
+        guard = self.guard
+        if guard is not None:
+            guard()
+        self.guard = None
+        try:
+            yield
+        finally:
+            self.guard = guard
+
+    def reconcile(self) -> None:
+        """Write what keeps the defaults right after the latest changes."""
+        raise NotImplementedError
 
     def spelled(self, path: Iterable[Step]) -> tuple[WireStep, ...]:
         """For handles: steps in the shape they travel in, for the operation about to be written."""
@@ -285,6 +308,9 @@ class Writer(Tree):
             self._names, self._refs = {}, []
         else:
             change = Change(self.actor, seq, stamp, Item(0, step, ops))
+        if step < 0:
+            change.what.step = stamp
+            change.what.is_absolute = True
         self._clock[self.index] = seq + len(ops) - 1
         self._root.is_asked = False
         self._stamp = stamp
@@ -292,8 +318,13 @@ class Writer(Tree):
             self._digest = self._digest.after((change,))
         if self._history is not None:
             self._history.append(change)
+        has_defaults = DEFAULT_MARKS in self._root.children
+        if has_defaults or self.stale.indexes:
+            self.stale.note(ops, self._root)
         if self.on_change is not None:
             self.on_change(change)
+        if has_defaults:
+            self.reconcile()
 
     def _change(self, ops: Sequence[Op], seq: int, stamp: int, step: int) -> Change:
         """The change of these operations, as it would be now."""

@@ -16,11 +16,14 @@ from crdt.core.value import VALUE_BYTES_MAX, Value, pack, unpack
 from crdt.sequence.arranging import moves
 from crdt.sequence.edits import RANGES_MAX
 from crdt.sequence.entries import OBJECT, EraseObjects, EraseValues, InsertObjects, InsertValues, mark_of
+from crdt.sequence.fugue import ROOT
 from crdt.sequence.moves import Move
 from crdt.sequence.nested import ListStore
-from crdt.types.cursor import SequenceHandle
+from crdt.types.cursor import Cursor, SequenceHandle
 from crdt.types.handle import HANDLES, Handle, shown
+from crdt.types.map import MapStore
 from crdt.types.objects import Places
+from crdt.types.placeholders import stands_for
 
 H = TypeVar("H", bound=Handle)
 
@@ -166,16 +169,40 @@ class List(SequenceHandle, Places[int]):
     @property
     def value(self) -> list[Value]:
         """The elements as a plain list. Empty if the list does not exist."""
-        store = self._doc.find(self._path, ListStore)
+        store = self._readable()
         return [] if store is None else store.value(self._doc.actors)
 
     def conflicts(self) -> list[Any]:
         """Return all conflicts inside this list. See ``Document.conflicts``."""
         return self._doc.conflicts_below(self._path)
 
+    def __len__(self) -> int:
+        store = self._readable()
+        return 0 if store is None else store.spans.live
+
+    def cursor(self, index: int) -> Cursor:
+        """Return a cursor that follows the element now at ``index``. A cursor at the end stays at the end."""
+        if self:
+            self._doc.target(self._path, ListStore)  # the elements of a default have no names yet
+        return super().cursor(index)
+
+    def _readable(self) -> Any:
+        """The store of this list, or a temporary one with the elements of its default. None if there is neither."""
+        doc = self._doc
+        store = doc.find(self._path, ListStore)
+        if store is not None and store.spans.live:
+            return store
+        parent = doc.find(self._path[:-1], MapStore)
+        default = None if parent is None else parent.shown(self._path[-1])
+        if default is not None and stands_for(default, "list", self._path, doc.actors):
+            store = parent.made(ListStore)
+            if values := default.value(doc.actors):
+                store.insert(1 << INDEX_BITS, [pack(value) for value in values], ROOT)
+        return store
+
     def _places_of(self, value: Value) -> Iterator[int]:
         """Where there is a value, or an object that shows it."""
-        store = self._doc.find(self._path, ListStore)
+        store = self._readable()
         raw = pack(shown(value))
         if store is None:
             return
@@ -214,7 +241,7 @@ class List(SequenceHandle, Places[int]):
     def _at(self, key: int) -> tuple[Step, ...]:
         """The place of the object at an index."""
         self._checked(key)
-        store = self._doc.find(self._path, ListStore)
+        store = self._doc.target(self._path, ListStore)
         return self._below(store.name(store.element_at(key % len(self))))
 
     def _at_index(self, index: int) -> tuple[bytes, Name | None]:
@@ -222,7 +249,7 @@ class List(SequenceHandle, Places[int]):
         size = len(self)
         if not -size <= index < size:
             raise IndexError(f"index {index} of a list of {size}")
-        store = self._doc.find(self._path, ListStore)
+        store = self._readable()
         span, offset = store.spans.find(index % size)
         raw = span.content[offset]
         return raw, store.name(span.first + (offset << INDEX_BITS)) if raw[0] == OBJECT else None
@@ -267,7 +294,7 @@ class List(SequenceHandle, Places[int]):
         if len(chunks) > 1:
             with self._doc.together():
                 for chunk in chunks:
-                    doc.write(self._insertion(doc.find(self._path, ListStore), index, chunk))
+                    doc.write(self._insertion(doc.target(self._path, ListStore), index, chunk))
                     index += len(chunk)
         elif chunks:
             doc.write(self._insertion(doc.target(self._wire, ListStore), index, chunks[0]), True)

@@ -80,7 +80,7 @@ class Places(Generic[Where]):
 
     def _open(self, kind: str, key: Where) -> Any:
         path, handle, doc = self._at(key), HANDLES[kind], self._doc
-        doc.target(path, handle._store)
+        doc.target(path, handle._store, False)
         return handle(doc, path)
 
     def _at(self, key: Where) -> tuple[Step, ...]:
@@ -144,9 +144,13 @@ class Map(Objects, Container):
                 self[key] = value
 
     def setdefault(self, key: str, default: Value = None) -> Value:
-        """Set ``key`` to ``default`` if it is missing, and return a copy of its value."""
+        """Set ``key`` to ``default`` if it is missing, and return a copy of its value.
+
+        The write loses to a value that another replica already has, or writes at the same time. After a delete it
+        writes again; ``defaults`` does not.
+        """
         if key not in self:
-            self[key] = default
+            self._doc.write_weakly(self._at(key), default)
         return self[key]
 
     def pop(self, key: str, *default: Value) -> Value:

@@ -11,7 +11,7 @@ from crdt.core.actors import ActorTable
 from crdt.core.causal import Clock, Names, Needs, Op, Rows, Seen, Store, Thaw, is_seen, join_dots, register, resolve
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from crdt.core.errors import InvalidBytes
-from crdt.core.hlc import HLC_MAX
+from crdt.core.hlc import DEFAULT_STAMP, HLC_MAX
 from crdt.core.owner import Owner
 from crdt.core.path import SHORT_KEY, Path, check_path
 from crdt.core.value import Value, check_packed, pack, unpack
@@ -79,7 +79,10 @@ class RegisterStore(Store, msgspec.Struct, gc=False, eq=False):
     def is_live(self) -> bool:
         return self.last is not None
 
-    def _ordered(self, names: ActorTable) -> list[Written]:
+    def is_default(self) -> bool:
+        return self.last is not None and all(stamp == DEFAULT_STAMP for _, stamp, _ in self.writes)
+
+    def ordered(self, names: ActorTable) -> list[Written]:
         """The winner last."""
         table = names.names
         return sorted(self.writes, key=lambda w: (w[1], table[w[0] & INDEX_MASK].encode(), w[0] >> INDEX_BITS))
@@ -88,11 +91,11 @@ class RegisterStore(Store, msgspec.Struct, gc=False, eq=False):
         """Distinct values, the winner first."""
         if not self.more:
             return [] if self.last is None else [self.last[2]]
-        return list(dict.fromkeys(each[2] for each in reversed(self._ordered(names))))
+        return list(dict.fromkeys(each[2] for each in reversed(self.ordered(names))))
 
     def author(self, names: ActorTable) -> str:
         """Who wrote the winner."""
-        return names.names[self._ordered(names)[-1][0] & INDEX_MASK]
+        return names.names[self.ordered(names)[-1][0] & INDEX_MASK]
 
     def value(self, names: ActorTable) -> Value:
         return None if self.last is None else unpack(self.ranked(names)[0])
@@ -101,7 +104,8 @@ class RegisterStore(Store, msgspec.Struct, gc=False, eq=False):
         return None if self.last is None else self.ranked(names)[0]
 
     def others(self, names: ActorTable) -> list[Value]:
-        return [unpack(raw) for raw in self.ranked(names)[1:]]
+        written = {raw for _, stamp, raw in self.writes if stamp != DEFAULT_STAMP}
+        return [unpack(raw) for raw in self.ranked(names)[1:] if raw in written]
 
     def dots(self) -> Iterator[Dot]:
         for dot, _, _ in self.writes:

@@ -13,6 +13,7 @@ from __future__ import annotations
 import dataclasses
 import inspect
 import logging
+import operator
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextlib import ExitStack, nullcontext, suppress
 from enum import Enum
@@ -22,7 +23,7 @@ from typing import Any, NoReturn
 
 from msgspec import Struct
 
-from crdt import Event, Set
+from crdt import Event, Set, Table
 from crdt.types.handle import Handle
 from mesh.base.errors import Closed
 from mesh.core.reserved_loop import is_reserved, reserve, run_reserved
@@ -178,8 +179,8 @@ class Blocking:
         return ["run", *(name for name in dir(self._live) if not name.startswith("_"))]
 
     def __eq__(self, other: object) -> bool:
-        if isinstance(self._live, Handle):
-            return bool(self._do(self._live.__eq__, other))
+        if isinstance(self._live, Handle | Table):
+            return bool(self._do(operator.eq, self._live, other))
         return self._live is (other._live if isinstance(other, Blocking) else other)
 
     def __hash__(self) -> int:

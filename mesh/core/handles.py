@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import Any
 
 from crdt import Bounded, Counter, Flag, List, Map, Multi, Register, Set, Text
+from crdt.tables.table import Record
 from gossamer.moved import Renamed
 from mesh.core.runtime import Runtime
 from mesh.state.cuts import Cuts
 from mesh.state.replica.rejected_writes import LostWrite
 from mesh.state.space import Space
 from mesh.state.store import Store
+from mesh.state.table import Table
 from mesh.trust.policy import Need
 from mesh.trust.privacy import of_space
 
@@ -119,6 +121,11 @@ class SharedState:
     def map(self, key: str) -> Map:
         """The shared map ``key`` in the space "main": values and nested objects under keys."""
         return self.space().map(key)
+
+    def table(self, key: str, model: type[Record], *, index: str | Iterable[str] = ()) -> Table[Record]:
+        """The table ``key`` in the space "main": records of the class ``model`` by id. ``index`` names fields for
+        ``where``."""
+        return self.space().table(key, model, index=index)
 
     def list(self, key: str) -> List:
         """The list ``key`` in the space "main". An element that two nodes move at the same time is not duplicated."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
 from types import TracebackType
 from typing import Any, Protocol
@@ -11,6 +11,7 @@ from typing import Any, Protocol
 from crdt import Conflict, Document, Objects
 from crdt.core.path import Step
 from crdt.core.value import check_key
+from crdt.tables.table import Record
 from gossamer.moved import Renamed
 from mesh.base.durations import to_seconds
 from mesh.base.errors import TransactionSpansAwait
@@ -20,6 +21,7 @@ from mesh.state.members.quorum import Level
 from mesh.state.replica.rejected_writes import LostWrite, forget, writes
 from mesh.state.replica.replica import Replica
 from mesh.state.replica.watch import Watch
+from mesh.state.table import Table
 from mesh.transport.base import Timer
 
 
@@ -176,6 +178,19 @@ class Space(Objects):
         """Return figures on memory use, as ``Document.stats`` does. Takes time in proportion to the space's size."""
         return self._doc.stats()
 
+    def table(self, key: str, model: type[Record], *, index: str | Iterable[str] = ()) -> Table[Record]:
+        """Return the table at ``key``, with records of the class ``model``. ``index`` names fields for ``where``."""
+        return Table(self._doc, key, model, index, self._watchable)
+
+    def defaults(self, values: Mapping[str, Any]) -> None:
+        """Declare initial values. Dicts and records become maps, lists become lists, and the rest become registers.
+
+        Call it at each start, also offline. A default is identified by its path. It is there once however many nodes
+        declare it, loses to every write, and stays deleted once it is deleted. Raises ``InvalidValue``, and
+        ``TransactionOpen`` inside a transaction.
+        """
+        self._doc.defaults(values)
+
     def transaction(self) -> Transaction:
         """Return a context manager whose writes become one change.
 
@@ -199,7 +214,7 @@ class Space(Objects):
 
         In a private namespace it raises ``AccessDenied`` when this node loses its grant.
         """
-        self._check_watchable()
+        self._watchable()
         if key is not None:
             check_key(key)
         return Watch(self._replica.watches, key, self._replica.services.config.watch_events_max)
@@ -215,13 +230,13 @@ class Space(Objects):
 
         It ends with ``cancel()`` of the result, when the space is closed, or when the node stops.
         """
-        self._check_watchable()
-        return Listener(self._replica, callback, path)
+        return Listener(self._watchable(), callback, path)
 
-    def _check_watchable(self) -> None:
+    def _watchable(self) -> Replica:
         self._replica.writer.check_home()
         if denial := self._replica.read_denial():
             raise denial
+        return self._replica
 
     async def flush(self) -> None:
         """Wait until all writes so far are on this node's disk. Raises ``SpaceReadOnly`` if writing failed."""

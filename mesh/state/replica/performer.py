@@ -59,6 +59,7 @@ class Performer:
                 services.tell_dropped(reason)
             case do.Notify(events):
                 replica.emit(events)
+                replica.doc.reconcile()
             case do.Send(peer, message):
                 services.send(peer, message)
             case do.Spread(message):

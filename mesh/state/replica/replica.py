@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import partial
 
 from crdt import Change, CrdtError, Document, UnknownOperation
+from crdt.core.hlc import WEAK_STAMP_MAX
 from crdt.engine.events import Event as Changed
 from mesh.base.errors import AccessDenied, Closed, SpaceDropped
 from mesh.base.reader import Readers
@@ -164,6 +165,7 @@ class Replica:
         """What ``snapshot`` says, as a document of this space."""
         doc = load(snapshot.state, self.state.own.actor, self._clock_ms, self._on_change)
         doc.hlc.ahead_ms_max = int(self.services.config.clock_ahead_max_s * 1000)
+        doc.hlc.now = max(doc.hlc.now, WEAK_STAMP_MAX)  # also with an unset clock, a write beats a weak one
         doc.actor_of = partial(retirement.actor_of, self.state)
         return doc
 
@@ -318,6 +320,8 @@ class Replica:
             self.early.take(log.slot.origin, frame.first)  # it came again before what was set aside had its turn
             self._free.append(log.slot.origin)
             self._free.extend(self.early.freed(log.actor, head.seq))
+        if self.doc.stale.defaults:
+            self.doc.reconcile()
         if events:
             self.emit(events)
         if self.doc.end_of(state.own.actor) is not None:

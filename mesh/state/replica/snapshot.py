@@ -206,6 +206,8 @@ def _clock_of(state: Bytes) -> dict[str, int] | str:
 def load(state: Bytes, actor: str, clock_ms: Callable[[], int] | None = None,
          on_change: Callable[[Change], None] | None = None) -> Document:  # fmt: skip
     """A document at ``state`` (empty: at the beginning) that writes as ``actor``."""
-    if not state:
-        return Document(actor, clock_ms, on_change, keep_history=False)
-    return Document.load(state, actor=actor, clock_ms=clock_ms, on_change=on_change, keep_history=False)
+    doc = Document(actor, clock_ms, on_change, keep_history=False)
+    doc.reconciles_at_once = False  # nothing may be written while logs are read or folded
+    if state:
+        doc.join(state, events=False)
+    return doc

@@ -86,6 +86,8 @@ class Writer:
 
     def add(self, change: Change) -> None:
         """A local change was committed to the document."""
+        if change.what.is_absolute:
+            self.seal()  # 0.3 reads an absolute timestamp only from the header of a frame
         self._sealer.add(change.item(), change.seq, change.count, change.hlc)
 
     def keep_name(self) -> None:

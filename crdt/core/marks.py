@@ -1,0 +1,37 @@
+"""The reserved keys under which tables and defaults keep their marks.
+
+Marks are ordinary maps and registers, so members of 0.3 replicate them. Values, keys, events and conflicts leave them
+out.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Sequence
+from typing import Any
+
+from crdt.core.value import Value, canonical
+
+TABLE_MARKS = "$gossamer/"  # followed by the key of the table; below it: a section, then the id of a record
+RECORDS = "records"  # the section that says which records exist
+DEFAULT_MARKS = "$gossamer.defaults"  # below it: the first two keys of a default's path
+
+
+def is_reserved(key: str) -> bool:
+    """Whether this top-level key holds marks."""
+    return key == DEFAULT_MARKS or key.startswith(TABLE_MARKS)
+
+
+def subject_of(path: Sequence[Any]) -> tuple[Any, ...]:
+    """The first two steps of ``path``. For the path of a mark, those of the place that it describes."""
+    key = path[0]
+    if key == DEFAULT_MARKS:
+        return tuple(path[1:3])
+    if key.startswith(TABLE_MARKS):
+        return (key.removeprefix(TABLE_MARKS), *path[2:3])
+    return tuple(path[:2])
+
+
+def key_for(value: Value) -> str:
+    """A short key that stands for ``value``, which may be too long to be one."""
+    return hashlib.blake2b(canonical(value), digest_size=8).hexdigest()

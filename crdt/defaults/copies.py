@@ -1,0 +1,129 @@
+"""Expands a plain value into a list, set, text or counter, and records which operations made that copy.
+
+Two replicas that do this at the same time make two copies, which ``duplicates`` merges.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from itertools import groupby
+from typing import Any, Literal
+
+import msgspec
+
+from crdt.core.clock import INDEX_MASK
+from crdt.core.hlc import DEFAULT_STAMP, EXPANDED_STAMP
+from crdt.core.path import Name
+from crdt.core.value import DEPTH_MAX, Value
+from crdt.defaults.marks import Keys, mark_of
+from crdt.engine.writer import Writer
+from crdt.types.handle import HANDLES
+from crdt.types.list import List
+from crdt.types.map import delete
+from crdt.types.objects import Map
+from crdt.types.register import RegisterStore, assign
+
+
+class Copy(msgspec.Struct, array_like=True):
+    """``runs`` has the sequence number of each operation that wrote ``value``, and how many elements it wrote."""
+
+    path: tuple[str, ...]
+    kind: Literal["list", "set", "text", "counter"]
+    value: list[Any] | str | int
+    runs: list[tuple[int, int]]
+    actor: str = ""  # not stored: the author of the mark
+
+    @property
+    def elements(self) -> list[Any] | str:
+        return [] if isinstance(self.value, int) else self.value
+
+    @property
+    def is_sound(self) -> bool:
+        """Whether ``expand`` can have written it."""
+        has_type = type(self.value) is {"text": str, "counter": int}.get(self.kind, list)
+        return has_type and sum(max(count, 0) for _, count in self.runs) == len(self.elements)
+
+    def names(self) -> list[Name]:
+        """The name of each element."""
+        return [(self.actor, seq, offset) for seq, count in self.runs for offset in range(count)]
+
+
+def expand(doc: Writer, path: Keys, kind: str, value: Value) -> None:
+    """Replace what is at ``path`` with an object of that kind which shows ``value``."""
+    with doc.together():
+        delete(doc, path)
+        if not value:
+            return
+        if kind == "map":
+            with doc.weakly(EXPANDED_STAMP):
+                for key, entry in value.items():
+                    Map(doc, path)[key] = entry
+            return
+        runs = _fill(doc, HANDLES[kind](doc, path), value)
+        delete(doc, mark_of(path, "removed"))
+        assign(doc, mark_of(path, "copies"), [list(path), kind, value, runs])
+
+
+def _fill(doc: Writer, handle: Any, value: Value) -> list[list[int]]:
+    """Write ``value`` into an empty object, and return the runs."""
+    first = doc.upcoming
+    match handle._store.kind:
+        case "counter":
+            handle += value
+            return []
+        case "set":
+            for element in value:
+                handle.add(element)
+            return [[seq, 1] for seq in range(first, doc.upcoming)]
+        case "text":
+            handle.append(value)
+        case _:
+            _fill_list(handle, value)
+    store = doc.find(handle._path, handle._store)
+    seqs = [store.outside(store.element_at(index))[1] for index in range(len(value))]
+    return [[seq, len(list(run))] for seq, run in groupby(seqs)]
+
+
+def _fill_list(handle: List, values: list[Value]) -> None:
+    has_room = len(handle._path) + 2 < DEPTH_MAX
+    handle.extend([Map if has_room and type(value) is dict else value for value in values])
+    for index, value in enumerate(values):
+        if has_room and type(value) is dict:
+            _fill_map(handle.map(index), value)
+
+
+def _fill_map(handle: Map, values: dict[str, Value]) -> None:
+    has_room = len(handle._path) + 1 < DEPTH_MAX
+    for key, value in values.items():
+        if has_room and value and type(value) is dict:
+            _fill_map(handle.map(key), value)
+        elif has_room and value and type(value) is list:
+            _fill_list(handle.list(key), value)
+        elif value in ([], {}):
+            with handle._doc.weakly(DEFAULT_STAMP):  # so that it stands for a list or a map
+                handle[key] = value
+        else:
+            handle[key] = value
+
+
+def copies_in(doc: Writer, mark: RegisterStore) -> list[Copy]:
+    """The copies that a mark records, oldest first. One that another program has garbled is left out."""
+    copies = []
+    for dot, _, raw in mark.ordered(doc.actors):
+        with suppress(msgspec.DecodeError):
+            copy = _decode(raw)
+            copy.actor = doc.actors.names[dot & INDEX_MASK]
+            if copy.is_sound:
+                copies.append(copy)
+    return [copy for copy in copies if (copy.path, copy.kind) == (copies[0].path, copies[0].kind)]
+
+
+def excess(doc: Writer, path: Keys) -> int:
+    """What later copies have added to the counter at ``path``. Only their authors can subtract it."""
+    mark = doc.find(mark_of(path, "copies"), RegisterStore)
+    if mark is None or not mark.more:
+        return 0
+    return sum(copy.value for copy in copies_in(doc, mark)[1:] if isinstance(copy.value, int))
+
+
+_decode = msgspec.msgpack.Decoder(Copy).decode

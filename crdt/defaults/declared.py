@@ -1,0 +1,105 @@
+"""Writes defaults, and keeps a replaced or deleted one from coming back."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+
+import msgspec
+
+from crdt.core.clock import INDEX_MASK
+from crdt.core.errors import InvalidValue, TypeClash
+from crdt.core.hlc import DEFAULT_STAMP
+from crdt.core.marks import RECORDS, TABLE_MARKS
+from crdt.core.path import as_wire
+from crdt.core.value import DEPTH_MAX, Value, check_key, pack
+from crdt.defaults.marks import Keys, mark_of, shown_at, withdraw
+from crdt.engine.writer import Writer
+from crdt.types.map import MapStore, delete
+from crdt.types.placeholders import stands_for
+from crdt.types.register import RegisterStore, assign
+
+
+class Declared(msgspec.Struct, array_like=True):
+    """The mark of a default. It is weak until the default is replaced, so a new declaration does not undo that."""
+
+    path: tuple[str, ...]
+    is_replaced: bool
+
+
+def declare(doc: Writer, values: dict[str, Value]) -> None:
+    """Write the defaults that this replica has not heard of. Raises ``InvalidValue`` before anything changes."""
+    doc._settled()  # a transaction has one timestamp, which is not that of a default
+    leaves = [(path, value) for path, value in _leaves(values, ()) if not is_declared(doc, path)]
+    if not leaves:
+        return
+    records: dict[Keys, list[tuple[Keys, Value]]] = {}
+    for path, value in leaves:
+        records.setdefault(path[:2], []).append((path, value))
+    with doc.bulk():
+        for fields in records.values():  # one change for each, so that the record of a table arrives whole
+            with doc.weakly(DEFAULT_STAMP):
+                for path, value in fields:
+                    _declare_leaf(doc, path, value)
+
+
+def is_declared(doc: Writer, path: Keys) -> bool:
+    return shown_at(doc, mark_of(path, "declared")) is not None
+
+
+def _leaves(values: dict[str, Value], above: Keys) -> Iterator[tuple[Keys, Value]]:
+    for key, value in values.items():
+        path = (*above, check_key(key))
+        try:
+            if type(value) is dict and value and len(path) < DEPTH_MAX:
+                yield from _leaves(value, path)
+            else:
+                pack(value)
+                yield path, value
+        except InvalidValue as wrong:
+            wrong.below(key)
+            raise
+
+
+def _declare_leaf(doc: Writer, path: Keys, value: Value) -> None:
+    with suppress(TypeClash):  # another version has declared a default of another shape above it, which stays
+        if shown_at(doc, path) is None and not _is_overwritten(doc, path):
+            assign(doc, as_wire(path), value)
+        assign(doc, mark_of(path, "declared"), [list(path), False])
+
+
+def _is_overwritten(doc: Writer, path: Keys) -> bool:
+    """Whether something that contains ``path`` was written as a whole: a record of a table, or a plain value."""
+    if len(path) > 1 and shown_at(doc, (TABLE_MARKS + path[0], RECORDS, path[1])) is not None:
+        return True
+    for depth in range(1, len(path)):
+        parent = doc.find(path[: depth - 1], MapStore)
+        for store in () if parent is None else parent.live(path[depth - 1]):
+            is_map = type(store) is MapStore or stands_for(store, "map", path[:depth], doc.actors)
+            if not is_map and not store.is_default():
+                return True
+    return False
+
+
+def reconcile(doc: Writer, mark: Declared) -> None:
+    """Record that the default was replaced, and remove a declaration that did not know this."""
+    path = mark.path
+    shown = shown_at(doc, path)
+    shows_default = shown is not None and shown.is_default()
+    is_replaced = mark.is_replaced or not shows_default or _is_overwritten(doc, path)
+    if is_replaced and shows_default:
+        delete(doc, path)
+    if is_replaced and not mark.is_replaced:
+        assign(doc, mark_of(path, "declared"), [list(path), True])
+    # Else a register would keep one write for each run of a script.
+    _withdraw_if_lost(doc, path)
+    _withdraw_if_lost(doc, mark_of(path, "declared"))
+
+
+def _withdraw_if_lost(doc: Writer, path: Keys) -> None:
+    store = doc.find(path, RegisterStore)
+    if store is None:
+        return
+    has_declared = any(dot & INDEX_MASK == doc.index and stamp == DEFAULT_STAMP for dot, stamp, _ in store.writes)
+    if has_declared and (shown_at(doc, path) is not store or store.author(doc.actors) != doc.actor):
+        withdraw(doc, path)

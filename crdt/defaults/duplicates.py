@@ -1,0 +1,220 @@
+"""Merges the copies that replicas made when they expanded one value at the same time.
+
+Of equal elements, that of the oldest copy stays: the *original*. An element that the program removes is recorded as
+removed, since a copy that arrives later has it too. Any replica may remove and move elements, because doing that twice
+changes nothing. Only the author of a copy inserts and subtracts.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import Counter as Tally
+from collections.abc import Collection, Hashable, Iterable
+from itertools import groupby
+from typing import Any
+
+import msgspec
+
+from crdt.core.clock import INDEX_BITS, INDEX_MASK
+from crdt.core.errors import TypeClash
+from crdt.core.marks import key_for
+from crdt.core.path import Name
+from crdt.core.value import Value, canonical
+from crdt.defaults.copies import Copy
+from crdt.defaults.marks import mark_of, withdraw
+from crdt.engine.writer import Writer
+from crdt.types.add_wins_set import Set, SetStore
+from crdt.types.counter import Counter, CounterStore
+from crdt.types.handle import HANDLES
+from crdt.types.list import List
+from crdt.types.objects import Map
+from crdt.types.register import RegisterStore, assign
+from crdt.types.text import Text
+
+Token = Hashable  # equal for the same element in two copies
+
+
+def merge(doc: Writer, copies: list[Copy]) -> None:
+    """Make the object show each element of its copies once. ``copies`` has the oldest first."""
+    oldest = copies[0]
+    own = next((copy for copy in copies[1:] if copy.actor == doc.actor), None)
+    if oldest.kind == "counter":
+        if own is not None:
+            _subtract(doc, own)
+        return
+    if oldest.kind == "set":
+        _merge_sets(doc, copies)
+        return
+    _Sequence(doc, copies).merge()
+    if own is not None and own.value in [copy.value for copy in copies[: copies.index(own)]]:
+        withdraw(doc, mark_of(own.path, "copies"))
+
+
+def _subtract(doc: Writer, copy: Copy) -> None:
+    store = doc.find(copy.path, CounterStore)
+    if store is not None and doc.index in store.table and not store.is_spent(doc.index):
+        counter: Any = Counter(doc, copy.path)
+        counter -= copy.value
+    withdraw(doc, mark_of(copy.path, "copies"))
+
+
+def _tokens(copy: Copy) -> list[Token]:
+    if copy.kind == "text":  # letters mean nothing alone, so different texts share none
+        return [(copy.value, index) for index in range(len(copy.elements))]
+    seen: Tally[bytes] = Tally()
+    tokens: list[Token] = []
+    for raw in map(canonical, copy.elements):
+        tokens.append((raw, seen[raw]))
+        seen[raw] += 1
+    return tokens
+
+
+def _removed(doc: Writer, copies: list[Copy], missing: Iterable[Token]) -> set[Token]:
+    """Record the ``missing`` elements as removed, and return all that are. Each value has a mask of bits for that."""
+    path = mark_of(copies[0].path, "removed")
+    mark = doc.find(path, RegisterStore)
+    tokens_of = {key_for(copy.value): _tokens(copy) for copy in copies}
+    recorded: set[Token] = set()
+    for _, _, raw in () if mark is None else mark.writes:
+        for key, mask in _decode_masks(raw).items():
+            bits = f"{int.from_bytes(mask):b}"[::-1]
+            recorded.update(token for token, bit in zip(tokens_of.get(key, ()), bits, strict=False) if bit == "1")
+    removed = recorded.union(missing)
+    if removed != recorded:
+        assign(doc, path, {key: _mask(tokens, removed) for key, tokens in tokens_of.items()})
+    return removed
+
+
+def _mask(tokens: list[Token], removed: set[Token]) -> bytes:
+    bits = "".join("1" if token in removed else "0" for token in reversed(tokens))
+    return int("0" + bits, 2).to_bytes(len(bits) // 8 + 1)
+
+
+def _merge_sets(doc: Writer, copies: list[Copy]) -> None:
+    handle = Set(doc, copies[0].path)
+    elements = {token: element for copy in copies for token, element in zip(_tokens(copy), copy.elements, strict=True)}
+    removed = _removed(doc, copies, [token for token, element in elements.items() if element not in handle])
+    copied = {seq << INDEX_BITS | doc.actors.indices[actor] for copy in copies for actor, seq, _ in copy.names()}
+    for token, element in elements.items():
+        if token in removed and element in handle:
+            additions = doc.find(handle._path, SetStore).at(canonical(element))
+            if copied.issuperset(additions):  # else the program has added it again
+                handle.discard(element)
+
+
+class _Sequence:
+    """A list or a text, with the copies in it."""
+
+    def __init__(self, doc: Writer, copies: list[Copy]) -> None:
+        self._doc = doc
+        self._copies = copies
+        self._handle: Any = HANDLES[copies[0].kind](doc, copies[0].path)
+        self._store = doc.find(self._handle._path, self._handle._store)
+        self._originals: dict[Token, Name] = {}
+        for copy in reversed(copies):
+            self._originals.update(zip(_tokens(copy), copy.names(), strict=True))
+
+    def merge(self) -> None:
+        shown = self._shown()
+        removed = _removed(self._doc, self._copies, [it for it, name in self._originals.items() if name not in shown])
+        for copy in self._copies[1:]:
+            pairs = zip(copy.names(), _tokens(copy), strict=True)
+            twins = {name: self._originals[token] for name, token in pairs if self._originals[token] != name}
+            if copy.kind == "list" and not shown.keys().isdisjoint(twins):
+                self._move_elements(copy, twins)
+                twins = self._carry_edits(copy, twins)
+            elif copy.kind == "text" and copy.actor == self._doc.actor and twins and shown:
+                self._move_letters(copy, twins)
+            self._erase(twins)
+        self._erase([name for token, name in self._originals.items() if token in removed and name in shown])
+
+    def _shown(self) -> dict[Name, int]:
+        """The index of each element that shows."""
+        store = self._store
+        if store is None:
+            return {}
+        places = [it.first + (at << INDEX_BITS) for it in store.spans if it.live for at in range(len(it.content))]
+        if isinstance(self._handle, List):
+            return {store.name(place): index for index, place in enumerate(places)}
+        actors = self._doc.actors.names
+        return {(actors[place & INDEX_MASK], *store.outside(place)[1:]): index for index, place in enumerate(places)}
+
+    def _index(self, name: Name) -> int:
+        """Where an element is, or was. The end, if it has been collected."""
+        actor, seq, offset = name
+        element = self._store.element(self._doc.actors.indices[actor], seq, offset)
+        return int(self._store.index_of(self._store.where(element)) if element else self._store.spans.live)
+
+    def _insertions(self, copy: Copy, twins: dict[Name, Name]) -> dict[int, Name | None]:
+        """The index of each element that was inserted into ``copy``, and the original that it belongs before."""
+        shown = self._shown()
+        names = sorted(twins, key=self._index)
+        indices = [self._index(name) for name in names]
+        following = [*(twins[name] for name in names), None]
+        return {
+            index: following[bisect_right(indices, index)]
+            for name, index in shown.items()
+            if name[0] == copy.actor and name not in twins
+        }
+
+    def _move_elements(self, copy: Copy, twins: dict[Name, Name]) -> None:
+        shown = self._shown()
+        ranks = [(index, 1) for index in range(len(shown))]
+        kept = [name for name in twins if name in shown and twins[name] in shown]
+        arranged = sorted(kept, key=shown.__getitem__)
+        if arranged != kept:  # its author has moved some
+            for name, index in zip(arranged, sorted(shown[twins[name]] for name in kept), strict=True):
+                ranks[shown[twins[name]]] = (index, 1)
+        for index, original in self._insertions(copy, twins).items():
+            if original is None:
+                ranks[index] = (len(shown), 0)
+            else:
+                ranks[index] = (ranks[shown[original]][0] if original in shown else self._index(original), 0)
+        self._handle._arrange(sorted(range(len(shown)), key=ranks.__getitem__))
+
+    def _carry_edits(self, copy: Copy, twins: dict[Name, Name]) -> dict[Name, Name]:
+        """Write the edits of the maps in ``copy`` to their originals. Returns the twins that can go without a loss."""
+        shown = self._shown()
+        spare = dict(twins)
+        for name, initial in zip(copy.names(), copy.elements, strict=True):
+            if type(initial) is not dict or name not in shown or twins.get(name) not in shown:
+                continue
+            edited = self._handle[shown[name]]
+            try:
+                with self._doc.together():
+                    _carry(self._handle.map(shown[twins[name]]), initial, edited)
+            except TypeClash:  # a list inside it was edited, which cannot be repeated
+                del spare[name]
+        return spare
+
+    def _move_letters(self, copy: Copy, twins: dict[Name, Name]) -> None:
+        text: Text = self._handle
+        letters = text.value
+        insertions = self._insertions(copy, twins)
+        self._erase_at(insertions)
+        for original, indices in groupby(insertions, insertions.get):
+            index = len(text) if original is None else self._index(original)
+            text.insert(index, "".join(letters[at] for at in indices))
+
+    def _erase(self, names: Collection[Name]) -> None:
+        if names:
+            shown = self._shown()
+            self._erase_at(shown[name] for name in names if name in shown)
+
+    def _erase_at(self, indices: Iterable[int]) -> None:
+        for _, pairs in groupby(enumerate(sorted(indices, reverse=True)), sum):
+            run = [index for _, index in pairs]
+            del self._handle[run[-1] : run[0] + 1]
+
+
+def _carry(original: Map, initial: dict[str, Value], edited: dict[str, Value]) -> None:
+    for key, value in edited.items():
+        if key in initial and value == initial[key]:
+            continue
+        if type(value) is dict and type(initial.get(key)) is dict:
+            _carry(original.map(key), initial[key], value)
+        else:
+            original[key] = value
+
+
+_decode_masks = msgspec.msgpack.Decoder(dict[str, bytes]).decode

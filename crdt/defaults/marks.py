@@ -1,0 +1,38 @@
+"""Where the marks of a default are, and how a replica withdraws a write of its own."""
+
+from __future__ import annotations
+
+from typing import Any, Literal, TypeAlias
+
+from crdt.core.clock import INDEX_MASK
+from crdt.core.marks import DEFAULT_MARKS, key_for
+from crdt.core.path import as_wire
+from crdt.engine.writer import Writer
+from crdt.types.map import Delete, MapStore
+from crdt.types.register import RegisterStore
+
+Keys: TypeAlias = tuple[Any, ...]  # a path that goes through maps only
+Section: TypeAlias = Literal["declared", "copies", "removed"]
+
+
+def group_of(path: Keys) -> Keys:
+    """Marks are grouped by the first two keys of their path, so that a write finds those that it may concern."""
+    return (DEFAULT_MARKS, path[0], path[1] if len(path) > 1 else "")
+
+
+def mark_of(path: Keys, section: Section) -> Keys:
+    return (*group_of(path), section, key_for(list(path)))
+
+
+def shown_at(doc: Writer, path: Keys) -> Any:
+    """The object that shows at ``path``, of whatever type, or None."""
+    parent = doc.find(path[:-1], MapStore)
+    return None if parent is None else parent.shown(path[-1])
+
+
+def withdraw(doc: Writer, path: Keys) -> None:
+    """Remove this actor's write from the register at ``path``, and leave those of others."""
+    stores = doc.find(path[:-1], MapStore).at(path[-1])
+    written = [type(store) for store in stores if any(dot & INDEX_MASK == doc.index for dot in store.dots())]
+    if written == [RegisterStore]:  # a delete would also remove its writes to an object beside the register
+        doc.write(Delete(as_wire(path), (), []))

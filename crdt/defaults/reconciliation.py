@@ -1,0 +1,52 @@
+"""Looks at the defaults that the latest changes concern, and writes what keeps them right."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+
+import msgspec
+
+from crdt.core.errors import CrdtError
+from crdt.core.marks import DEFAULT_MARKS
+from crdt.core.value import DEPTH_MAX, sorted_keys
+from crdt.defaults import declared, duplicates
+from crdt.defaults.copies import copies_in
+from crdt.defaults.marks import Keys, Section, mark_of
+from crdt.engine.writer import Writer
+from crdt.types.map import MapStore
+from crdt.types.register import RegisterStore
+
+
+def reconcile(doc: Writer) -> None:
+    """Raises what the document's guard raises. The remaining defaults are then looked at by the next call."""
+    for group in sorted(doc.stale.defaults):
+        with doc.together():
+            # Marks come from other members, and one that makes no sense must not stop this replica.
+            for place, mark in _marks(doc, group, "copies"):
+                with suppress(msgspec.DecodeError, CrdtError), doc.together():
+                    copies = copies_in(doc, mark)
+                    if copies and _belongs_at(place, copies[0].path):
+                        duplicates.merge(doc, copies)
+            for place, mark in _marks(doc, group, "declared"):
+                with suppress(msgspec.DecodeError, CrdtError):
+                    default = _decode(mark.mark(doc.actors))
+                    if _belongs_at(place, default.path):
+                        declared.reconcile(doc, default)
+        del doc.stale.defaults[group]
+
+
+def _marks(doc: Writer, group: Keys, section: Section) -> Iterator[tuple[Keys, RegisterStore]]:
+    path = (DEFAULT_MARKS, *group, section)
+    marks = doc.find(path, MapStore)
+    for key in () if marks is None else sorted_keys(marks.children):
+        mark = marks.shown(key)
+        if type(mark) is RegisterStore:
+            yield (*path, key), mark
+
+
+def _belongs_at(place: Keys, path: Keys) -> bool:
+    return 0 < len(path) <= DEPTH_MAX and mark_of(path, place[-2]) == place
+
+
+_decode = msgspec.msgpack.Decoder(declared.Declared).decode

@@ -1,0 +1,61 @@
+"""Notes which records and defaults have changed, so that indexes and reconciliation look at only those."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any, Protocol
+
+from crdt.core.causal import Op
+from crdt.core.marks import DEFAULT_MARKS, subject_of
+from crdt.core.path import as_keys
+from crdt.types.map import MapStore
+
+
+class Index(Protocol):
+    def invalidate(self, id: str | None) -> None:
+        """The record ``id`` may have changed. None stands for all."""
+
+
+class Stale:
+    """``indexes`` has those of tables, by key and model. ``defaults`` has the groups of marks that are to be
+    reconciled, each by the first two keys of its paths."""
+
+    __slots__ = ("defaults", "indexes")
+
+    def __init__(self) -> None:
+        self.indexes: dict[str, dict[Any, Index]] = {}
+        self.defaults: dict[tuple[str, str], None] = {}
+
+    def note(self, ops: Iterable[Op], root: MapStore) -> None:
+        """These operations were committed or applied."""
+        marks = root.child(DEFAULT_MARKS, MapStore)
+        for op in ops:
+            if not op.shows:
+                continue
+            subject = subject_of(as_keys(op.path))
+            self.invalidate(subject)
+            if marks is not None and subject:
+                self._note_defaults(marks, *subject)
+
+    def note_all(self, root: MapStore) -> None:
+        """Anything may have changed."""
+        for key in self.indexes:
+            self.invalidate((key,))
+        if (marks := root.child(DEFAULT_MARKS, MapStore)) is not None:
+            for key in marks.children:
+                self._note_defaults(marks, key)
+
+    def invalidate(self, subject: Sequence[Any]) -> None:
+        """Invalidate a table, or one record of it."""
+        if subject and (indexes := self.indexes.get(subject[0])):
+            id = subject[1] if len(subject) > 1 and type(subject[1]) is str else None
+            for index in indexes.values():
+                index.invalidate(id)
+
+    def _note_defaults(self, marks: MapStore, key: str, second: Any = None) -> None:
+        groups = marks.child(key, MapStore)
+        if groups is None:
+            return
+        for group in groups.children if type(second) is not str else ("", second):
+            if group in groups.children:
+                self.defaults[key, group] = None

@@ -1,0 +1,149 @@
+"""Creates, changes and deletes one record. ``reading`` explains the marks."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from crdt.core.errors import InvalidValue
+from crdt.core.marks import RECORDS, TABLE_MARKS, key_for
+from crdt.core.value import Value, canonical
+from crdt.defaults.marks import Keys, group_of, mark_of, shown_at
+from crdt.engine.writer import Writer
+from crdt.tables.lists import edit_list, is_same
+from crdt.tables.model import Shape
+from crdt.tables.reading import ABSENT, PARTS, Stored, is_weak
+from crdt.types.handle import HANDLES
+from crdt.types.map import MapStore, delete
+from crdt.types.objects import Map
+from crdt.types.placeholders import EMPTY
+from crdt.types.register import assign
+
+
+def delete_record(doc: Writer, key: str, id: str) -> None:
+    with doc.together():
+        _remove_remnants(doc, key, id)
+        assign(doc, (TABLE_MARKS + key, RECORDS, id), None)
+
+
+def _remove_remnants(doc: Writer, key: str, id: str) -> None:
+    delete(doc, (key, id))
+    delete(doc, (TABLE_MARKS + key, PARTS, id))
+    for section in ("copies", "removed"):
+        delete(doc, (*group_of((key, id)), section))
+
+
+class RecordWriter:
+    """Writes to the record that ``stored`` has just read, as one change. Paths begin at the record."""
+
+    def __init__(self, stored: Stored, shape: Shape, read: Stored | None = None) -> None:
+        """``read`` is the state on which the program has based its edit, if that is an earlier one."""
+        earlier = (read or stored).parts
+        self._removed_since = {path for path, kind in stored.parts.items() if kind is None and earlier.get(path, True)}
+        self._doc = stored.doc
+        self._stored = stored
+        self._shape = shape
+        self._marked: dict[Keys, str | None] = {}  # the parts that this change adds or removes
+
+    def create(self, value: dict[str, Value]) -> None:
+        key, id = self._stored.path
+        self._stored.parts.clear()
+        with self._doc.together():
+            _remove_remnants(self._doc, key, id)
+            self._edit_map((), self._shape, {}, value, {})
+            self._keep_if_empty(value)
+            parts = [[list(path), kind] for path, kind in self._marked.items()]
+            assign(self._doc, (TABLE_MARKS + key, RECORDS, id), parts)
+
+    def edit(self, old: dict[str, Value], new: dict[str, Value]) -> None:
+        """Write what differs between ``old`` and ``new``. The record may have changed since ``old`` was read."""
+        if is_same(old, new):
+            return
+        key, id = self._stored.path
+        with self._doc.together():
+            store = shown_at(self._doc, (key, id))
+            if store is not None and type(store) is not MapStore:
+                delete(self._doc, (TABLE_MARKS + key, RECORDS, id))
+                self._doc.expand((key, id), "map", self._stored.value)
+            self._edit_map((), self._shape, old, new, self._stored.value)
+            self._keep_if_empty(new)
+            for path, kind in self._marked.items():
+                assign(self._doc, (TABLE_MARKS + key, PARTS, id, key_for(list(path))), [list(path), kind])
+
+    def _keep_if_empty(self, value: dict[str, Value]) -> None:
+        """Only a record without a register needs a mark to exist. So a plain map can delete all others."""
+        if all(self._shape.at(key).kind_for(field) != "register" for key, field in value.items()):
+            self._mark((), "map")
+
+    def _mark(self, path: Keys, kind: str | None) -> None:
+        if self._stored.parts.get(path, ABSENT) != kind:
+            self._marked[path] = self._stored.parts[path] = kind
+
+    def _edit_map(self, path: Keys, shape: Shape, old: Value, new: Value, now: Value) -> None:
+        handle = Map(self._doc, (*self._stored.path, *path))
+        for key in old:
+            if key not in new:
+                self._remove((*path, key))
+        for key, value in new.items():
+            if key in old and is_same(old[key], value):
+                continue
+            try:
+                handle._at(key)  # checks the key and the depth
+                self._edit_field((*path, key), shape.at(key), old.get(key, ABSENT), value, now.get(key, ABSENT))
+            except InvalidValue as wrong:
+                wrong.below(key)
+                raise
+
+    def _edit_field(self, path: Keys, shape: Shape, old: Value, new: Value, now: Value) -> None:
+        place = (*self._stored.path, *path)
+        kind = shape.kind_for(new)
+        if kind == "register":
+            store = shown_at(self._doc, place)
+            if self._stored.parts.get(path) or (store is not None and store.kind != kind):
+                self._remove(path)
+            assign(self._doc, place, new)
+            return
+        if shape.kind_for(old) != kind:
+            old = EMPTY[kind]
+        elif shape.kind_for(now) != kind and path in self._removed_since:
+            return  # it was removed after `old` was read, and a delete wins
+        now = self._prepare(path, kind, now if shape.kind_for(now) == kind else old)
+        handle: Any = HANDLES[kind](self._doc, place)
+        if kind == "map":
+            self._edit_map(path, shape, old, new, now)
+        elif kind == "list":
+            edit_list(handle, old, new)
+        elif kind == "set":
+            _edit_set(handle, old, new)
+        elif kind == "text" and new != old:
+            handle.edit(new, old)
+        elif new != old:
+            handle += new - old
+
+    def _prepare(self, path: Keys, kind: str, value: Value) -> Value:
+        """Make the field an object of that kind. If it is none yet, it begins with ``value``, which is returned."""
+        place = (*self._stored.path, *path)
+        parent = self._doc.find(place[:-1], MapStore)
+        store = None if parent is None else self._stored.shown(parent, path)
+        if store is None or store.kind != kind:
+            self._doc.expand(place, kind, value)
+        self._mark(path, kind)
+        return value
+
+    def _remove(self, path: Keys) -> None:
+        place = (*self._stored.path, *path)
+        store = shown_at(self._doc, place)
+        can_return = store is not None and (store.kind != "register" or is_weak(store))
+        parts = [part for part in self._stored.parts if part[: len(path)] == path]
+        for part in sorted({*parts, path} if can_return else parts):
+            self._mark(part, None)
+            delete(self._doc, mark_of((*self._stored.path, *part), "copies"))
+        delete(self._doc, place)
+
+
+def _edit_set(handle: Any, old: list[Value], new: list[Value]) -> None:
+    before = {canonical(element): element for element in old}
+    after = {canonical(element): element for element in new}
+    for raw in sorted(before.keys() - after.keys()):
+        handle.discard(before[raw])
+    for raw in sorted(after.keys() - before.keys()):
+        handle.add(after[raw])

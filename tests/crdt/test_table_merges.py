@@ -1,0 +1,143 @@
+"""Tables on three replicas, with generated models in two versions. The oracle is a dict of dicts."""
+
+from copy import deepcopy
+from itertools import count
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from gossamer.crdt import Document
+from tests.crdt.models import FIELDS, LIBRARIES, model_with, send, sync
+
+IDS = ["default", "x", "y"]
+
+
+class Replica:
+    def __init__(self, actor, library, names):
+        self.names = names
+        self.model = model_with(library, names)
+        self.doc = Document(actor)
+        self.table = self.doc.table("t", self.model, index=names[:1])
+        self.table.defaults({"default": self.model()})
+
+    def fields(self, record):
+        return {name: getattr(record, name) for name in self.names}
+
+    def read(self):
+        assert self.table.invalid() == {}
+        assert list(self.table) == [id for id in IDS if id in self.table]
+        records = {id: self.fields(record) for id, record in self.table.items()}
+        indexed = self.names[0]
+        for fields in records.values():
+            equal = [id for id in records if records[id][indexed] == fields[indexed]]
+            assert list(self.table.where(**{indexed: fields[indexed]})) == equal
+        return records
+
+    def write(self, rng, id, names, number):
+        """Change these fields, by an edit or an assignment. Returns their new values."""
+        fields = self.fields(self.table.get(id) or self.model())
+        changed = {name: rng.choice(FIELDS[name].edits)(fields[name], number) for name in names}
+        if id in self.table and rng.random() < 0.7:
+            with self.table.edit(id) as record:
+                for name, value in changed.items():
+                    setattr(record, name, deepcopy(value))
+        else:
+            self.table[id] = self.model(**fields | changed)
+        assert self.fields(self.table[id]) == fields | changed
+        return changed
+
+
+def replicas_of(rng):
+    """The first has an older model, with fewer fields."""
+    names = tuple(rng.sample(list(FIELDS), rng.randint(1, 4)))
+    library = rng.choice(LIBRARIES)
+    versions = [names[: rng.randint(1, len(names))], names, names]
+    return [Replica(actor, library, version) for actor, version in zip(rng.sample("bdf", 3), versions, strict=True)]
+
+
+@given(st.randoms(use_true_random=True), st.booleans())
+def test_edits_of_different_fields_stay_and_deletes_and_writes_win(rng, by_snapshot):
+    replicas = replicas_of(rng)
+    names = replicas[-1].names
+    initial = {name: FIELDS[name].default for name in names}
+    expected = {"default": dict(initial)}
+    numbers = count(1)
+    for cut in range(4):
+        for id in IDS:
+            author = rng.choice(replicas)
+            if id not in expected:
+                if rng.random() < 0.6:
+                    expected[id] = initial | author.write(rng, id, author.names[: rng.randrange(3)], next(numbers))
+                continue
+            for name in names:
+                editor = rng.choice([replica for replica in replicas if name in replica.names])
+                for _ in range(rng.randrange(3)):
+                    expected[id] |= editor.write(rng, id, [name], next(numbers))
+            if rng.random() < 0.2:
+                del author.table[id]
+                del expected[id]
+        newcomer = Replica(f"{rng.choice('ag')}{cut}", "dataclasses", names)  # declares the default once more
+        sync(newcomer.doc, *(replica.doc for replica in replicas), by_snapshot=by_snapshot)
+        for replica in (*replicas, newcomer):
+            assert replica.read() == {id: {name: expected[id][name] for name in replica.names} for id in expected}
+
+
+@given(st.randoms(use_true_random=True), st.booleans())
+def test_records_are_whole_and_replicas_agree_whatever_is_concurrent(rng, by_snapshot):
+    replicas = replicas_of(rng)
+    for number in range(1, 40):
+        replica, other = rng.sample(replicas, 2)
+        id = rng.choice(IDS[:2])
+        match rng.choices(["write", "send", "delete", "collect"], [12, 4, 1, 2])[0]:
+            case "write":
+                replica.write(rng, id, [rng.choice(replica.names)], number)
+            case "send":
+                send(other.doc, replica.doc, by_snapshot)
+            case "delete":
+                replica.table.pop(id, None)
+            case "collect":
+                replica.doc.collect_garbage()
+        replica.read()
+    sync(*(replica.doc for replica in replicas), by_snapshot=by_snapshot)
+    old, new, twin = (replica.read() for replica in replicas)
+    assert new == twin
+    assert old == {id: {name: new[id][name] for name in replicas[0].names} for id in new}
+
+
+@given(st.randoms(use_true_random=True), st.sampled_from(["default", "added field", "plain value", "record"]))
+def test_concurrent_first_edits_count_the_initial_value_once(rng, origin):
+    names = ("title", "votes", "note", "tags", "steps", "items")
+    library = rng.choice(LIBRARIES)
+    ann, bob = (Replica(actor, library, names) for actor in rng.sample("ab", 2))
+    id = "default" if origin == "default" else "x"
+    if origin == "added field":
+        older = model_with(library, names[:1])
+        ann.doc.table("t", older)[id] = older()
+    elif origin == "plain value":
+        ann.doc.map("t")[id] = ann.doc.get("t")["default"]
+    elif origin == "record":
+        ann.table[id] = ann.model()
+    by_snapshot = rng.random() < 0.5
+    sync(ann.doc, bob.doc, by_snapshot=by_snapshot)
+
+    with ann.table.edit(id) as record:
+        record.title = "ann's"
+        record.votes += 1
+        record.note = "to really do"
+        record.tags.remove(-1)
+        record.steps.insert(1, 7)
+        record.items[0].count = 2
+    with bob.table.edit(id) as record:
+        record.votes += 10
+        record.note = "to do soon"
+        record.tags.add(3)
+        record.steps[2:] = [8]
+        record.items[0].unit = "pot"
+    sync(ann.doc, bob.doc, by_snapshot=by_snapshot)
+
+    merged = ann.table[id]
+    assert merged == bob.table[id]
+    assert (merged.title, merged.votes, merged.note) == ("ann's", 16, "to really do soon")
+    assert (merged.tags, merged.steps) == ({-2, 3}, [-1, 7, -2, 8])
+    assert [(item.count, item.unit) for item in merged.items] == [(2, "pot")]
+    assert ann.doc.get("t")[id]["votes"] == 16
