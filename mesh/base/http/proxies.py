@@ -11,6 +11,7 @@ from urllib.parse import urlsplit
 
 PUBLIC_URL = "gossamer.public_url"  # the key in a request's scope
 LOOPBACK = ("127.0.0.0/8", "::1")
+DEFAULT_PORTS = {"http": 80, "https": 443}
 HOST = re.compile(r"([a-z0-9_.-]{1,253}|\[[0-9a-f:.]{2,45}\])(:[0-9]{1,5})?")
 PREFIX = re.compile(r"(/(?!\.\.?(/|$))([A-Za-z0-9_.~:@+=-]|%[0-9A-Fa-f]{2}){1,100}){0,20}")
 FORWARDED = ("x-forwarded-for", "x-forwarded-host", "x-forwarded-port", "x-forwarded-prefix")
@@ -109,6 +110,14 @@ def without_port(host: str) -> str:
     """Return ``host`` in lower case, without its port."""
     bare, colon, port = host.lower().rpartition(":")
     return bare if colon and port.isdecimal() else host.lower()
+
+
+def is_ip_address(host: str) -> bool:
+    try:
+        ip_address(host.strip("[]"))
+    except ValueError:
+        return False
+    return True
 
 
 def _address(text: str) -> IPv4Address | IPv6Address | None:

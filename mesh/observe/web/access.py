@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ipaddress
 import socket
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager
@@ -14,14 +13,13 @@ from cryptography.x509 import load_der_x509_certificate
 
 from mesh.base.http.admission import Admission, Limits, Refused
 from mesh.base.http.callers import Anyone, Callers, Tokens
-from mesh.base.http.proxies import HOST, without_port
+from mesh.base.http.proxies import DEFAULT_PORTS, HOST, is_ip_address, without_port
 from mesh.base.http.request_checks import LOOPBACK_HOSTS
 from mesh.base.http.tls import CLIENT, Certificates, Tls, name_in
 from mesh.transport.address import host_of, is_loopback
 
 # A page sends about 3 requests a second, and 25 when it loads. The control socket takes 512 at once, for all commands.
 LIMITS = Limits(requests_per_s=100.0, burst=1000, open_max=64, open_total_max=256)
-DEFAULT_PORTS = {"http": 80, "https": 443}
 
 # Only "callers" need a token. "probes" also have no limits: a process whose probe is refused gets restarted.
 Audience: TypeAlias = Literal["callers", "anyone", "probes"]
@@ -38,8 +36,16 @@ class Access:
     """
 
     def __init__(
-        self, address: str, *, tokens: Path | None = None, tls: Tls | None = None, hosts: Iterable[str] = ()
+        self,
+        address: str,
+        *,
+        tokens: Path | None = None,
+        tls: Tls | None = None,
+        hosts: Iterable[str] = (),
+        limits: Limits = LIMITS,
+        option: str = "--web",
     ) -> None:
+        self._option = option  # for the remedies in errors
         self.tls, self._is_local = tls, is_loopback(address)
         callers: Callers = Anyone()
         if tokens is not None:
@@ -48,10 +54,10 @@ class Access:
             callers = Certificates()
         elif not self._is_local:
             raise Unprotected(f"anyone who reaches {address} could read all tasks and state")
-        self._admission = Admission(callers, LIMITS)
+        self._admission = Admission(callers, limits)
         self._named = {each.lower() for each in hosts}
         if wrong := sorted(each for each in self._named if not HOST.fullmatch(each)):
-            raise ValueError(f"--web-host {wrong[0]!r}: give NAME or NAME:PORT, such as mesh.example.com:8443")
+            raise ValueError(f"{option}-host {wrong[0]!r}: give NAME or NAME:PORT, such as mesh.example.com:8443")
         self._hosts = {*LOOPBACK_HOSTS, host_of(address).lower(), *map(without_port, self._named)}
         if not self._is_local:
             self._hosts.add(socket.gethostname().lower())
@@ -78,8 +84,9 @@ class Access:
         host = request.headers.get("Host", "").lower()
         bare = without_port(host)
         # A browser always sends a host. The health checks of some load balancers do not.
-        if host and bare not in self._hosts and (self._is_local or not _is_ip_address(bare)):
-            raise Refused(421, f"this page is not reached under the name {bare!r:.300}: add it with --web-host")
+        if host and bare not in self._hosts and (self._is_local or not is_ip_address(bare)):
+            remedy = f"add it with {self._option}-host"
+            raise Refused(421, f"this page is not reached under the name {bare!r:.300}: {remedy}")
         if (origin := request.headers.get("Origin")) is not None and not self._is_own(origin.lower(), host):
             raise Refused(
                 403,
@@ -95,14 +102,6 @@ class Access:
         if host in self._named or host not in map(without_port, self._named):  # or else a proxy has removed the port
             own.add(host)
         return site in own or f"{site}:{DEFAULT_PORTS[scheme]}" in own
-
-
-def _is_ip_address(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host.strip("[]"))
-    except ValueError:
-        return False
-    return True
 
 
 def _certificate_name(request: web.Request) -> str:

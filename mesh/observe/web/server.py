@@ -11,6 +11,7 @@ from pathlib import Path
 from aiohttp import web
 
 from mesh.base.http.admission import Refused
+from mesh.base.http.tls import Tls
 from mesh.control import errors
 from mesh.control.socket_session import REQUEST_BYTES_MAX
 from mesh.observe.web import json_values, typed_values
@@ -47,21 +48,31 @@ Handler = Callable[[web.Request, str], Awaitable[web.Response]]
 @asynccontextmanager
 async def serving(address: str, access: Access, api: Api) -> AsyncIterator[str]:
     """Serve the page during the block, and yield its URL. Raises ``OSError`` if it cannot listen at ``address``."""
+    # A page that was closed leaves no work in the node.
+    async with serving_app(_Routes(access, api).application(), address, access.tls, cancels_handlers=True) as url:
+        yield url
+
+
+@asynccontextmanager
+async def serving_app(
+    app: web.Application, address: str, tls: Tls | None, *, cancels_handlers: bool
+) -> AsyncIterator[str]:
+    """The same for any application. ``cancels_handlers``: a handler is cancelled when its client leaves."""
     host, port = split_address(address)
     runner = web.AppRunner(
-        _Routes(access, api).application(),
+        app,
         access_log=None,
         max_field_size=HEADER_BYTES_MAX,
-        handler_cancellation=True,  # a page that was closed leaves no work in the node
+        handler_cancellation=cancels_handlers,
         keepalive_timeout=IDLE_S,
         shutdown_timeout=STOP_S,
     )
     await runner.setup()
     try:
         listening = hold(_listen(host, port))
-        await web.SockSite(runner, listening, ssl_context=access.tls.context() if access.tls else None).start()
+        await web.SockSite(runner, listening, ssl_context=tls.context() if tls else None).start()
         shown = "localhost" if host in (ALL_INTERFACES, "0.0.0.0", "::") else host
-        yield f"{'https' if access.tls else 'http'}://{join_address(shown, listening.getsockname()[1])}/"
+        yield f"{'https' if tls else 'http'}://{join_address(shown, listening.getsockname()[1])}/"
     finally:
         await runner.cleanup()
 
