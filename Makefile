@@ -85,7 +85,7 @@ $(READY): pyproject.toml
 $(STAMP): $(READY)
 	echo "make: installing what tests and checks need, once" >&2
 	$(INSTALL) --editable '.[dev]'
-	for extra in fuzz others a2a mcp otel; do \
+	for extra in fuzz others a2a mcp otel yjs; do \
 	  $(INSTALL) --only-binary loro --only-binary pycrdt --only-binary atheris --editable ".[$$extra]" \
 	    || echo "make: the extra '$$extra' has no wheels for this Python; the tests that need it are skipped" >&2; \
 	done

@@ -51,7 +51,7 @@ CORES = (
     "mesh/base/urls/errors.py", "mesh/base/archive_config.py", "mesh/base/audit_config.py",
     *(f"mesh/audit/{each}.py" for each in ("chain", "witness", "flood")),
     "mesh/trust/principal.py", "mesh/trust/statements.py",
-    "mesh/work/agents/cron.py",
+    "mesh/work/agents/cron.py", "mesh/integrations/yjs/wire.py", "mesh/integrations/yjs/presence.py",
     "mesh/observe/tracing/tree.py", "mesh/storage/records/log.py", "mesh/storage/records/wire.py",
     *(f"mesh/storage/blobs/{each}.py" for each in ("wire", "log", "chunks")), "mesh/base/placement.py",
     "mesh/state/base/records.py", "mesh/state/base/early_frames.py", "mesh/state/disk/pieces.py",
@@ -395,6 +395,7 @@ UNUSUAL_WORDS = {  # and what to write instead
     r"disk refuse[sd]": "writing to disk failed",
 }
 RELEASED_NAMES = {"mesh/work/tasks/journal/status.py": "wishes"}  # programs may use them
+YJS_TERM = "room"  # its word for a shared document
 
 
 def prose(path: Path) -> Iterator[tuple[int, str]]:
@@ -425,7 +426,8 @@ def unusual_words(path: Path) -> Iterator[str]:
     for line, text in prose(path):
         for pattern, instead in UNUSUAL_WORDS.items():
             found = re.search(rf"\b({pattern})\b", text, re.IGNORECASE)
-            if found and found[0] not in released:
+            is_yjs_term = pattern == YJS_TERM and "yjs" in str(path.relative_to(ROOT))
+            if found and found[0] not in released and not is_yjs_term:
                 yield told(path, line, f"{found[0]!r}: write {instead}")
 
 

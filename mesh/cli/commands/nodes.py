@@ -12,6 +12,7 @@ from mesh.cli.commands.admin import role_cells
 from mesh.cli.commands.gateways import gateway_options
 from mesh.cli.commands.voters import consensus_of
 from mesh.cli.commands.web import web_options
+from mesh.cli.commands.yjs import yjs_options
 from mesh.cli.input.options import (
     GRACE_S,
     GRACE_VARIABLE,
@@ -85,6 +86,7 @@ LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
 @click.option("--json", "as_json", is_flag=True, help="Print events as JSON, one per line. The first is ready.")
 @click.option("--chaos", is_flag=True, help="Let commands cut links on purpose, for demos and tests.")
 @web_options()
+@yjs_options
 @gateway_options
 def up(
     name: str | None, mesh: str, secret_file: Path | None, is_open: bool, listen: str | None, join: tuple[str, ...],
@@ -114,14 +116,16 @@ def up(
     from mesh.cli.process.gateways import Gateways
     from mesh.cli.process.up import UpOptions, main
     from mesh.cli.process.web import WebOptions
+    from mesh.cli.process.yjs import YjsOptions
 
     show_logs(log_level, log_format)
+    yjs = YjsOptions.take(gateways)
     options = UpOptions(
         name=name, mesh=mesh, secret_file=secret_file, open=is_open, listen=listen, advertise=advertise, join=join,
         discovery=not no_discovery, data=data and data.absolute(), json=as_json, chaos=chaos, agents=agents,
         grace_s=grace, web=WebOptions.take(gateways), gateways=Gateways(**gateways), crew=NodeSettings.take(),
         consensus=consensus, archive=archive, archive_calls="bodies" if archive_bodies else archive_calls,
-        mirror=mirror, audit=audit, invite=invite, profile=profile,
+        mirror=mirror, audit=audit, invite=invite, profile=profile, yjs=yjs,
     )  # fmt: skip
     if options.crew is not None and name in options.crew.leaving:
         from mesh.cli.process.crew_hand_over import run as hand_over

@@ -17,9 +17,10 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 GRACE_S = 10.0  # as ``NodeConfig.grace_s``, which help must not import
 GRACE_VARIABLE = "GOSSAMER_GRACE"
+WEB_PREFIX = "--web"  # of all options of the page
+YJS_PREFIX = "--yjs"
 
 # Commands that only need some member. A client on another machine may give the first ones.
-WEB_PREFIX = "--web"  # of all options of the page
 ANY_MEMBER = frozenset({
     "members", "get", "dump", "watch", "subscribe", "agents", "pool", "call", "task", "top", "blob", "trace",
     "voters", "lock", "leader", "kv", "history", "audit",

@@ -14,7 +14,7 @@ from random import Random
 import click
 import msgspec
 
-from mesh.cli.input.options import GRACE_S, GRACE_VARIABLE, WEB_PREFIX, Seconds
+from mesh.cli.input.options import GRACE_S, GRACE_VARIABLE, WEB_PREFIX, YJS_PREFIX, Seconds
 from mesh.cli.output.logs import json_streams
 from mesh.cli.output.printer import complain
 from mesh.cli.output.values import show_lines
@@ -175,7 +175,8 @@ def members_of(
         for node in (*node_names(name, role), *former):
             verb = ["up"] if node in former else ["run", str(file_of(Path(role.file), path.parent))]
             own = [] if data is None or DATA_VARIABLE in role.env else [f"--data={data / folder_name(node)}"]
-            shared = [each for each in options if node == nodes.staying[0] or not each.startswith(WEB_PREFIX)]
+            is_first = node == nodes.staying[0]
+            shared = [option for option in options if is_first or not option.startswith((WEB_PREFIX, YJS_PREFIX))]
             command = [sys.executable, "-u", "-m", "mesh.cli", *verb, *shared, *own, *listening[node], "--", node]
             color = COLORS[at % len(COLORS)]
             yield Member(node, once if node in former else role, command, environment, color, own_grace_s)

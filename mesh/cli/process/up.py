@@ -33,6 +33,7 @@ from mesh.cli.process.crew_settings import NodeSettings
 from mesh.cli.process.gateways import Gateways, prepare
 from mesh.cli.process.stopping import LINGER_S, exit_soon, handle_signals
 from mesh.cli.process.web import WebOptions, open_page
+from mesh.cli.process.yjs import YjsOptions, prepare_rooms
 from mesh.control import data_directories
 from mesh.control.errors import ControlError, Misused
 from mesh.control.server import ControlServer
@@ -85,6 +86,7 @@ class UpOptions:
     agents: tuple[Agent, ...] = ()
     gateways: Gateways = field(default_factory=Gateways)
     web: WebOptions = field(default_factory=WebOptions)
+    yjs: YjsOptions = field(default_factory=YjsOptions)
     beside: str | None = None  # the node that this one serves: it is named after it, not after the host
     crew: NodeSettings | None = None
     consensus: str | None = None
@@ -263,6 +265,7 @@ async def _run(
     if options.open:
         complain(OPEN_WARNING, "use --secret-file to choose who joins")
     open_gateways = prepare(options.gateways)
+    open_rooms = prepare_rooms(options.yjs)
     node, data = await start_node(options)
     gc.freeze()
     gc.enable()
@@ -286,6 +289,8 @@ async def _run(
         await starting.aclose()
         link = data_directories.announce(data)
         urls = await gateways.enter_async_context(open_gateways(node))
+        if rooms_url := await gateways.enter_async_context(open_rooms(node)):
+            urls = {**urls, "yjs": rooms_url}
         own.on_ready(data, node.metrics)
         reached_at = next(each.addresses for each in node.members() if each.id == node.id)
         lines.event(

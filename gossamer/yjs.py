@@ -1,0 +1,19 @@
+"""Yjs rooms for editors in browsers. Needs ``pip install 'gossamer[yjs]'``.
+
+``Rooms`` serves the y-websocket protocol in an aiohttp or ASGI app, and gives Python the same documents.
+"""
+
+from gossamer.shadowing import require_ours
+
+require_ours("mesh", "crdt")
+
+try:
+    from mesh.integrations.yjs.connection import Permit, Socket
+    from mesh.integrations.yjs.document import text_offset
+    from mesh.integrations.yjs.rooms import RoomLimits, Rooms
+    from mesh.integrations.yjs.sockets import RoomRequest
+except ModuleNotFoundError as missing:
+    missing.add_note("gossamer.yjs needs an extra: pip install 'gossamer[yjs]'")
+    raise
+
+__all__ = ["Permit", "RoomLimits", "RoomRequest", "Rooms", "Socket", "text_offset"]

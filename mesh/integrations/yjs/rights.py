@@ -1,0 +1,15 @@
+"""In a mesh by invitation, the rights to rooms are those to their space."""
+
+from __future__ import annotations
+
+from mesh.core.extension import Extension
+from mesh.trust.policy import space_need
+from mesh.trust.statements import Access
+
+
+class RoomRights(Extension):
+    """Gives rooms the node's view of roles and grants."""
+
+    def allows(self, space: str, access: Access, caller: str = "") -> bool:
+        """Whether ``caller`` has this right. The default is this node."""
+        return self.context.allows(caller or self.context.id, space_need(space, access))
