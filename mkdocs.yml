@@ -80,6 +80,7 @@ nav:
       - Finished tasks: retention.md
       - Clients: clients.md
       - Web apps: web-apps.md
+      - Yjs rooms: yjs.md
       - Deploying a change: deploying.md
       - Upgrading gossamer: upgrading.md
       - From Celery and Temporal: from-celery-and-temporal.md

@@ -13,8 +13,8 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-MODULES = ("gossamer", "gossamer.sim", "gossamer.crdt", "gossamer.a2a", "gossamer.mcp")
-EXTRAS = {"gossamer.a2a": "a2a", "gossamer.mcp": "mcp"}
+MODULES = ("gossamer", "gossamer.sim", "gossamer.crdt", "gossamer.a2a", "gossamer.mcp", "gossamer.yjs")
+EXTRAS = {"gossamer.a2a": "a2a", "gossamer.mcp": "mcp", "gossamer.yjs": "pycrdt"}
 PACKAGES = ("crdt", "gossamer", "mesh", "sim", "transport")
 
 

@@ -47,7 +47,7 @@ def test_each_public_module_says_which_file_to_rename(package: str, own: str, tm
     lines = ["import gossamer.sim"]
     if package != "sim":
         lines += ["from gossamer import Node", "from gossamer.blocking import BlockingSpace"]
-        lines += [f"import gossamer.{module}" for module in ("a2a", "mcp", "__main__")]
+        lines += [f"import gossamer.{module}" for module in ("a2a", "mcp", "yjs", "__main__")]
     if package == "crdt":
         lines += ["import gossamer.crdt"]
     program = "".join(f"try: {line}\nexcept ImportError as error: print(error)\n" for line in lines)

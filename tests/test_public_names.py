@@ -60,20 +60,21 @@ def test_old_imports_give_the_same_objects(old: str, new: str) -> None:
 
 
 @pytest.mark.slow
-def test_only_the_gateways_need_an_extra_and_they_name_it() -> None:
+def test_only_gateways_and_rooms_need_an_extra_and_they_name_it() -> None:
     program = """
 import sys
 sys.modules.update(dict.fromkeys(["a2a", "mcp", "mcp_types", "jwt", "starlette", "uvicorn", "hypothesis", "pytest"]))
+sys.modules["pycrdt"] = None
 from gossamer import *
 import gossamer.crdt, gossamer.sim
-for extra in ("a2a", "mcp"):
+for extra in ("a2a", "mcp", "yjs"):
     try:
         __import__(f"gossamer.{extra}")
     except ImportError as missing:
         print(*missing.__notes__)
 """
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
-    assert "pip install 'gossamer[a2a]'" in done.stdout and "pip install 'gossamer[mcp]'" in done.stdout, done.stderr
+    assert all(f"pip install 'gossamer[{extra}]'" in done.stdout for extra in ("a2a", "mcp", "yjs")), done.stderr
 
 
 def test_examples_import_public_names_only() -> None:

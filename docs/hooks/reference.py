@@ -25,7 +25,7 @@ from gossamer.sim import World
 from mesh.integrations.gateway.http.open_requests import OpenRequests
 from mesh.observe.metrics.exposition import PREFIX
 
-MODULES = ("gossamer", "gossamer.sim", "gossamer.crdt", "gossamer.a2a", "gossamer.mcp")
+MODULES = ("gossamer", "gossamer.sim", "gossamer.crdt", "gossamer.a2a", "gossamer.mcp", "gossamer.yjs")
 PACKAGES = ("crdt", "mesh", "sim", "transport")
 PLACEHOLDER = re.compile(r"^\*`make docs` generates .*$", re.M)
 
@@ -45,6 +45,7 @@ PAGES = {
     "crdt": ("gossamer.crdt", "Document"),
     "a2a": ("gossamer.a2a", "A2AGateway"),
     "mcp": ("gossamer.mcp", "MCPGateway"),
+    "yjs": ("gossamer.yjs", "Rooms"),
 }
 # The page of a name of ``gossamer``, by a part of the module that defines it. All other names are on the page "node".
 PAGE_OF_PACKAGE = {

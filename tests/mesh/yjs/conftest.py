@@ -1,0 +1,5 @@
+"""These tests need the extra."""
+
+import pytest
+
+pytest.importorskip("pycrdt")
