@@ -271,8 +271,9 @@ def _next(self: Blocking) -> Any:
     if self._thread.is_here():
         raise Misuse("a blocking iterator cannot be read inside a call to its node: pass list(…) of it")
     ends_with_node = getattr(self._live, "_ends_with_node", False)
+    is_endless = getattr(self._live, "_is_endless", ends_with_node)
     try:
-        with watching() if ends_with_node else nullcontext():
+        with watching() if is_endless else nullcontext():
             return self._do(anext, self._live)
     except StopAsyncIteration:
         raise StopIteration from None

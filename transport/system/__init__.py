@@ -379,7 +379,7 @@ def _forked() -> None:
         each._websockets.abandon()
 
 
-at_program_end(_say_farewell)
+at_program_end(_say_farewell, is_needed=lambda: any(thread._thread.is_alive() for thread in _LOOP_THREADS))
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_forked)
 

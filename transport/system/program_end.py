@@ -37,8 +37,8 @@ def _working_thread() -> threading.Thread | None:
     return None
 
 
-def at_program_end(callback: Callable[[], None]) -> None:
-    """Call ``callback`` once, at the end of the program."""
+def at_program_end(callback: Callable[[], None], is_needed: Callable[[], bool]) -> None:
+    """Call ``callback`` once at the end of the program, if it ``is_needed`` when the main thread returns."""
     once = threading.Lock()
 
     def call() -> None:
@@ -51,6 +51,8 @@ def at_program_end(callback: Callable[[], None]) -> None:
         call()
 
     def on_main_returned() -> None:
+        if not is_needed():
+            return
         if _working_thread() is None:
             call()
             return

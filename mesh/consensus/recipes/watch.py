@@ -36,6 +36,8 @@ class KeyWatch:
     if the reader has fallen behind the history, and ``Closed`` when its node or client stops.
     """
 
+    _is_endless = True  # a thread that waits in it does not keep the program running
+
     def __init__(self, feed: Feed, prefix: bytes, values: Any) -> None:
         self._feed, self._prefix, self._values = feed, prefix, values
 
