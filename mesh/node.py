@@ -20,6 +20,7 @@ from gossamer.moved import warn_renamed
 from mesh.audit.extension import AuditExtension
 from mesh.base.durations import to_seconds
 from mesh.control.extension import ClientsExtension
+from mesh.core import data_in_use
 from mesh.core.config import NodeConfig, Profile
 from mesh.core.extension import Extension
 from mesh.core.holders_extension import HoldersExtension
@@ -203,6 +204,16 @@ class Node(CoreNode, Work):
         from mesh.core.blocking import end
 
         end(self._blocking)
+
+    @staticmethod
+    def running(data: str | PathLike[str]) -> Any:
+        """Return the node of this process that uses the directory ``data``, or None.
+
+        It is the ``BlockingNode`` if ``with`` has started it. Use this in a notebook cell that may run twice.
+        """
+        node = data_in_use.user_of(data)
+        blocking = getattr(node, "_blocking", None)
+        return node if blocking is None or blocking._thread.has_ended else blocking
 
     def explain(self) -> builtins.list[dict[str, Any]]:
         """Why other nodes are reached, or are not: each way of discovery, each address with the result of the last

@@ -79,7 +79,7 @@ def loop_bound_classes() -> list[type]:
 
 def blocking_members(cls: type) -> dict[str, Any]:
     """The members of ``cls`` that its proxy has."""
-    own_life = {"__enter__", "__exit__", "__aenter__", "__aexit__", "blocking"} if cls in ROOTS else set()
+    own_life = {"__enter__", "__exit__", "__aenter__", "__aexit__", "blocking", "running"} if cls in ROOTS else set()
     return {name: each for name, each in members(cls).items() if name not in LEFT_OUT | own_life}
 
 

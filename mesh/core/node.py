@@ -17,10 +17,11 @@ from types import TracebackType
 from typing import Any, ClassVar, Self, TypeVar, cast
 
 from mesh.base.durations import to_seconds
-from mesh.base.errors import AnotherLoop, Closed
+from mesh.base.errors import AnotherLoop, Closed, StorageInUse
 from mesh.base.loggers import enable_loggers
 from mesh.base.own_loop import check_home
 from mesh.base.secret_file import given_secret
+from mesh.core import data_in_use
 from mesh.core.admission import OtherMeshId
 from mesh.core.config import DEFAULT, NodeConfig, Profile, with_profile
 from mesh.core.enrolment import enrol, is_enrolled
@@ -384,17 +385,24 @@ class CoreNode(SharedState, Messenger, Membership):
 
         assert isinstance(self._env, SystemEnv)  # no other env has a loop that closes
         self._env.abandon()
-        if self._storage is not None:
-            self._storage.close()
+        self._close_storage()
         self._runtime = self._listener = self._context = self._opened = None
         self._settle()
 
     def _open_storage(self, env: Env) -> Storage:
-        self._storage = env.open_storage(self._data)
+        try:
+            self._storage = env.open_storage(self._data)
+        except StorageInUse as error:
+            if self._data is not None and (cause := data_in_use.likely_cause(self._data)):
+                raise StorageInUse(f"{error}. {cause}") from None
+            raise
+        if self._data is not None and env is not self._given_env:  # a simulated disk is not one of this process
+            data_in_use.register(self._data, self)
         return self._storage
 
     def _close_storage(self) -> None:
         if self._storage is not None:
+            data_in_use.unregister(self)
             self._storage.close()
 
     async def _find(

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from gossamer import InvalidValue, ValueChange
+from gossamer import InvalidValue, NodeConfig, StateConfig, ValueChange
 from gossamer.sim import World
 
 TAX = ("settings", "tax")
@@ -86,6 +86,21 @@ def test_a_write_that_is_undone_is_a_change_without_a_member(world: World) -> No
         host.node.map("settings")["tax"] = 19
         world.run_for(1.0)
     assert [(change.new, change.member) for change in changes] == [(19, host.node.name), (7, None)]
+
+
+@pytest.mark.parametrize("inline_bytes", [0, 1 << 20])
+def test_a_snapshot_is_a_change_without_a_member(world: World, inline_bytes: int) -> None:
+    config = NodeConfig(state=StateConfig(fold_frames=8, durable_every_s=0.3, join_inline_bytes=inline_bytes))
+    (first,) = world.spawn(1, config=config)
+    first.node.map("settings")["tax"] = 7
+    for _ in range(30):
+        first.node.counter("n").increment()
+        world.run_for(1.0)
+    (second,) = world.spawn(1, config=config)
+    changes: list[ValueChange] = []
+    second.node.space().on_change(changes.append, TAX)
+    world.run_for(10.0)
+    assert [(change.old, change.new, change.member) for change in changes] == [(None, 7, None)]
 
 
 def test_writes_during_a_slow_callback_give_one_change(world: World) -> None:

@@ -1,0 +1,52 @@
+"""Which node of this process uses a data directory, and the likely cause if one is in use."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Any
+
+# The variable that a reloader sets to "true" in its child process, and the remedy.
+_RELOADERS = {
+    "WERKZEUG_RUN_MAIN": ("Flask", "`flask run --no-reload` or `app.run(use_reloader=False)`"),
+    "RUN_MAIN": ("Django", "`runserver --noreload`"),
+}
+
+_nodes: dict[tuple[int, str], object] = {}
+
+
+def _key(data: str | os.PathLike[str]) -> tuple[int, str]:
+    return os.getpid(), os.path.realpath(Path(data).expanduser())  # a fork does not have the nodes of its parent
+
+
+def register(data: str, node: object) -> None:
+    """Record that ``node`` has locked ``data``."""
+    _nodes[_key(data)] = node
+
+
+def unregister(node: object) -> None:
+    """Record that ``node`` is about to unlock its directory."""
+    for key, user in _nodes.copy().items():
+        if user is node:
+            del _nodes[key]
+
+
+def user_of(data: str | os.PathLike[str]) -> Any:
+    """The node of this process that has locked ``data``, or None."""
+    return _nodes.get(_key(data))
+
+
+def likely_cause(data: str) -> str | None:
+    """Why ``data`` is in use and what to do, if this process can tell."""
+    if user_of(data) is not None:
+        return (
+            "That node runs in this process, as after a notebook cell has run twice: "
+            f"`node = Node.running({data!r})` returns it, to use or to stop"
+        )
+    for variable, (framework, remedy) in _RELOADERS.items():
+        if os.environ.get(variable) == "true":
+            return (
+                f"{framework}'s reloader loads the app in two processes: "
+                f"start the node at the first request, or use {remedy}"
+            )
+    return None
