@@ -72,6 +72,7 @@ nav:
       - A task that survives its node: first-task.md
       - The simulator: simulator.md
   - How-to:
+      - Modelling an app's data: modelling.md
       - Agents: agents.md
       - Crews: crews.md
       - Tasks: tasks.md

@@ -1,6 +1,8 @@
 """Tables and defaults on nodes: watches, restarts, snapshots, bulk loads, and the blocking form."""
 
+import re
 from dataclasses import dataclass
+from pathlib import Path
 from random import Random
 from typing import Annotated
 
@@ -66,12 +68,13 @@ def test_an_app_with_defaults_through_cuts_restarts_and_new_nodes(seed):
         hosts[0].node.register("tax").set(7)
         hosts[0].node.space().delete("hint")
         hosts[0].node.list("columns").remove("done")
+        cuts = []
         for number in range(12):
             match rng.choice(["cut", "heal", "restart", "install"]):
                 case "cut":
-                    world.net.partition(hosts[:1], hosts[1:])
-                case "heal":
-                    world.net.heal()
+                    cuts.append(world.partition(hosts[:1], hosts[1:]))
+                case "heal" if cuts:
+                    cuts.pop().heal()
                 case "restart":
                     hosts[-1].crash()
                     hosts[-1].restart()
@@ -90,7 +93,8 @@ def test_an_app_with_defaults_through_cuts_restarts_and_new_nodes(seed):
             world.run_in(host, host.node.space().flush())
             world.run_for(rng.choice([0.01, 8.0]))
             assert (hosts[0].node.space().get("tax"), hosts[0].node.space().get("hint")) == (7, None)
-        world.net.heal()
+        for cut in cuts:
+            cut.heal()
         world.run_until(converged, within=120.0)
 
         shown = {}
@@ -123,3 +127,11 @@ def test_a_table_without_asyncio():
             card.votes += 1
         assert cards == dict(cards) == dict(cards.items()) == cards.where(title="tea") == {"c": Card("tea", 1)}
         assert [next(watch).new.votes for _ in range(2)] == [0, 1]
+
+
+def test_the_guide_prints_what_it_shows(tmp_path, monkeypatch, capsys):
+    page = (Path(__file__).parents[3] / "docs/modelling.md").read_text(encoding="utf-8")
+    program = "".join(re.findall(r"```python\n(.*?)```", page, flags=re.S))
+    monkeypatch.chdir(tmp_path)
+    exec(program.replace('Node("desk",', 'Node("desk", discovery=False,'), {"__name__": __name__})
+    assert capsys.readouterr().out.splitlines() == re.findall(r"# -> (.*)", program)
