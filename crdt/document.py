@@ -10,8 +10,7 @@ from crdt import genesis
 from crdt.core.causal import Store
 from crdt.core.clock import VectorClock
 from crdt.core.errors import ActorReused, HistoryCut, InvalidValue, LogClosed
-from crdt.core.hlc import DEFAULT_STAMP
-from crdt.core.path import Step, as_wire
+from crdt.core.path import Step
 from crdt.core.value import Value
 from crdt.defaults import copies, declared, reconciliation
 from crdt.engine import garbage, json_values
@@ -26,7 +25,6 @@ from crdt.tables.model import stored_form
 from crdt.tables.table import Record, Table
 from crdt.types.bounded import Bounded, bounded_paths
 from crdt.types.objects import Objects
-from crdt.types.register import assign
 from gossamer.moved import Renamed
 from gossamer.root import MeshError
 
@@ -43,8 +41,8 @@ class Document(Intake, Objects):
     in a transfer, or raises ``ValueError``. ``hlc.ahead_ms_max`` is how many milliseconds a timestamp may be ahead of
     the wall clock and still advance this document's clock.
 
-    Internal: ``conflicts_below``, ``collect``, ``state_in_steps``, ``is_in_transaction``, ``is_finished``,
-    ``held_counters``, ``write_weakly``.
+    Internal: ``collect``, ``state_in_steps``, ``is_in_transaction``, ``is_finished``,
+    ``held_counters``.
     """
 
     def __init__(
@@ -101,11 +99,6 @@ class Document(Intake, Objects):
         """Return the places where concurrent writes left other values beside the visible one."""
         return conflicts_under(self._root, self.actors)
 
-    def conflicts_below(self, path: tuple[Step, ...]) -> list[Conflict]:
-        """For handles: those of the map or list at ``path``."""
-        place = self.shown_path(path)
-        return [each for each in self.conflicts() if each.path[: len(place)] == place]
-
     # -- tables and defaults -----------------------------------------------------------------------------------------
 
     def table(self, key: str, model: type[Record], *, index: str | Iterable[str] = ()) -> Table[Record]:
@@ -123,14 +116,6 @@ class Document(Intake, Objects):
         if type(plain) is not dict:
             raise InvalidValue(f"defaults are a dict by key, got {type(values).__name__}")
         declared.declare(self, plain)
-
-    def write_weakly(self, path: tuple[Step, ...], value: Value) -> None:
-        """For ``setdefault``."""
-        stamp = self.hlc.weak()
-        if stamp == DEFAULT_STAMP and type(path) is tuple and declared.is_declared(self, path):
-            stamp += 1  # else it would be taken for the deleted default
-        with self.weakly(stamp):
-            assign(self, as_wire(path), value)
 
     def expand(self, path: tuple[Step, ...], kind: str, value: Value) -> None:
         copies.expand(self, path, kind, value)

@@ -12,6 +12,7 @@ import subprocess
 import sys
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, assert_type
 
@@ -201,6 +202,20 @@ def test_every_handle_as_the_page_has_it(place: Document | Space) -> None:
         "lights": {"hall": "on", "n": 1, "child": {"x": None}, "tags": ["t"]},
     }  # fmt: skip
     assert place.conflicts() == [] and assert_type(place.digest(), str)
+
+
+@dataclass
+class Card:
+    title: str
+
+
+def test_a_table_has_the_type_of_its_records(place: Document | Space) -> None:
+    cards = place.table("cards", Card, index=("title",))
+    id = cards.add(Card("tea"))
+    with cards.edit(id) as card:
+        assert_type(card, Card).title = "milk"
+    assert assert_type(cards[id], Card) == assert_type(cards.get(id), Card | None) == Card("milk")
+    assert assert_type(cards.where(title="milk"), dict[str, Card]) == {id: Card("milk")}
 
 
 def test_handles_are_compared_and_combined_as_pythons_own(place: Document | Space) -> None:

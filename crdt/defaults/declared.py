@@ -30,7 +30,7 @@ class Declared(msgspec.Struct, array_like=True):
 def declare(doc: Writer, values: dict[str, Value]) -> None:
     """Write the defaults that this replica has not heard of. Raises ``InvalidValue`` before anything changes."""
     doc._settled()  # a transaction has one timestamp, which is not that of a default
-    leaves = [(path, value) for path, value in _leaves(values, ()) if not is_declared(doc, path)]
+    leaves = [(path, value) for path, value in _leaves(values, ()) if not _is_declared(doc, path)]
     if not leaves:
         return
     records: dict[Keys, list[tuple[Keys, Value]]] = {}
@@ -43,7 +43,7 @@ def declare(doc: Writer, values: dict[str, Value]) -> None:
                     _declare_leaf(doc, path, value)
 
 
-def is_declared(doc: Writer, path: Keys) -> bool:
+def _is_declared(doc: Writer, path: Keys) -> bool:
     return shown_at(doc, mark_of(path, "declared")) is not None
 
 
@@ -91,7 +91,7 @@ def reconcile(doc: Writer, mark: Declared) -> None:
         delete(doc, path)
     if is_replaced and not mark.is_replaced:
         assign(doc, mark_of(path, "declared"), [list(path), True])
-    # Else a register would keep one write for each run of a script.
+    # Else a register would keep one write for each run of a script. Only the few runs that win leave theirs.
     _withdraw_if_lost(doc, path)
     _withdraw_if_lost(doc, mark_of(path, "declared"))
 

@@ -18,17 +18,18 @@ from crdt.core.errors import (
     LogClosed,
     TransactionOpen,
 )
-from crdt.core.hlc import Hlc
+from crdt.core.hlc import DEFAULT_STAMP, EXPANDED_STAMP, Hlc
 from crdt.core.marks import DEFAULT_MARKS
-from crdt.core.path import Name, Route, Step, WireStep, as_keys, is_deep, resolved, whose
+from crdt.core.path import Name, Route, Step, WireStep, as_keys, as_wire, is_deep, resolved, whose
 from crdt.engine.change import CHANGE_BYTES_MAX, Change, Item
 from crdt.engine.digest import Digest
-from crdt.engine.events import Events
+from crdt.engine.events import Conflict, Events, conflicts_under
 from crdt.engine.history import History
 from crdt.engine.retirement import Mark, Retire
 from crdt.engine.stale import Stale
 from crdt.engine.transaction import Transaction
 from crdt.engine.tree import Tree
+from crdt.types.register import assign
 
 if TYPE_CHECKING:
     from crdt.engine.garbage import Census
@@ -41,7 +42,8 @@ class Writer(Tree):
     """Typed objects under one clock, and the way of a local write into them. See ``Document``.
 
     Internal: ``bundle_causes``, ``write``, ``seen``, ``refer``, ``upcoming``, ``together``, ``spelled``,
-    ``require_open``, ``forgets``, ``check_op``, ``weakly``, ``bulk``, ``stale``, ``reconcile``.
+    ``require_open``, ``forgets``, ``check_op``, ``weakly``, ``bulk``, ``stale``, ``reconcile``, ``version``,
+    ``write_weakly``, ``conflicts_below``.
     """
 
     def __init__(
@@ -179,6 +181,22 @@ class Writer(Tree):
     def weakly(self, stamp: int) -> AbstractContextManager[None]:
         """Like ``together``. The registers that are written inside get ``stamp``, and lose to concurrent writes."""
         return Transaction(self, stamp)
+
+    def write_weakly(self, path: tuple[Step, ...], value: Any) -> None:
+        """For ``setdefault``."""
+        # Without a clock, the write would else be taken for a default, which may have been deleted.
+        lowest = EXPANDED_STAMP if DEFAULT_MARKS in self._root.children else DEFAULT_STAMP
+        with self.weakly(max(self.hlc.weak(), lowest)):
+            assign(self, as_wire(path), value)
+
+    def conflicts_below(self, path: tuple[Step, ...]) -> list[Conflict]:
+        """For handles: those of the map or list at ``path``."""
+        place = self.shown_path(path)
+        return [found for found in conflicts_under(self._root, self.actors) if found.path[: len(place)] == place]
+
+    def version(self) -> object:
+        """A value that stays equal until the document changes. None inside a transaction."""
+        return (self._root, sum(self._clock)) if self._transaction is None else None
 
     @contextmanager
     def bulk(self) -> Iterator[None]:

@@ -8,8 +8,6 @@ from functools import lru_cache
 from types import NoneType
 from typing import Annotated, Any, get_args, get_origin
 
-import msgspec
-
 from crdt.core.errors import InvalidValue
 from crdt.core.value import Value
 from crdt.typed.conversion import Mismatch, build
@@ -18,7 +16,7 @@ from crdt.typed.fields import TYPES_CACHED, keys_of, model_fields
 from crdt.typed.forms import Field, Form
 from crdt.typed.hints import type_name
 from crdt.typed.packing import describe, pack
-from crdt.typed.plain import SCALARS
+from crdt.typed.plain import SCALARS, unchecked_plain
 from crdt.typed.round_trip import changes, refuse_losses
 from crdt.types.counter import Counter
 from crdt.types.handle import Handle
@@ -27,7 +25,6 @@ from crdt.types.text import Text
 
 _STEP = re.compile(r"\[(\d+)\]|\['?([^\]']*)'?\]|\.([^.\[]+)")
 _INTEGER = re.compile(r"-?\d{1,20}")
-_decode = msgspec.msgpack.Decoder().decode
 
 
 class Shape:
@@ -73,6 +70,7 @@ class Model:
         if _is_equal(back, record):
             return plain
         try:
+            pack(record)
             refuse_losses(changes(record, back, self._converter.root.annotation))
         except Mismatch as wrong:
             raise _invalid_value(wrong) from None
@@ -98,7 +96,7 @@ class Model:
         if type(value) is form.cls or any(part.kind in ("any", "unknown") for part in form.below()):
             return value
         try:
-            return build(form, _decode(pack(value)), {}, f".{name}")
+            return build(form, _fitted(form, stored_form(value)), {}, f".{name}")
         except Mismatch as wrong:
             raise _invalid_value(wrong) from None
 
@@ -144,18 +142,23 @@ _model_of = lru_cache(TYPES_CACHED)(Model)
 def stored_form(value: Any) -> Value:
     """``value`` as a document can hold it. Raises ``InvalidValue``."""
     try:
-        return _with_text_keys(_decode(pack(value)))
-    except Mismatch as wrong:
-        raise _invalid_value(wrong) from None
+        return _as_value(unchecked_plain(value))
+    except Exception as error:
+        try:
+            pack(value)  # finds the field
+        except Mismatch as wrong:
+            raise _invalid_value(wrong) from None
+        raise _invalid_value(error) from error
 
 
-def _with_text_keys(plain: Value) -> Value:
-    if type(plain) is list:
-        return [item if type(item) in SCALARS else _with_text_keys(item) for item in plain]
+def _as_value(plain: Any) -> Value:
+    """``plain`` with lists for tuples, and texts for keys that are numbers."""
+    if type(plain) is list or type(plain) is tuple:
+        return [item if type(item) in SCALARS else _as_value(item) for item in plain]
     if type(plain) is not dict:
         return plain
     return {
-        str(key) if type(key) is int else key: entry if type(entry) in SCALARS else _with_text_keys(entry)
+        str(key) if type(key) is int else key: entry if type(entry) in SCALARS else _as_value(entry)
         for key, entry in plain.items()
     }
 

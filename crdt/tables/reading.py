@@ -47,14 +47,15 @@ _decode_parts = msgspec.msgpack.Decoder(list[Part]).decode
 
 def ids_in(doc: Writer, key: str) -> set[str]:
     """The ids under which there may be a record."""
-    maps = (doc.find((key,), MapStore), doc.find((TABLE_MARKS + key, RECORDS), MapStore))
+    marks = TABLE_MARKS + key
+    maps = [doc.find(path, MapStore) for path in ((key,), (marks, RECORDS), (marks, PARTS))]
     return {id for found in maps if found is not None for id in found.children}
 
 
 class Stored:
     """One record in the document: its plain ``value`` or ``ABSENT``, and the kinds of its ``parts`` by path."""
 
-    __slots__ = ("doc", "parts", "path", "value")
+    __slots__ = ("doc", "parts", "path", "store", "value")
 
     def __init__(self, doc: Writer, key: str, id: str) -> None:
         self.doc = doc
@@ -62,7 +63,7 @@ class Stored:
         self.parts: Parts = {}
         self.value: Value = ABSENT
         table = doc.find((key,), MapStore)
-        store = None if table is None else table.shown(id)
+        store = self.store = None if table is None else table.shown(id)
         marks = doc._root.child(TABLE_MARKS + key, MapStore)
         is_deleted = marks is not None and not self._read_marks(marks, id)
         if type(store) is MapStore:

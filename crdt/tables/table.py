@@ -7,7 +7,7 @@ import hashlib
 from collections.abc import ItemsView, Iterable, Iterator, KeysView, Mapping, ValuesView
 from contextlib import AbstractContextManager
 from types import TracebackType
-from typing import Any, TypeVar, overload
+from typing import Any, Generic, TypeVar, overload
 
 from crdt.core.errors import InvalidValue
 from crdt.core.marks import TABLE_MARKS
@@ -26,7 +26,7 @@ Other = TypeVar("Other")
 SMALL_RECORD_BYTES = 512  # such a record surely has keys, values and a change of allowed sizes
 
 
-class Table(Mapping[str, Record]):
+class Table(Mapping[str, Record], Generic[Record]):
     """A shared mapping of ids to records, sorted by id. A record is a dataclass, a pydantic model or a msgspec struct.
 
     Reads return copies: change a record with ``edit``, or assign it. Only the fields that differ are written, so
@@ -216,6 +216,7 @@ class _Edit(AbstractContextManager[Record]):
         self._read = self._table._existing(self._id)
         self._record = self._table._record(self._read)
         self._old = stored_form(self._record)
+        self._version = self._table._doc.version()
         return self._record
 
     def __exit__(
@@ -225,4 +226,6 @@ class _Edit(AbstractContextManager[Record]):
             return
         table = self._table
         new = table._checked(self._id, self._record)
-        RecordWriter(table._existing(self._id), table._model.shape, self._read).edit(self._old, new)
+        is_current = self._version is not None and self._version == table._doc.version()
+        stored = self._read if is_current else table._existing(self._id)
+        RecordWriter(stored, table._model.shape, self._read).edit(self._old, new)

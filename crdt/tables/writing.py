@@ -16,7 +16,7 @@ from crdt.types.handle import HANDLES
 from crdt.types.map import MapStore, delete
 from crdt.types.objects import Map
 from crdt.types.placeholders import EMPTY
-from crdt.types.register import assign
+from crdt.types.register import RegisterStore, assign
 
 
 def delete_record(doc: Writer, key: str, id: str) -> None:
@@ -56,11 +56,13 @@ class RecordWriter:
 
     def edit(self, old: dict[str, Value], new: dict[str, Value]) -> None:
         """Write what differs between ``old`` and ``new``. The record may have changed since ``old`` was read."""
-        if is_same(old, new):
-            return
+        if old.keys() == new.keys():
+            changed = [field for field, value in new.items() if not is_same(old[field], value)]
+            if not changed or (len(changed) == 1 and self._set_register(changed[0], new[changed[0]])):
+                return
         key, id = self._stored.path
         with self._doc.together():
-            store = shown_at(self._doc, (key, id))
+            store = self._stored.store
             if store is not None and type(store) is not MapStore:
                 delete(self._doc, (TABLE_MARKS + key, RECORDS, id))
                 self._doc.expand((key, id), "map", self._stored.value)
@@ -68,6 +70,19 @@ class RecordWriter:
             self._keep_if_empty(new)
             for path, kind in self._marked.items():
                 assign(self._doc, (TABLE_MARKS + key, PARTS, id, key_for(list(path))), [list(path), kind])
+
+    def _set_register(self, field: str, value: Value) -> bool:
+        """The usual edit, which needs no transaction. Returns False, and does nothing, for any other."""
+        store = self._stored.store
+        is_register = type(store) is MapStore and type(store.children.get(field)) is RegisterStore
+        if not is_register or self._shape.at(field).kind != "register" or (field,) in self._stored.parts:
+            return False
+        try:
+            assign(self._doc, (*self._stored.path, field), value)
+        except InvalidValue as wrong:
+            wrong.below(field)
+            raise
+        return True
 
     def _keep_if_empty(self, value: dict[str, Value]) -> None:
         """Only a record without a register needs a mark to exist. So a plain map can delete all others."""

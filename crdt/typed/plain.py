@@ -21,13 +21,18 @@ def plain(value: Any) -> Any:
     """``value`` as plain values: dataclasses and models become dicts of their fields. Raises ``TypeError``."""
     if type(value) in SCALARS:
         return value
-    simple = msgspec.to_builtins(value, builtin_types=(bytes,), enc_hook=_simpler)
+    simple = unchecked_plain(value)
     level = [value]
     while _PLAIN.issuperset(map(type, level)):
         if not (level := gc.get_referents(*level)):  # the keys and items of all containers, at the speed of C
             return simple
     _check_losses(value)
     return simple
+
+
+def unchecked_plain(value: Any) -> Any:
+    """Like ``plain``, for a caller that finds losses itself."""
+    return msgspec.to_builtins(value, builtin_types=(bytes,), enc_hook=_simpler)
 
 
 def _check_losses(value: Any) -> Any:
@@ -42,7 +47,7 @@ def _check_losses(value: Any) -> Any:
             parts = [*value, *parts]
             seen: dict[Any, Any] = {}
             for key in value:
-                (simple,) = msgspec.to_builtins({key: None}, builtin_types=(bytes,), enc_hook=_simpler)
+                (simple,) = unchecked_plain({key: None})
                 if (first := seen.setdefault(simple, key)) is not key:
                     raise TypeError(
                         f"the keys {first!r:.80} and {key!r:.80} would become one key: use keys of one type, "

@@ -36,7 +36,7 @@ class RecordChange(Generic[Record]):
     local: bool
 
 
-class Table(crdt.Table[Record]):
+class Table(crdt.Table[Record], Generic[Record]):
     """A shared mapping of ids to typed records: a ``gossamer.crdt.Table`` in a space, which can also be watched."""
 
     def __init__(
@@ -62,7 +62,7 @@ class _Unread(NamedTuple):
     origin: str
 
 
-class TableWatch(Reader[RecordChange[Record]]):
+class TableWatch(Reader[RecordChange[Record]], Generic[Record]):
     """An async iterator of the changes in a table. The ``old`` of a change is the ``new`` of the one before it.
 
     Writers never wait for it. Once ``watch_events_max`` changes are unread, a further change of a record is merged with
@@ -133,6 +133,9 @@ class TableWatch(Reader[RecordChange[Record]]):
             member = None if writer is None else services.network.table.name_of(writer)
             return RecordChange(id=change.id, old=old, new=new, member=member, local=writer == services.identity.id)
         return None
+
+    async def __anext__(self) -> RecordChange[Record]:
+        return await super().__anext__()  # so that the stub of the blocking form has this type
 
     def take_all(self) -> list[RecordChange[Record]]:
         """Remove and return the unread changes, without waiting for more."""

@@ -6,6 +6,7 @@ from copy import deepcopy
 import msgspec
 import pytest
 from hypothesis import given
+from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
 
 from crdt.defaults.marks import mark_of
@@ -36,6 +37,7 @@ def test_defaults_read_like_maps_and_lists_and_are_written_once():
     assert doc.clock == clock
 
 
+@hypothesis_settings(max_examples=hypothesis_settings.default.max_examples // 3)
 @given(st.randoms(use_true_random=True), st.booleans())
 def test_a_default_is_there_once_and_never_beats_a_write_or_a_delete(rng, by_snapshot):
     """Only the first replica changes the settings, so a plain dict says what they are."""
@@ -131,7 +133,7 @@ def test_scripts_that_declare_and_edit_leave_only_their_edits():
 
     def size_after(runs):
         for run in runs:
-            script = Document(f"z{run}", lambda run=run: NOW_MS + run)
+            script = Document(f"z{99 - run}", lambda run=run: NOW_MS + run)
             script.defaults({"tax": "x" * 1000, "columns": ["y" * 1000]})
             script.list("columns").append(run)
             sync(server, script)

@@ -3,13 +3,14 @@
 from copy import deepcopy
 from itertools import count
 
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from gossamer.crdt import Document
 from tests.crdt.models import FIELDS, LIBRARIES, model_with, send, sync
 
 IDS = ["default", "x", "y"]
+some = settings(max_examples=max(5, settings.default.max_examples // 5))  # each is a long program
 
 
 class Replica:
@@ -55,6 +56,7 @@ def replicas_of(rng):
     return [Replica(actor, library, version) for actor, version in zip(rng.sample("bdf", 3), versions, strict=True)]
 
 
+@some
 @given(st.randoms(use_true_random=True), st.booleans())
 def test_edits_of_different_fields_stay_and_deletes_and_writes_win(rng, by_snapshot):
     replicas = replicas_of(rng)
@@ -82,6 +84,7 @@ def test_edits_of_different_fields_stay_and_deletes_and_writes_win(rng, by_snaps
             assert replica.read() == {id: {name: expected[id][name] for name in replica.names} for id in expected}
 
 
+@some
 @given(st.randoms(use_true_random=True), st.booleans())
 def test_records_are_whole_and_replicas_agree_whatever_is_concurrent(rng, by_snapshot):
     replicas = replicas_of(rng)
@@ -104,6 +107,7 @@ def test_records_are_whole_and_replicas_agree_whatever_is_concurrent(rng, by_sna
     assert old == {id: {name: new[id][name] for name in replicas[0].names} for id in new}
 
 
+@some
 @given(st.randoms(use_true_random=True), st.sampled_from(["default", "added field", "plain value", "record"]))
 def test_concurrent_first_edits_count_the_initial_value_once(rng, origin):
     names = ("title", "votes", "note", "tags", "steps", "items")

@@ -1,0 +1,176 @@
+"""One table at a time: what it refuses, what it writes, and what it makes of data that others wrote."""
+
+from dataclasses import dataclass, field, make_dataclass
+from decimal import Decimal
+from typing import Annotated
+
+import pytest
+
+from gossamer.crdt import ChangeTooLarge, Counter, Document, InvalidValue, Text, TypeClash
+from tests.crdt.models import Colour, Item, sync
+
+
+@dataclass
+class Card:
+    title: str
+    colour: Colour = Colour.RED
+    weight: float = 0.0
+    votes: Annotated[int, Counter] = 0
+    note: Annotated[str, Text] = ""
+    items: list[Item] = field(default_factory=list)
+    stock: dict[str, Item] = field(default_factory=dict)
+
+
+def table_of(actor, model=Card):
+    doc = Document(actor)
+    return doc, doc.table("cards", model, index="title")
+
+
+def test_a_table_is_a_sorted_mapping_and_a_plain_map():
+    doc, cards = table_of("a")
+    cards.update({"b": Card("tea", votes=2), "aa": Card("milk", Colour.BLUE)})
+    added = [cards.add(Card("new")) for _ in range(40)]
+    assert list(cards) == [*added, "aa", "b"]
+    assert cards.where(colour=1, title="milk") == {"aa": Card("milk", Colour.BLUE)}
+    assert list(doc.value) == ["cards"]
+    assert doc.map("cards")["b"] == {"title": "tea", "colour": 0, "weight": 0.0, "votes": 2}
+    del doc.map("cards")["b"]
+    assert (len(cards), cards.get("b")) == (41, None)
+    cards.clear()
+    assert cards == doc.value == {}
+
+
+def test_only_differences_are_written():
+    doc, cards = table_of("a")
+    id = cards.add(Card("tea", note="green " * 100, items=[Item("cup", 1, "")]))
+    before = doc.clock
+    cards[id] = cards[id]
+    with cards.edit(id) as card:
+        card.weight = 2.5
+    (change,) = doc.changes_since(before)
+    assert len(change.item()) < 100
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "place"),
+    [
+        ("title", 5, "title"),
+        ("title", "x" * 300_000, "title"),
+        ("title", object(), "title"),
+        ("weight", float("nan"), "weight"),
+        ("votes", 1.5, "votes"),
+        ("votes", 1 << 70, "votes"),
+        ("note", "\ud800", "note"),
+        ("items", [Item("cup", "many", "")], r"items\[0\]\.count"),
+        ("stock", {"k" * 600: Item("cup", 1, "")}, "stock"),
+    ],
+    ids=lambda value: ascii(value)[:7],
+)
+def test_a_wrong_value_names_its_field_and_changes_nothing(name, value, place):
+    doc, cards = table_of("a")
+    cards["old"] = Card("tea")
+    before = doc.digest()
+    wrong = Card(**{"title": "milk", name: value})
+    with pytest.raises(InvalidValue, match=place):
+        cards["old"] = wrong
+    with pytest.raises(InvalidValue, match=place):
+        cards.update({"a": Card("fine"), "b": wrong})
+    with pytest.raises(InvalidValue, match=place), cards.edit("old") as card:
+        setattr(card, name, value)
+    assert doc.digest() == before
+    assert cards == {"old": Card("tea")}
+
+
+def test_wrong_uses_are_refused():
+    doc, cards = table_of("a")
+    doc.counter("n").increment()
+    longer = make_dataclass("Longer", [("more", int, 1)], bases=(Card,))
+    money = make_dataclass("Money", [("sum", Annotated[Decimal, Counter])])
+    for call, error, text in [
+        (lambda: doc.table("n", Card), TypeClash, "counter"),
+        (lambda: doc.table("t", dict), InvalidValue, "a record is a dataclass"),
+        (lambda: doc.table("t", money), InvalidValue, "sum: a field cannot be a Counter of Decimal"),
+        (lambda: doc.table("t", Card, index=["titel"]), InvalidValue, "no field 'titel'"),
+        (lambda: cards.where(weight="heavy"), InvalidValue, "weight"),
+        (lambda: cards.add({"title": "tea"}), InvalidValue, "expected a Card"),
+        (lambda: cards.add(longer("tea")), InvalidValue, "more"),
+        (lambda: cards.update({"a": Card(""), "b": Card("", note="x" * 2**20)}), ChangeTooLarge, "bytes"),
+    ]:
+        with pytest.raises(error, match=text):
+            call()
+    assert not cards
+
+
+def test_a_record_that_does_not_fit_stops_no_query_and_can_be_repaired():
+    doc, cards = table_of("a")
+    cards["good"] = Card("tea")
+    assert len(cards) == 1
+    doc.map("cards").map("bad").update(title=5, later="kept")
+    doc.map("cards")["worse"] = 7
+    assert list(cards.where(colour=Colour.RED)) == ["good"]
+    assert list(cards.invalid()) == ["bad", "worse"]
+    with pytest.raises(InvalidValue, match=r"cards\.bad\.title"):
+        cards["bad"]
+    cards["bad"] = cards["worse"] = Card("tea")
+    assert len(cards.where(title="tea")) == 3
+    assert doc.map("cards")["bad"]["later"] == "kept"
+
+
+def test_an_edit_keeps_what_arrives_during_its_block():
+    ann, ours = table_of("a")
+    bob, theirs = table_of("b")
+    ours["c"] = Card("tea", note="one two", items=[Item("a", 1, "a")], stock={"k": Item("k", 1, "k")})
+    sync(ann, bob)
+    with ours.edit("c") as card:
+        theirs["c"] = Card("milk", votes=5, note="zero one two", items=[Item("b", 2, "b"), Item("a", 1, "a")])
+        sync(ann, bob)
+        card.votes += 1
+        card.note += " three"
+        card.items[0].count = 9
+        card.stock["k"].count = 9
+    assert ours["c"] == Card("milk", votes=6, note="zero one two three", items=[Item("b", 2, "b"), Item("a", 9, "a")])
+    with pytest.raises(KeyError), ours.edit("c") as card:
+        del ours["c"]
+        card.title = "gone"
+    assert not ours
+
+
+def test_queries_follow_a_transaction_and_its_rollback():
+    doc, cards = table_of("a")
+    cards.update({id: Card("tea") for id in "abcdefgh"})
+    with pytest.raises(ZeroDivisionError), doc.transaction():
+        assert not cards.where(title="milk")
+        cards["a"] = Card("milk")
+        with pytest.raises(ZeroDivisionError), doc.transaction():
+            cards["b"] = Card("milk")
+            assert list(cards.where(title="milk")) == ["a", "b"]
+            raise ZeroDivisionError
+        assert len(cards.where(title="tea")) == 7
+        raise ZeroDivisionError
+    assert len(cards.where(title="tea")) == 8
+
+
+def test_two_replicas_change_the_type_of_a_field_once():
+    older = make_dataclass("Card", [("title", str), ("votes", int), ("note", str)])
+    ann, old = table_of("a", older)
+    bob, _ = table_of("b")
+    old["c"] = older("tea", 3, "Buy milk")
+    sync(ann, bob)
+    for doc, note in ((ann, "Buy oat milk"), (bob, "Buy milk now")):
+        with doc.table("cards", Card).edit("c") as card:
+            card.votes += 1
+            card.note = note
+    sync(ann, bob)
+    assert old["c"] == older("tea", 5, "Buy oat milk now")
+    old["c"] = older("tea", 1, "Done")
+    sync(ann, bob)
+    assert bob.table("cards", Card)["c"] == Card("tea", votes=1, note="Done")
+
+
+def test_a_default_record_adds_nothing_to_one_that_was_written():
+    ann, ours = table_of("a")
+    bob, theirs = table_of("b")
+    ours["c"] = Card("mine")
+    bob.defaults({"cards": {"c": Card("default", votes=3, stock={"k": Item("k", 1, "k")})}})
+    sync(ann, bob)
+    assert ours == theirs == {"c": Card("mine")}

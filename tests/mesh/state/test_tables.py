@@ -1,0 +1,125 @@
+"""Tables and defaults on nodes: watches, restarts, snapshots, bulk loads, and the blocking form."""
+
+from dataclasses import dataclass
+from random import Random
+from typing import Annotated
+
+import pytest
+
+from gossamer import Node, NodeConfig, StateConfig
+from gossamer.crdt import Counter
+from gossamer.sim import World, converged
+
+
+@dataclass
+class Card:
+    title: str
+    votes: Annotated[int, Counter] = 0
+
+
+def cards_of(host):
+    return host.node.table("cards", Card, index="title")
+
+
+def declare(host):
+    host.node.space().defaults({"tax": 19, "hint": "?", "columns": ["todo", "done"], "cards": {"0": Card("hello", 1)}})
+
+
+def test_a_watch_has_the_old_record_the_new_one_and_the_member():
+    with World(seed=1) as world:
+        ann, bob = world.spawn(2)
+        world.run_for(3.0)
+        watch = cards_of(ann).watch()
+        cards_of(ann)["c"] = Card("new")
+        world.run_for(1.0)
+        for title in ("paid", "packed", "sent"):
+            cards_of(bob)["c"] = Card(title)
+        world.run_for(1.0)
+        del cards_of(bob)["c"]
+        world.run_for(1.0)
+        assert [(it.id, it.old, it.new, it.member, it.local) for it in watch.take_all()] == [
+            ("c", None, Card("new"), ann.name, True),
+            ("c", Card("new"), Card("sent"), bob.name, False),
+            ("c", Card("sent"), None, bob.name, False),
+        ]
+        assert watch.coalesced == 2
+
+
+def test_the_queue_of_a_slow_watcher_is_bounded():
+    with World(seed=1) as world:
+        (host,) = world.spawn(1, config=NodeConfig(state=StateConfig(watch_events_max=4)))
+        watch = cards_of(host).watch()
+        for number in range(50):
+            cards_of(host)["c"] = Card("tea", number)
+        assert [change.new.votes for change in watch.take_all()] == [0, 1, 2, 49]
+        assert watch.coalesced == 46
+
+
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 200))])
+def test_an_app_with_defaults_through_cuts_restarts_and_new_nodes(seed):
+    rng = Random(seed)
+    config = NodeConfig(state=StateConfig(fold_frames=8))
+    with World(seed=seed) as world:
+        hosts = list(world.spawn(2, config=config))
+        watch = cards_of(hosts[0]).watch()
+        declare(hosts[0])
+        hosts[0].node.register("tax").set(7)
+        hosts[0].node.space().delete("hint")
+        hosts[0].node.list("columns").remove("done")
+        for number in range(12):
+            match rng.choice(["cut", "heal", "restart", "install"]):
+                case "cut":
+                    world.partition(hosts[:1], hosts[1:])
+                case "heal":
+                    world.heal()
+                case "restart":
+                    hosts[-1].crash()
+                    hosts[-1].restart()
+                case "install" if len(hosts) < 4:
+                    hosts += world.spawn(1, config=config)
+            host = rng.choice([*hosts, hosts[-1]])
+            declare(host)
+            host.node.list("columns").append(number)
+            with cards_of(host).edit("0") as card:
+                card.votes += 1
+            id = rng.choice("ab")
+            if rng.random() < 0.3:
+                cards_of(host).pop(id, None)
+            else:
+                cards_of(host)[id] = Card(str(number))
+            world.run_in(host, host.node.space().flush())
+            world.run_for(rng.choice([0.01, 8.0]))
+            assert (hosts[0].node.space().get("tax"), hosts[0].node.space().get("hint")) == (7, None)
+        world.heal()
+        world.run_until(converged, within=120.0)
+
+        shown = {}
+        for change in watch.take_all():
+            assert shown.pop(change.id, None) == change.old
+            if change.new is not None:
+                shown[change.id] = change.new
+        for host in hosts:
+            assert cards_of(host) == shown
+            assert shown["0"] == Card("hello", 13)
+            assert sorted(host.node.list("columns"), key=str) == sorted(["todo", *range(12)], key=str)
+
+
+def test_a_bulk_load_is_larger_than_the_backlog():
+    with World(seed=1) as world:
+        (host,) = world.spawn(1, config=NodeConfig(state=StateConfig(backlog_bytes_max=2 << 20)))
+        cards_of(host).update({str(number): Card("x" * 100_000) for number in range(50)})
+        world.run_in(host, host.node.space().flush())
+        host.crash()
+        host.restart()
+        assert len(cards_of(host)) == 50
+
+
+def test_a_table_without_asyncio():
+    with Node(listen="127.0.0.1:0", discovery=False) as node:
+        cards = node.table("cards", Card, index=("title",))
+        watch = cards.watch()
+        cards.defaults({"c": Card("tea")})
+        with node.space().transaction(), cards.edit("c") as card:
+            card.votes += 1
+        assert cards == dict(cards) == dict(cards.items()) == cards.where(title="tea") == {"c": Card("tea", 1)}
+        assert [next(watch).new.votes for _ in range(2)] == [0, 1]
