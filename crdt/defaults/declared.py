@@ -43,6 +43,13 @@ def declare(doc: Writer, values: dict[str, Value]) -> None:
                     _declare_leaf(doc, path, value)
 
 
+def mark_declared(doc: Writer, path: Keys) -> None:
+    """Keep later declarations from writing ``path``, so that a default that an export lacks stays deleted."""
+    if not _is_declared(doc, path):
+        with doc.weakly(DEFAULT_STAMP):
+            assign(doc, mark_of(path, "declared"), [list(path), False])
+
+
 def _is_declared(doc: Writer, path: Keys) -> bool:
     return shown_at(doc, mark_of(path, "declared")) is not None
 

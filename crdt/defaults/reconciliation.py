@@ -15,6 +15,7 @@ from crdt.defaults.copies import copies_in
 from crdt.defaults.marks import Keys, Section, mark_of
 from crdt.engine.writer import Writer
 from crdt.types.map import MapStore
+from crdt.types.objects import Map
 from crdt.types.register import RegisterStore
 
 
@@ -34,6 +35,17 @@ def reconcile(doc: Writer) -> None:
                     if _belongs_at(place, default.path):
                         declared.reconcile(doc, default)
         del doc.stale.defaults[group]
+
+
+def declared_paths(doc: Writer) -> Iterator[Keys]:
+    """The paths of all defaults that this replica has heard of, also the replaced and deleted ones."""
+    groups = [(key, inner) for key in Map(doc, (DEFAULT_MARKS,)) for inner in Map(doc, (DEFAULT_MARKS, key))]
+    for group in groups:
+        for place, mark in _marks(doc, group, "declared"):
+            with suppress(msgspec.DecodeError):
+                path = _decode(mark.mark(doc.actors)).path
+                if _belongs_at(place, path):
+                    yield path
 
 
 def _marks(doc: Writer, group: Keys, section: Section) -> Iterator[tuple[Keys, RegisterStore]]:

@@ -72,6 +72,12 @@ def _compared(one: list[str], other: list[str], steps: int) -> tuple[list[Edit],
     return edits, steps
 
 
+def common_runs(one: list[str], other: list[str]) -> list[tuple[int, int, int]]:
+    """The runs that both lists have, in ascending order: the start in each, and the length."""
+    runs, _ = _common(one, other, STEPS_MAX)
+    return sorted(runs)
+
+
 def _common(one: list[str], other: list[str], steps: int) -> tuple[list[tuple[int, int, int]], int]:
     """Runs that both have: where in either, and how long. Both ends, then the longest between, then beside that."""
     head, tail = _equal_ends(one, other)

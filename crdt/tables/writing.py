@@ -21,11 +21,11 @@ from crdt.types.register import RegisterStore, assign
 
 def delete_record(doc: Writer, key: str, id: str) -> None:
     with doc.together():
-        _remove_remnants(doc, key, id)
+        remove_remnants(doc, key, id)
         assign(doc, (TABLE_MARKS + key, RECORDS, id), None)
 
 
-def _remove_remnants(doc: Writer, key: str, id: str) -> None:
+def remove_remnants(doc: Writer, key: str, id: str) -> None:
     delete(doc, (key, id))
     delete(doc, (TABLE_MARKS + key, PARTS, id))
     for section in ("copies", "removed"):
@@ -48,7 +48,7 @@ class RecordWriter:
         key, id = self._stored.path
         self._stored.parts.clear()
         with self._doc.together():
-            _remove_remnants(self._doc, key, id)
+            remove_remnants(self._doc, key, id)
             self._edit_map((), self._shape, {}, value, {})
             self._keep_if_empty(value)
             parts = [[list(path), kind] for path, kind in self._marked.items()]
