@@ -147,7 +147,7 @@ class Spaces:
     def read(self) -> None:
         """Load what the disk holds, for ``open``. It may run away from the loop, where nobody else reads the disk
         meanwhile. Raises ``StorageFault`` when it cannot be read."""
-        for name in self._stored():
+        for name in records.streams(self._services.storage):
             self._ahead[name] = Replica(self._services, name)
             self._ahead[name].read()
 
@@ -195,17 +195,6 @@ class Spaces:
     def is_retired(self, node: NodeId) -> bool:
         """Whether a member declared that ``node`` does not come back."""
         return self._decisions.is_retired(node)
-
-    def _stored(self) -> list[str]:
-        """The names of all spaces on disk; one seek a table and space."""
-        names: dict[str, None] = {}
-        for table in (records.OWN, records.BASE, records.FRAMES, records.FORKS):
-            first = b""
-            while (found := next(iter(self._services.storage.scan(table, first)), None)) is not None:
-                name = records.read_stream(found[0])
-                names[name] = None
-                first = records.after_prefix(records.stream_key(name))
-        return sorted(names)
 
     async def close(self) -> None:
         """Sign, commit and push out what waits, then take nothing more. The storage is its owner's to close. Cancelled,

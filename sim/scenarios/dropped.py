@@ -8,6 +8,7 @@ from mesh.base.errors import MeshError
 from mesh.base.state_config import StateConfig
 from mesh.core.config import NodeConfig
 from mesh.protocol.generations import read_stream
+from mesh.state.base import records
 from mesh.state.spaces import Spaces
 from sim.base.verdict import Violated
 from sim.convergence import Converged
@@ -54,7 +55,8 @@ class Promises:
             for before in range(last):
                 if old := self.kept.get(before, set()) & held:
                     raise Violated(f"{each.name} still has {sorted(old)[:3]}, written before drop {before + 1}")
-            streams = [stream for stream in spaces_of(each)._stored() if read_stream(stream)[0] == SPACE]
+            stored = records.streams(spaces_of(each)._services.storage)
+            streams = [stream for stream in stored if read_stream(stream)[0] == SPACE]
             if rest := [stream for stream in streams if read_stream(stream)[1] != last]:
                 raise Violated(f"{each.name} has {rest} on its disk")
 

@@ -22,7 +22,7 @@ Frames are keyed by their *last* sequence, so that "what follows n" is one seek.
 from __future__ import annotations
 
 from mesh.protocol.effects import Slot
-from mesh.transport.base import Cut
+from mesh.transport.base import Cut, Records
 from mesh.transport.identity import KEY_BYTES, LOG_BYTES, Origin
 
 OWN, FRAMES, BASE, FORKS, APART, LOST, COUNTED = "own", "frames", "base", "forks", "apart", "lost", "counted"
@@ -42,6 +42,18 @@ def stream_key(stream: str) -> bytes:
 def read_stream(key: bytes) -> str:
     """The stream a key of any table begins with."""
     return str(key[1 : 1 + key[0]], "utf-8")
+
+
+def streams(there: Records) -> list[str]:
+    """The streams of all spaces on disk; one seek a table and space."""
+    names: set[str] = set()
+    for table in (OWN, BASE, FRAMES, FORKS):
+        first = b""
+        while (found := next(iter(there.scan(table, first)), None)) is not None:
+            name = read_stream(found[0])
+            names.add(name)
+            first = after_prefix(stream_key(name))
+    return sorted(names)
 
 
 def log_key(slot: Slot) -> bytes:
