@@ -25,6 +25,7 @@ from crdt.core.value import DEPTH_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX, Value
 from crdt.document import Document
 from crdt.engine.change import CHANGE_BYTES_MAX, Change
 from crdt.engine.events import Conflict, Event, fold
+from crdt.export.restore import Restored
 from crdt.tables.table import Table
 from crdt.types.add_wins_set import Set
 from crdt.types.bounded import Bounded
@@ -65,6 +66,7 @@ __all__ = [
     "ObjectRemoved",
     "Objects",
     "Register",
+    "Restored",
     "Set",
     "StrictFlag",
     "StrictSet",

@@ -21,6 +21,10 @@ from crdt.engine.digest import Digest
 from crdt.engine.events import Conflict, Event, conflicts_under, event_at
 from crdt.engine.intake import Intake
 from crdt.engine.join_events import Marks
+from crdt.export.capture import capture
+from crdt.export.decoder import decode
+from crdt.export.encoder import encode
+from crdt.export.restore import Restore, Restored
 from crdt.tables.model import stored_form
 from crdt.tables.table import Record, Table
 from crdt.types.bounded import Bounded, bounded_paths
@@ -299,6 +303,23 @@ class Document(Intake, Objects):
     def from_json(cls, text: str, *, actor: str, clock_ms: Callable[[], int] | None = None) -> Document:
         """Like ``from_value``, for the result of ``to_json`` or any other JSON object. Raises ``InvalidValue``."""
         return cls.from_value(json_values.from_json(text), actor=actor, clock_ms=clock_ms)
+
+    def export(self) -> str:
+        """Return all values with their types as readable JSON, for ``restore``.
+
+        Raises ``InvalidValue`` for an object of a custom type.
+        """
+        return encode(capture(self))
+
+    def restore(self, text: str | bytes) -> Restored:
+        """Make this document equal to the result of an ``export``, and return the keys that have changed.
+
+        Only differences are written, as ordinary changes. Keys that the export lacks are deleted. ``text`` may be the
+        bytes of a file in UTF-8 or UTF-16. If it is damaged, ``InvalidValue`` names the place, and nothing changes.
+        """
+        restore = Restore(self, decode(text))
+        with self.bulk():
+            return restore.run()
 
     def stats(self) -> dict[str, Any]:
         """Return figures on the size of the document. Takes time in proportion to that size.

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import select
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Any, Self
 
 from mesh.control import data_directories
 from mesh.control.errors import ConnectionLost, ControlError, NoNode, Unanswered
-from mesh.control.session import Channel
+from mesh.control.session import Channel, Kind
 from mesh.control.socket_session import SocketSession
 
 MEET_LOOKS, MEET_LOOK_S = 10, 0.1  # nodes that have just started need a moment to find each other
@@ -49,6 +49,17 @@ class Client:
         channel = _request(session, do, fields)
         session.socket.settimeout(None)
         return _items(channel)
+
+    def upload(self, do: str, items: Iterable[Any], /, *, wait: float, **fields: Any) -> Any:
+        """Like ``ask``, for a request that ``items`` follow."""
+        with closing(SocketSession(self._data, self._timeout)) as session:
+            channel = _request(session, do, fields)
+            _run(anext(channel))  # the node is ready for them
+            for item in items:
+                _run(channel.send(item))
+            session.send(channel.number, Kind.END, None)
+            session.socket.settimeout(wait)
+            return _run(channel.answer())
 
     def leave(self) -> None:
         """Stop the node, and return when it has stopped."""

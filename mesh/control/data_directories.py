@@ -7,7 +7,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
-from mesh.control.errors import ControlError
+from mesh.control.errors import ControlError, Misused, NoNode
 
 IS_WINDOWS = os.name == "nt"
 SOCKET = "control.sock"
@@ -107,6 +107,19 @@ def used_directories(mesh: str | None = None) -> list[Path]:
     from mesh.transport.keyfile import KEY_FILE
 
     return sorted(key.parent for key in _find(f"{folder_name(mesh) if mesh else '*'}/*/{KEY_FILE}"))
+
+
+def stopped_directory(node: Path, mesh: str | None, absent: NoNode) -> Path:
+    """Return the directory that ``--data`` means, as a path or as the name of a node. Raises ``absent`` for neither."""
+    if node.is_dir():
+        return node
+    found = [directory for directory in used_directories(mesh) if directory.name == folder_name(str(node))]
+    if not found:
+        raise absent
+    if len(found) > 1:
+        meshes = ", ".join(directory.parent.name for directory in found)
+        raise Misused(f"several meshes have a node {str(node)!r}: {meshes}", "choose one with --mesh")
+    return found[0]
 
 
 def data_directories() -> list[Path]:

@@ -8,11 +8,12 @@ from datetime import timedelta
 from types import TracebackType
 from typing import Any, Protocol
 
-from crdt import Conflict, Document, Objects
+from crdt import Conflict, Document, Objects, Restored
 from crdt.core.path import Step
 from crdt.core.value import check_key
 from crdt.tables.table import Record
 from gossamer.moved import Renamed
+from mesh.base.callbacks import log as logger
 from mesh.base.durations import to_seconds
 from mesh.base.errors import TransactionSpansAwait
 from mesh.base.own_loop import running_task
@@ -190,6 +191,22 @@ class Space(Objects):
         ``TransactionOpen`` inside a transaction.
         """
         self._doc.defaults(values)
+
+    def export(self) -> str:
+        """Return this node's copy of all values, with their types, as readable JSON for ``restore``."""
+        return self._doc.export()
+
+    def restore(self, text: str | bytes) -> Restored:
+        """Make the space equal to the result of an ``export``, as ``Document.restore`` does.
+
+        Call it on one node, after ``ready``: writes that this node has not seen are merged with the restored values.
+        If a write fails, the earlier ones stay, and a second call writes the rest.
+        """
+        self._replica.writer.check_home()
+        restored = self._doc.restore(text)
+        for path in restored.conflicts:
+            logger.warning("space %r: only the first of the concurrent values at %r was restored", self.name, path)
+        return restored
 
     def transaction(self) -> Transaction:
         """Return a context manager whose writes become one change.

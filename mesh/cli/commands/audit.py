@@ -45,6 +45,7 @@ def _from_file(file: Path) -> Iterator[str]:
 
 
 def _from_node(data: Path | None, mesh: str | None) -> Iterator[bytes]:
+    from mesh.control.data_directories import stopped_directory
     from mesh.transport.address import read_join
 
     with suppress(ValueError):  # ``client_of`` reports it
@@ -57,19 +58,7 @@ def _from_node(data: Path | None, mesh: str | None) -> Iterator[bytes]:
     except NoNode as absent:
         if data is None:
             raise
-        yield from _from_directory(data if data.is_dir() else _directory_of(str(data), mesh, absent), absent)
-
-
-def _directory_of(name: str, mesh: str | None, absent: NoNode) -> Path:
-    from mesh.control.data_directories import folder_name, used_directories
-
-    found = [each for each in used_directories(mesh) if each.name == folder_name(name)]
-    if not found:
-        raise absent
-    if len(found) > 1:
-        meshes = ", ".join(each.parent.name for each in found)
-        raise Misused(f"several meshes have a node {name!r}: {meshes}", "choose one with --mesh")
-    return found[0]
+        yield from _from_directory(stopped_directory(data, mesh, absent), absent)
 
 
 def _from_directory(data: Path, absent: NoNode) -> Iterator[bytes]:

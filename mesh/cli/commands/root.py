@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from mesh.cli.commands import agents, blobs, messages, nodes, state, tasks
+from mesh.cli.commands import agents, blobs, exports, messages, nodes, state, tasks
 from mesh.cli.commands.admin import admin, invite, revoke
 from mesh.cli.commands.audit import audit
 from mesh.cli.commands.history import history
@@ -41,7 +41,7 @@ gossamer = Group(
         "Agents and tasks": ("agents", "call", "task", "top", "history", "trace", "pool"),
         "Shared state and files": (
             "get", "put", "incr", "decr", "add", "remove", "edit", "delete", "watch", "dump", "digest", "drop-space",
-            "blob",
+            "export", "import", "blob",
         ),
         "Messages": ("send", "request", "publish", "subscribe", "pending-letters", "dead-letters"),
         "Locks and consensus": ("voters", "lock", "leader", "kv"),
@@ -78,7 +78,7 @@ def _result(code: int | None) -> int:
     return code or 0
 
 
-for _module in (nodes, state, messages, agents):
+for _module in (nodes, state, exports, messages, agents):
     for _each in vars(_module).values():
         if isinstance(_each, click.Command):
             gossamer.add_command(_each)

@@ -22,7 +22,7 @@ GRACE_VARIABLE = "GOSSAMER_GRACE"
 WEB_PREFIX = "--web"  # of all options of the page
 ANY_MEMBER = frozenset({
     "members", "get", "dump", "watch", "subscribe", "agents", "pool", "call", "task", "top", "blob", "trace",
-    "voters", "lock", "leader", "kv", "history", "audit",
+    "voters", "lock", "leader", "kv", "history", "audit", "export",
 })  # fmt: skip
 ANY_NODE = (ANY_MEMBER - {"audit"}) | {
     "put",
@@ -33,6 +33,7 @@ ANY_NODE = (ANY_MEMBER - {"audit"}) | {
     "edit",
     "delete",
     "drop-space",
+    "import",
     "publish",
     "request",
 }
@@ -105,7 +106,7 @@ def log_format_option(function: F) -> F:
 
 def space_option(function: F) -> F:
     """Add the option that selects a space."""
-    return click.option("--space", default="main", show_default=True, help="Space that contains the key.")(function)
+    return click.option("--space", default="main", show_default=True, help="Name of the space.")(function)
 
 
 def write_options(function: F) -> F:

@@ -19,7 +19,7 @@ from tests.mesh.test_client import connect
 # By what a client needs. A star marks those that may be repeated. A new request must be entered here.
 ALLOWED = {
     "this machine": """invite admission leave retire cut heal drop-space put incr add remove field edit delete send
-        request publish dead-letters redeliver pending-letters discard-letters drain blob-put consensus.etcd""",
+        request publish dead-letters redeliver pending-letters discard-letters drain blob-put consensus.etcd import""",
     "admin": "audit.read audit.heads",
     "writer": """blob-upload blob-delete* consensus.transact consensus.lease* voters.found voters.add voters.remove
         voters.replace voters.choose voters.recover""",
@@ -29,7 +29,7 @@ ALLOWED = {
         watch-agents* trust.statements* trust.cut trust.publish""",
     "by its fields": """get* keys* text* dump* digest* watch space-content* space-value* call call-stream explain-call*
         task-submit task-show* task-wish task-answer task-resolve task-watch* client-plan* client-submit client-read*
-        client-load* client-note* client-command*""",
+        client-load* client-note* client-command* export""",
 }
 
 

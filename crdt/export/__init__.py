@@ -1,0 +1,3 @@
+"""Exports: the values of a document with their types, as JSON, and the writes that restore them."""
+
+__all__: list[str] = []

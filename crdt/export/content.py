@@ -1,0 +1,91 @@
+"""The visible values of a document with their types, and without their history."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from crdt.core.actors import ActorTable
+from crdt.core.causal import Store
+from crdt.sequence.nested import ListStore
+from crdt.types.add_wins_set import SetStore
+from crdt.types.map import MapStore
+from crdt.types.placeholders import holds_default, stands_for
+from crdt.types.register import RegisterStore
+
+PLAIN = "value"  # the kind of a list's element that is no object
+DEFAULT = "default"  # the kind of a register that loses to every write, and may stand for another object
+NIL = b"\xc0"  # None, packed
+EMPTY_CONTAINERS = {b"\x80": "map", b"\x90": "list"}
+COUNTERS = ("counter", "bounded")
+SETS = ("set", "set-remove-wins")
+FLAGS = ("flag", "flag-disable-wins")
+
+
+class Content(msgspec.Struct, frozen=True, gc=False):
+    """One object, or a plain element of a list. Values are packed, so that 1, 1.0 and True differ.
+
+    kind               value
+    map                a dict of ``Content``, sorted by key
+    list               a list of ``Content``
+    register           a packed value; PLAIN and DEFAULT too
+    multi, SETS        a sorted list of packed values
+    all others         as the handle shows it
+    """
+
+    kind: str
+    value: Any
+
+    @property
+    def store_kind(self) -> str:
+        return "register" if self.kind == DEFAULT else self.kind
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether it can exist only in a list. Under a key, an empty object is the same as none."""
+        return not self.value and self.kind not in COUNTERS
+
+
+def content_of(store: Store, names: ActorTable) -> Content:
+    """A copy of what ``store`` shows."""
+    value: Any
+    match store:
+        case RegisterStore(kind="register") if _is_default(store, names):
+            return Content(DEFAULT, store.mark(names))
+        case RegisterStore(kind="register"):
+            value = store.mark(names) or NIL
+        case RegisterStore(kind="multi"):
+            value = sorted(store.ranked(names))
+        case MapStore():
+            children = ((key, store.shown(key)) for key in sorted(store.children))
+            value = {key: content_of(child, names) for key, child in children if child is not None}
+        case ListStore():
+            value = [
+                Content(PLAIN, raw) if name is None else content_of(store.object_of(raw, name), names)
+                for raw, name in store.shown()
+            ]
+        case SetStore() if store.kind in SETS:
+            value = sorted(store.members())
+        case _:
+            value = store.value(names)
+    return Content(store.kind, value)
+
+
+def _is_default(store: RegisterStore, names: ActorTable) -> bool:
+    """The empty dicts and lists of ``from_value`` count too."""
+    kind = EMPTY_CONTAINERS.get(store.mark(names))
+    return holds_default(store) or (kind is not None and stands_for(store, kind, (), names))
+
+
+def fingerprint(content: Content | None) -> str:
+    """Equal for ``content`` and for what writing it gives: of a multi-value register, only the first value counts."""
+    if content is None:
+        return ""
+    if content.kind == "map":
+        inner = ",".join(f"{key!r}:{fingerprint(child)}" for key, child in content.value.items())
+    elif content.kind == "list":
+        inner = ",".join(map(fingerprint, content.value))
+    else:
+        inner = repr(content.value[:1] if content.kind == "multi" else content.value)
+    return f"{content.kind}({inner})"

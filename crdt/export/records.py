@@ -1,0 +1,133 @@
+"""Reads and writes the records of a table together with what their marks mean (``crdt.tables.reading``)."""
+
+from __future__ import annotations
+
+from typing import Any, Literal, NamedTuple
+
+import msgspec
+
+from crdt.core.errors import ChangeTooLarge, InvalidValue
+from crdt.core.marks import RECORDS, TABLE_MARKS, key_for
+from crdt.defaults.copies import excess
+from crdt.defaults.marks import Keys, shown_at
+from crdt.engine.writer import Writer
+from crdt.export.content import NIL, Content, content_of, fingerprint
+from crdt.export.writes import delete_key, finish, write_key
+from crdt.sequence.entries import LEFT
+from crdt.tables.reading import PARTS, Kind, Stored, is_weak
+from crdt.tables.writing import remove_remnants
+from crdt.types.map import MapStore, delete
+from crdt.types.objects import Map
+from crdt.types.register import RegisterStore, assign
+
+
+class Marks(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
+    """``state`` is None for a default, and for a record that was written through a plain map."""
+
+    state: Literal["created", "deleted"] | None = None
+    parts: tuple[tuple[tuple[str, ...], Kind], ...] = ()
+
+
+UNMARKED = Marks()
+DELETED = Marks("deleted")
+
+
+class Record(NamedTuple):
+    """The ``content`` of a deleted record is its remnants, which a plain map shows."""
+
+    content: Content | None
+    marks: Marks
+
+    @property
+    def is_absent(self) -> bool:
+        """Whether neither a table nor a plain map shows any of it."""
+        return self.content is None and () not in dict(self.marks.parts)
+
+
+def read_record(doc: Writer, key: str, id: str) -> Record:
+    store = shown_at(doc, (key, id))
+    mark = doc.find((TABLE_MARKS + key, RECORDS, id), RegisterStore)
+    writes = [] if mark is None else mark.ranked(doc.actors)
+    marks = DELETED
+    if writes != [NIL]:
+        stored = Stored(doc, key, id)
+        parts: list[Any] = sorted((path, kind) for path, kind in stored.parts.items() if kind is not None)
+        marks = Marks("created" if writes else None, tuple(parts))
+        if type(store) is MapStore:
+            fields = _fields(stored, store, ())
+            return Record(None if fields.is_empty else fields, marks)
+    elif is_weak(store):
+        store = None  # the table hides it, but would show a restored one
+    return Record(None if store is None else content_of(store, doc.actors), marks)
+
+
+def _fields(stored: Stored, store: MapStore, above: Keys) -> Content:
+    """What the table reads, since one writer cannot repeat the concurrent writes that hide the rest."""
+    fields = {}
+    for key in sorted(store.children):
+        path = (*above, key)
+        shown = stored.shown(store, path)
+        if shown is None:
+            continue
+        field = _fields(stored, shown, path) if type(shown) is MapStore else content_of(shown, stored.doc.actors)
+        if field.kind == "list":
+            elements = zip(shown.content(), field.value, strict=True)
+            field = Content("list", [element for raw, element in elements if raw != LEFT])
+        elif field.kind == "counter":
+            field = Content("counter", field.value - excess(stored.doc, (*stored.path, *path)))
+        if not field.is_empty:
+            fields[key] = field
+    return Content("map", fields)
+
+
+def write_record(doc: Writer, key: str, id: str, wanted: Record) -> None:
+    """Make a record equal to ``wanted``. That is one change if it fits, so that other replicas see it whole."""
+    current = read_record(doc, key, id)
+    if wanted.is_absent:
+        if current.is_absent and wanted.marks != DELETED:
+            return
+        wanted = Record(None, DELETED)
+    if current == wanted:
+        return
+    try:
+        with doc.together():
+            _write(doc, key, id, current, wanted)
+    except ChangeTooLarge:
+        _write(doc, key, id, current, wanted)
+
+
+def _write(doc: Writer, key: str, id: str, current: Record, wanted: Record) -> None:
+    table = Map(doc, (key,))
+    if current.marks.state == wanted.marks.state and not current.is_absent:
+        finish(write_key(table, id, wanted.content))
+        _mark_parts(doc, key, id, current.marks, wanted.marks)
+        edited = read_record(doc, key, id)
+        if edited.marks == wanted.marks and fingerprint(edited.content) == fingerprint(wanted.content):
+            return
+        # What concurrent writes have left hides some of the edit. A new record starts without that.
+    delete_key(table, id)
+    remove_remnants(doc, key, id)
+    finish(write_key(table, id, wanted.content))
+    mark = (TABLE_MARKS + key, RECORDS, id)
+    if wanted.marks.state == "created":
+        try:
+            assign(doc, mark, [[list(path), kind] for path, kind in wanted.marks.parts])
+        except InvalidValue:  # edits have added more parts than one mark can list
+            assign(doc, mark, [])
+            _mark_parts(doc, key, id, UNMARKED, wanted.marks)
+    elif wanted.marks.state == "deleted":
+        assign(doc, mark, None)
+    else:
+        delete(doc, mark)
+        _mark_parts(doc, key, id, UNMARKED, wanted.marks)
+
+
+def _mark_parts(doc: Writer, key: str, id: str, current: Marks, wanted: Marks) -> None:
+    """As an edit does. Marking the record as created again would let these few fields survive a concurrent delete."""
+    kinds = dict(wanted.parts)
+    for path in sorted({path for path, _ in set(current.parts) ^ set(wanted.parts)}):
+        mark = (TABLE_MARKS + key, PARTS, id, key_for(list(path)))
+        if path in kinds or wanted.state == "created":
+            assign(doc, mark, [list(path), kinds.get(path)])
+        else:
+            delete(doc, mark)  # a part that is marked as removed would hide the restored default

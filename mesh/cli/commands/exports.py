@@ -1,0 +1,103 @@
+"""``gossamer export`` and ``gossamer import``. Slow imports are deferred, so that help answers at once."""
+
+from __future__ import annotations
+
+import sys
+from functools import partial
+from pathlib import Path
+from typing import Any, Unpack
+
+import click
+
+from mesh.base.escaping import escape
+from mesh.cli.commands.state import Done
+from mesh.cli.input.options import PathName, client_of, command, node_options, space_option, write_options
+from mesh.cli.output.printer import Output, complain
+from mesh.control.errors import ControlError, Misused, NoNode, Refused
+
+IMPORT_WAIT_S = 86_400.0  # for a file of any size
+KEYS_SHOWN = 20
+
+
+@command()
+@space_option
+@node_options
+def export(space: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
+    """Print a space with its types, as JSON for `import`.
+
+    With --data it also reads the directory of a stopped node. That changes no file, and uses no network.
+    """
+    from mesh.control.data_directories import stopped_directory
+
+    try:
+        client = client_of(data, mesh)
+    except NoNode as absent:
+        if data is None:
+            raise NoNode(absent.text, f"{absent.remedy}; --data also reads a stopped node") from None
+        _export_directory(stopped_directory(data, mesh, absent), space)
+        return
+    with client:
+        sys.stdout.buffer.writelines(client.stream("export", space=space))
+
+
+def _export_directory(directory: Path, space: str) -> None:
+    from mesh.base.errors import MeshError
+    from mesh.core.stopped_node import read_space
+    from mesh.transport.base import StorageInUse
+
+    try:
+        stored = read_space(directory, space)
+        if stored is None:
+            raise NoNode(f"{directory} is no data directory", "give --data the folder that has state.db")
+        text = stored.document.export()
+    except StorageInUse:
+        raise ControlError(
+            f"the node of {directory} is running without a control socket, as a Node inside a program does",
+            "stop it first, or replace --data by --join with its address",
+        ) from None
+    except MeshError as failed:
+        raise ControlError(str(failed)) from None
+    sys.stdout.buffer.write(text.encode())
+    if not stored.is_whole:
+        raise ControlError(
+            f"{directory} has damaged records, so this export may be incomplete",
+            "prefer another copy: an import deletes what the export lacks",
+        )
+
+
+@command("import")
+@click.argument("file", type=PathName(exists=True, dir_okay=False, allow_dash=True))
+@click.option("--dry-run", is_flag=True, help="Only print what would change.")
+@write_options
+def import_(file: Path, dry_run: bool, **done: Unpack[Done]) -> None:
+    """Make a space equal to the export in FILE, on all members.
+
+    Keys that FILE lacks are deleted. A damaged file changes nothing. FILE may be - for standard input.
+    """
+    from mesh.control.session import PART_BYTES
+
+    fields = {"space": done["space"], "dry_run": dry_run, "confirm": done["confirm"], "timeout": done["timeout"]}
+    with click.open_file(str(file), "rb") as source, client_of(done["data"], done["mesh"]) as client:
+        parts = iter(partial(source.read, PART_BYTES), b"")
+        try:
+            restored = client.upload("import", parts, wait=IMPORT_WAIT_S, **fields)
+        except Refused as refused:
+            if refused.kind != "InvalidValue":
+                raise
+            name = "standard input" if str(file) == "-" else file
+            raise Misused(f"{name}: {refused.text}", "nothing was changed") from None
+    confirmed = None if dry_run else done["confirm"]
+    report = {"space": done["space"], **restored, "durable": not dry_run, "confirmed": confirmed}
+    Output(json=done["as_json"]).value(report, _summary(restored, dry_run))
+    for path in restored["conflicts"]:
+        complain(f"{'/'.join(map(str, path))} has concurrent values in the export", "a node can write only the first")
+
+
+def _summary(restored: dict[str, Any], dry_run: bool) -> str:
+    lines = []
+    for change in ("added", "changed", "deleted"):
+        if keys := restored[change]:
+            more = f" and {len(keys) - KEYS_SHOWN} more" if len(keys) > KEYS_SHOWN else ""
+            label = f"would be {change}" if dry_run else change
+            lines.append(f"{label}: {escape(', '.join(keys[:KEYS_SHOWN]))}{more}")
+    return "\n".join(lines) or "nothing to change"

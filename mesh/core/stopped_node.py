@@ -1,0 +1,91 @@
+"""Reads a space from the data directory of a stopped node, without changing a byte of that directory."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from crdt import Document
+from mesh.protocol.generations import read_stream
+from mesh.state.base import records
+from mesh.state.disk import pieces
+from mesh.state.disk.data_format import read_format
+from mesh.state.disk.sqlite import FILE, LOCK, SqliteStorage
+from mesh.state.replica.fork_proof import unpack
+from mesh.state.replica.replay import Replay
+from mesh.state.replica.snapshot import Snapshot, load
+from mesh.state.replica.spooled_logs import SpooledLogs
+from mesh.transport.base import Storage, StorageFault, StorageInUse
+from mesh.transport.frame import parse_stub
+from mesh.trust.statements import is_own_space
+
+
+class StoredSpace(NamedTuple):
+    """Unless ``is_whole``, records are damaged, and ``document`` may lack writes."""
+
+    document: Document
+    is_whole: bool
+
+
+def read_space(directory: Path, name: str) -> StoredSpace | None:
+    """The space as the node has stored it, or None if no node has used ``directory``.
+
+    Raises ``StorageFault``, ``UnknownDataFormat`` and ``OSError``.
+    """
+    if not (directory / FILE).is_file():
+        return None
+    # Opening a database changes it: SQLite recovers its log, and a broken file is salvaged. So open a copy.
+    with tempfile.TemporaryDirectory(prefix="gossamer-") as scratch:
+        _copy_database(directory, scratch)
+        try:
+            storage = SqliteStorage(scratch)
+        except StorageFault as fault:
+            raise StorageFault(f"{directory / FILE} cannot be read ({fault.__cause__}); use another copy") from fault
+        with closing(storage):
+            # A space that was dropped can have several streams for a moment. The latest one counts.
+            streams = {read_stream(stream)[0]: stream for stream in sorted(records.streams(storage), key=read_stream)}
+            if name not in streams and not storage.damaged():
+                others = ", ".join(repr(title) for title in streams if not is_own_space(title))
+                raise StorageFault(f"{directory} has no space {name!r}; it has {others or 'none'}")
+            return _replay(storage, streams.get(name, name))
+
+
+def _copy_database(directory: Path, target: str) -> None:
+    with ExitStack() as locked:
+        if os.name != "nt" and (directory / LOCK).exists():
+            import fcntl
+
+            lock = locked.enter_context((directory / LOCK).open("rb"))
+            try:
+                fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
+            except BlockingIOError:
+                raise StorageInUse(f"a node is using {directory}") from None
+        read_format(directory)
+        shutil.copyfile(directory / FILE, Path(target, FILE))
+        with suppress(FileNotFoundError):  # only a crash leaves the log
+            shutil.copyfile(directory / f"{FILE}-wal", Path(target, f"{FILE}-wal"))
+
+
+def _replay(storage: Storage, stream: str) -> StoredSpace:
+    key = records.stream_key(stream)
+    base = pieces.load(storage, records.BASE, key)
+    document = load(b"" if base is None else Snapshot.parse(base).state, "export")
+    frames = storage.scan(records.FRAMES, key, records.after_prefix(key))
+    logs = SpooledLogs((records.read_origin(found), raw) for found, raw in frames)
+    unapplied = Replay(document, _dropped(storage, key)).run(logs.read())
+    # The empty key stands for a salvaged table.
+    is_damaged = any(not found or found.startswith(key) for _, found in storage.damaged())
+    return StoredSpace(document, is_whole=not is_damaged and next(unapplied, None) is None)
+
+
+def _dropped(storage: Storage, key: bytes) -> dict[str, int]:
+    """As ``SpaceState.dropped``: from which sequence on the operations of an actor do not count."""
+    end = records.after_prefix(key)
+    forks = [(parse_stub(unpack(raw).one).first, found) for found, raw in storage.scan(records.FORKS, key, end)]
+    ends = [(int.from_bytes(raw), found) for found, raw in storage.scan(records.ENDS, key, end)]
+    lowest_last = sorted(forks + ends, reverse=True)
+    return {str(records.read_origin(found)): seq for seq, found in lowest_last}

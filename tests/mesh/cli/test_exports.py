@@ -1,0 +1,165 @@
+"""``gossamer export`` and ``gossamer import``, with real nodes and the directories that they leave."""
+
+from __future__ import annotations
+
+import json
+import sqlite3
+import tarfile
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, closing
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from crdt import Document, Restored
+from gossamer import Node, NodeConfig, StateConfig
+from mesh.cli.__main__ import run
+from mesh.control.server import ControlServer
+from tests.lan.lan import NEVER_S
+from tests.mesh.audit.test_callers import Hall
+from tests.mesh.cli.test_commands import ROOT, gossamer
+
+Capture = pytest.CaptureFixture[str]
+LOCAL: dict[str, Any] = {"listen": "127.0.0.1:0", "discovery": False}
+SMALL_BACKLOG = NodeConfig(state=StateConfig(backlog_bytes_max=2 << 20))
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Commands mean the node in ``data``, and ``shop.json`` is an export."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    monkeypatch.setenv("GOSSAMER_DATA", "data")
+    Path("data").mkdir()
+    shop = Document("shop")
+    shop.counter("sold").increment(3)
+    save(shop.export())
+
+
+def save(text: str) -> None:
+    Path("shop.json").write_text(text, encoding="utf-16")
+
+
+def files() -> dict[Path, bytes]:
+    return {path: path.read_bytes() for path in Path().rglob("*") if path.is_file()}
+
+
+def large_export() -> str:
+    """More than the backlog, the window of a channel and one turn of an import."""
+    return Document.from_value({"rows": {str(row): "é" + "x" * 5000 for row in range(600)}}, actor="a").export()
+
+
+@asynccontextmanager
+async def serving(**options: Any) -> AsyncIterator[Node]:
+    async with Node(data="data", **LOCAL, **options) as node:
+        server = ControlServer(node, Path("data"), leave=lambda: None, version="0")
+        await server.start()
+        try:
+            yield node
+        finally:
+            await server.stop()
+
+
+async def test_an_import_reports_what_it_changes(capsys: Capture) -> None:
+    async with serving() as node:
+        node.register("junk").set(1)
+        for words, printed in (
+            (["--dry-run"], "would be added: sold\nwould be deleted: junk\n"),
+            ([], "added: sold\ndeleted: junk\n"),
+            ([], "nothing to change\n"),
+        ):
+            assert await gossamer("import", "shop.json", *words) == 0
+            assert capsys.readouterr() == (printed, "")
+        save(node.space().export().replace("3", "true"))
+        for words, code, error in (
+            ("import shop.json", 2, "shop.json: sold: $counter takes an integer"),
+            ("import shop.json --space gossamer.decisions", 1, "belongs to the mesh"),
+            ("export --space typo", 1, "no space 'typo'"),
+        ):
+            assert await gossamer(*words.split()) == code
+            assert error in capsys.readouterr().err
+        assert node.counter("sold") == 3
+
+
+async def test_a_large_space_is_imported_and_exported(capsys: Capture) -> None:
+    text = large_export()
+    save(text)
+    async with serving(config=SMALL_BACKLOG):
+        assert await gossamer("import", "shop.json", "--json") == 0
+        assert json.loads(capsys.readouterr().out)["added"] == ["rows"]
+        assert await gossamer("export") == 0
+    assert await gossamer("export") == 0
+    assert capsys.readouterr().out.splitlines() == text.splitlines() * 2
+
+
+def test_a_blocking_space_restores_more_than_its_backlog() -> None:
+    text = large_export()
+    with Node(config=SMALL_BACKLOG, **LOCAL) as node:
+        assert node.space().restore(text) == Restored(added=["rows"])
+        assert node.space().export().splitlines() == text.splitlines()
+
+
+@pytest.mark.parametrize(("role", "code", "event"), [("writer", 0, "space.imported"), ("reader", 1, "access.denied")])
+async def test_an_import_needs_the_right_and_is_audited(role: str, code: int, event: str, capsys: Capture) -> None:
+    async with serving(invite=Hall().invite("till", role)) as node:
+        assert await gossamer("import", "shop.json") == code
+        assert bool(node.space().value) == (role == "writer")
+    assert await gossamer("audit", "show") == 0
+    assert event in capsys.readouterr().out
+
+
+async def test_a_partial_space_is_fetched_before_an_import() -> None:
+    async with Node(data="keeper", **LOCAL) as keeper:
+        shop = keeper.space("shop", replicas=1)
+        shop.counter("sold").increment(10)
+        await shop.flush()
+        async with serving(bootstrap=keeper.addresses) as node:
+            await node.wait_for_members(2, NEVER_S)
+            assert await gossamer("import", "shop.json", "--space", "shop", "--confirm", "all", "--timeout", "60") == 0
+            assert shop.value == {"sold": 3}
+
+
+@pytest.mark.parametrize(
+    ("archive", "name", "space", "recorded_at"),
+    [
+        ("0.1/data/killed", "kim", "main", "killed/spaces/main/value"),
+        ("0.2/data/dropped", "north", "again", "dropped/alone/again"),
+        ("0.3/data/invited", "office", "main", "invited/as left/main"),
+        ("0.3/data/invited", "office", "team-a/staff", "invited/office/private"),
+    ],
+)
+def test_the_directory_of_a_release_is_read_and_stays_as_it_is(
+    archive: str, name: str, space: str, recorded_at: str, capsys: Capture
+) -> None:
+    path = ROOT / f"tests/released/{archive}.tar.gz"
+    with tarfile.open(path) as packed:
+        packed.extractall(filter="data")
+    expected = json.loads(path.with_name("expected.json").read_bytes())
+    for key in recorded_at.split("/"):
+        expected = expected[key]
+    before = files()
+    assert run(["export", "--data", name, "--space", space]) == 0
+    assert files() == before
+    doc = Document("reader")
+    doc.restore(capsys.readouterr().out)
+    assert doc.value == expected
+
+
+def test_a_directory_that_cannot_be_read_whole_is_reported(capsys: Capture) -> None:
+    def fails(words: str, code: int = 1) -> str:
+        assert run(words.split()) == code
+        return capsys.readouterr().err
+
+    assert "is no data directory" in fails("export", 3)
+    with Node(data="data", **LOCAL) as node:
+        node.counter("sold").increment()
+        assert "running without a control socket" in fails("export")
+    assert "no space 'typo'; it has 'main'" in fails("export --space typo")
+    with closing(sqlite3.connect("data/state.db")) as database, database:
+        database.execute("UPDATE frames SET value = zeroblob(50)")
+    assert "may be incomplete" in fails("export")
+    Path("data/state.db").write_text("no database" * 100)
+    assert "state.db cannot be read" in fails("export")
+    Path("data/state.format").write_text("99")
+    assert "format 99" in fails("export")
