@@ -89,6 +89,7 @@ nav:
       - Choosing a level of consistency: consistency.md
       - Messages: messages.md
       - Blobs: blobs.md
+      - Export and import: export.md
       - Spaces on some members: partial-spaces.md
       - Clean-up: clean-up.md
       - Private records: store.md
