@@ -23,7 +23,7 @@ YJS_PREFIX = "--yjs"
 # Commands that only need some member. A client on another machine may give the first ones.
 ANY_MEMBER = frozenset({
     "members", "get", "dump", "watch", "subscribe", "agents", "pool", "call", "task", "top", "blob", "trace",
-    "voters", "lock", "leader", "kv", "history", "audit",
+    "voters", "lock", "leader", "kv", "history", "audit", "export",
 })  # fmt: skip
 ANY_NODE = (ANY_MEMBER - {"audit"}) | {
     "put",
@@ -34,6 +34,7 @@ ANY_NODE = (ANY_MEMBER - {"audit"}) | {
     "edit",
     "delete",
     "drop-space",
+    "import",
     "publish",
     "request",
 }
@@ -106,7 +107,7 @@ def log_format_option(function: F) -> F:
 
 def space_option(function: F) -> F:
     """Add the option that selects a space."""
-    return click.option("--space", default="main", show_default=True, help="Space that contains the key.")(function)
+    return click.option("--space", default="main", show_default=True, help="Name of the space.")(function)
 
 
 def write_options(function: F) -> F:
