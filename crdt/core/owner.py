@@ -66,6 +66,9 @@ class Owner(Protocol):
     def together(self) -> AbstractContextManager[None]:
         """What is written inside is kept whole or not at all."""
 
+    def has_emptied(self, path: tuple[Step, ...], store: type[Store]) -> bool:
+        """Whether the open transaction has emptied that object, so that only a default is left which it had hidden."""
+
     def weakly(self, stamp: int) -> AbstractContextManager[None]:
         """Like ``together``. The registers that are written inside get ``stamp``."""
 

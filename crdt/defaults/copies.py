@@ -17,6 +17,7 @@ from crdt.core.path import Name
 from crdt.core.value import DEPTH_MAX, Value
 from crdt.defaults.marks import Keys, mark_of
 from crdt.engine.writer import Writer
+from crdt.types.elements import names_in
 from crdt.types.handle import HANDLES
 from crdt.types.list import List
 from crdt.types.map import delete
@@ -79,8 +80,7 @@ def _fill(doc: Writer, handle: Any, value: Value) -> list[list[int]]:
             handle.append(value)
         case _:
             _fill_list(handle, value)
-    store = doc.find(handle._path, handle._store)
-    seqs = [store.outside(store.element_at(index))[1] for index in range(len(value))]
+    seqs = [seq for _, seq, _ in names_in(doc.find(handle._path, handle._store))]
     return [[seq, len(list(run))] for seq, run in groupby(seqs)]
 
 

@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from crdt.core.clock import INDEX_BITS, INDEX_MASK
+from crdt.core.clock import INDEX_BITS
 from crdt.core.errors import TypeClash
 from crdt.core.marks import key_for
 from crdt.core.path import Name
@@ -25,8 +25,8 @@ from crdt.defaults.marks import mark_of, withdraw
 from crdt.engine.writer import Writer
 from crdt.types.add_wins_set import Set, SetStore
 from crdt.types.counter import Counter, CounterStore
+from crdt.types.elements import names_in, remove_at
 from crdt.types.handle import HANDLES
-from crdt.types.list import List
 from crdt.types.objects import Map
 from crdt.types.register import RegisterStore, assign
 from crdt.types.text import Text
@@ -130,14 +130,7 @@ class _Sequence:
 
     def _shown(self) -> dict[Name, int]:
         """The index of each element that shows."""
-        store = self._store
-        if store is None:
-            return {}
-        places = [it.first + (at << INDEX_BITS) for it in store.spans if it.live for at in range(len(it.content))]
-        if isinstance(self._handle, List):
-            return {store.name(place): index for index, place in enumerate(places)}
-        actors = self._doc.actors.names
-        return {(actors[place & INDEX_MASK], *store.outside(place)[1:]): index for index, place in enumerate(places)}
+        return {} if self._store is None else {name: index for index, name in enumerate(names_in(self._store))}
 
     def _index(self, name: Name) -> int:
         """Where an element is, or was. The end, if it has been collected."""
@@ -159,18 +152,19 @@ class _Sequence:
 
     def _move_elements(self, copy: Copy, twins: dict[Name, Name]) -> None:
         shown = self._shown()
-        ranks = [(index, 1) for index in range(len(shown))]
+        names = list(shown)
+        insertions = self._insertions(copy, twins)
         kept = [name for name in twins if name in shown and twins[name] in shown]
         arranged = sorted(kept, key=shown.__getitem__)
         if arranged != kept:  # its author has moved some
+            order = list(range(len(shown)))
             for name, index in zip(arranged, sorted(shown[twins[name]] for name in kept), strict=True):
-                ranks[shown[twins[name]]] = (index, 1)
-        for index, original in self._insertions(copy, twins).items():
-            if original is None:
-                ranks[index] = (len(shown), 0)
-            else:
-                ranks[index] = (ranks[shown[original]][0] if original in shown else self._index(original), 0)
-        self._handle._arrange(sorted(range(len(shown)), key=ranks.__getitem__))
+                order[index] = shown[twins[name]]
+            self._handle._arrange(order)
+        for index, original in insertions.items():
+            source = self._index(names[index])
+            target = len(shown) if original is None else self._index(original)
+            self._handle.move(source, target - 1 if source < target else target)
 
     def _carry_edits(self, copy: Copy, twins: dict[Name, Name]) -> dict[Name, Name]:
         """Write the edits of the maps in ``copy`` to their originals. Returns the twins that can go without a loss."""
@@ -191,7 +185,7 @@ class _Sequence:
         text: Text = self._handle
         letters = text.value
         insertions = self._insertions(copy, twins)
-        self._erase_at(insertions)
+        remove_at(text, insertions)
         for original, indices in groupby(insertions, insertions.get):
             index = len(text) if original is None else self._index(original)
             text.insert(index, "".join(letters[at] for at in indices))
@@ -199,12 +193,7 @@ class _Sequence:
     def _erase(self, names: Collection[Name]) -> None:
         if names:
             shown = self._shown()
-            self._erase_at(shown[name] for name in names if name in shown)
-
-    def _erase_at(self, indices: Iterable[int]) -> None:
-        for _, pairs in groupby(enumerate(sorted(indices, reverse=True)), sum):
-            run = [index for _, index in pairs]
-            del self._handle[run[-1] : run[0] + 1]
+            remove_at(self._handle, [shown[name] for name in names if name in shown])
 
 
 def _carry(original: Map, initial: dict[str, Value], edited: dict[str, Value]) -> None:

@@ -20,7 +20,7 @@ from crdt.types.placeholders import stands_for
 class Tree:
     """Typed objects in maps and lists, which are made on the way to what is written. See ``Document``.
 
-    Internal: ``actors``, ``on_access``, ``shown_path``, ``value_at``, ``find``, ``target``, ``expand``,
+    Internal: ``actors``, ``on_access``, ``shown_path``, ``value_at``, ``find``, ``target``, ``expand``, ``has_emptied``,
     ``holders``, ``settle``.
     """
 
@@ -101,7 +101,7 @@ class Tree:
             slot = None if node is None else node.children.get(step)
             if slot is not None and slot.__class__ is not wanted:
                 live = [each.kind for each in node.live(step)]
-                if live and wanted.kind not in live:
+                if live and wanted.kind not in live and not self.has_emptied(path[:depth], wanted):
                     shown = node.shown(step)
                     if not stands_for(shown, wanted.kind, path[:depth], self.actors):
                         raise TypeClash(self.shown_path(path[:depth]), wanted.kind, live)
@@ -114,6 +114,10 @@ class Tree:
 
     def expand(self, path: tuple[Step, ...], kind: str, value: Value) -> None:
         """Replace what is at ``path`` with an object of that kind which shows ``value``."""
+        raise NotImplementedError
+
+    def has_emptied(self, path: tuple[Step, ...], store: type[Store]) -> bool:
+        """Whether the open transaction has emptied that object, so that only a default is left which it had hidden."""
         raise NotImplementedError
 
     def holders(self, steps: tuple[Step, ...]) -> list[Any]:

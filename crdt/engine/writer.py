@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from weakref import ref as weakref
 
 from crdt.core.actors import check_actor
-from crdt.core.causal import Op
+from crdt.core.causal import Op, Store
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, SEQ_MAX, Dot
 from crdt.core.errors import (
     ActorReused,
@@ -29,7 +29,7 @@ from crdt.engine.retirement import Mark, Retire
 from crdt.engine.stale import Stale
 from crdt.engine.transaction import Transaction
 from crdt.engine.tree import Tree
-from crdt.types.register import assign
+from crdt.types.register import RegisterStore, assign, is_weak
 
 if TYPE_CHECKING:
     from crdt.engine.garbage import Census
@@ -43,7 +43,7 @@ class Writer(Tree):
 
     Internal: ``bundle_causes``, ``write``, ``seen``, ``refer``, ``upcoming``, ``together``, ``spelled``,
     ``require_open``, ``forgets``, ``check_op``, ``weakly``, ``bulk``, ``stale``, ``reconcile``, ``version``,
-    ``write_weakly``, ``conflicts_below``.
+    ``write_weakly``, ``has_emptied``, ``conflicts_below``.
     """
 
     def __init__(
@@ -193,6 +193,11 @@ class Writer(Tree):
         """For handles: those of the map or list at ``path``."""
         place = self.shown_path(path)
         return [found for found in conflicts_under(self._root, self.actors) if found.path[: len(place)] == place]
+
+    def has_emptied(self, path: tuple[Step, ...], store: type[Store]) -> bool:
+        if self._transaction is None or self.find(path, store) is None or not is_weak(self.find(path, RegisterStore)):
+            return False
+        return any(place[: len(path)] == path for place in reversed(self._transaction._places))
 
     def version(self) -> object:
         """A value that stays equal until the document changes. None inside a transaction."""

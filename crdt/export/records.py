@@ -8,17 +8,15 @@ import msgspec
 
 from crdt.core.errors import ChangeTooLarge, InvalidValue
 from crdt.core.marks import RECORDS, TABLE_MARKS, key_for
-from crdt.defaults.copies import excess
 from crdt.defaults.marks import Keys, shown_at
 from crdt.engine.writer import Writer
 from crdt.export.content import NIL, Content, content_of, fingerprint
 from crdt.export.writes import delete_key, finish, write_key
-from crdt.sequence.entries import LEFT
-from crdt.tables.reading import PARTS, Kind, Stored, is_weak
-from crdt.tables.writing import remove_remnants
+from crdt.tables.reading import PARTS, Kind, Stored
+from crdt.tables.writing import created_part, remove_remnants
 from crdt.types.map import MapStore, delete
 from crdt.types.objects import Map
-from crdt.types.register import RegisterStore, assign
+from crdt.types.register import RegisterStore, assign, is_weak
 
 
 class Marks(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -70,11 +68,7 @@ def _fields(stored: Stored, store: MapStore, above: Keys) -> Content:
         if shown is None:
             continue
         field = _fields(stored, shown, path) if type(shown) is MapStore else content_of(shown, stored.doc.actors)
-        if field.kind == "list":
-            elements = zip(shown.content(), field.value, strict=True)
-            field = Content("list", [element for raw, element in elements if raw != LEFT])
-        elif field.kind == "counter":
-            field = Content("counter", field.value - excess(stored.doc, (*stored.path, *path)))
+        field = Content(field.kind, stored.without_remnants(shown, path, field.value))
         if not field.is_empty:
             fields[key] = field
     return Content("map", fields)
@@ -111,7 +105,7 @@ def _write(doc: Writer, key: str, id: str, current: Record, wanted: Record) -> N
     mark = (TABLE_MARKS + key, RECORDS, id)
     if wanted.marks.state == "created":
         try:
-            assign(doc, mark, [[list(path), kind] for path, kind in wanted.marks.parts])
+            assign(doc, mark, [created_part(doc, (key, id), path, kind) for path, kind in wanted.marks.parts])
         except InvalidValue:  # edits have added more parts than one mark can list
             assign(doc, mark, [])
             _mark_parts(doc, key, id, UNMARKED, wanted.marks)

@@ -7,8 +7,7 @@ from itertools import groupby, islice
 from operator import itemgetter
 
 from crdt.core.value import Value, canonical
-from crdt.sequence.entries import LEFT
-from crdt.sequence.nested import ListStore
+from crdt.types.elements import remove_at
 from crdt.types.list import List
 from crdt.types.objects import Map
 
@@ -24,7 +23,6 @@ def is_same(one: Value, other: Value) -> bool:
 
 def edit_list(handle: List, old: list[Value], new: list[Value]) -> None:
     """What was written to the list since it showed ``old`` stays."""
-    _remove_remnants(handle)
     now = handle.value
     origins = _matches(new, old)  # from an index of `new` to one of `old`
     current = _matches(old, now)  # from an index of `old` to one of `now`
@@ -32,21 +30,12 @@ def edit_list(handle: List, old: list[Value], new: list[Value]) -> None:
     for index, origin in origins.items():
         if origin in current and not is_same(old[origin], new[index]):
             _edit_element(handle, current[origin], old[origin], new[index])
-    for index in sorted(removed, reverse=True):
-        del handle[index]
+    remove_at(handle, removed)
     remaining = {index: place for place, index in enumerate(at for at in range(len(now)) if at not in removed)}
     places = {index: remaining[current[origin]] for index, origin in sorted(origins.items()) if origin in current}
     if [origins[index] for index in places] != sorted(origins[index] for index in places):
         places = _move(handle, places)
     _insert(handle, new, [index for index in range(len(new)) if index not in origins], places)
-
-
-def _remove_remnants(handle: List) -> None:
-    """Those of elements that were edited and removed at the same time."""
-    store = handle._doc.find(handle._path, ListStore)
-    if store is not None and store.objects is not None:
-        for index in reversed([index for index, raw in enumerate(store.content()) if raw == LEFT]):
-            del handle[index]
 
 
 def _matches(values: list[Value], others: list[Value]) -> dict[int, int]:

@@ -4,6 +4,7 @@ A map cannot say that it was deleted, nor that a list in it is empty. Marks do:
 
 - ``records/ID`` is None after a delete. Else it lists the *parts* that the record was created with: its maps, lists,
   sets, texts and counters, each as a path and a kind. A creation wins over a concurrent delete, since it is whole.
+  Of two concurrent creations, the later one *replaces* what the earlier one put into a list, a text or a counter.
 - ``parts/ID/…`` has a path and a kind for each part that an edit has added, and None as the kind if one has removed it.
   A removal wins.
 
@@ -15,10 +16,11 @@ from __future__ import annotations
 
 from contextlib import suppress
 from functools import lru_cache
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
+from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from crdt.core.hlc import EXPANDED_STAMP
 from crdt.core.marks import DEFAULT_MARKS, RECORDS, TABLE_MARKS
 from crdt.core.value import Value, pack, unpack
@@ -28,17 +30,25 @@ from crdt.engine.writer import Writer
 from crdt.sequence.entries import LEFT
 from crdt.sequence.nested import ListStore
 from crdt.types.counter import CounterStore
+from crdt.types.elements import names_in
 from crdt.types.map import MapStore
 from crdt.types.placeholders import EMPTY
-from crdt.types.register import RegisterStore
+from crdt.types.register import RegisterStore, is_weak
+from crdt.types.text import TextStore
 
 PARTS = "parts"
 ABSENT: Any = object()
 SHAPES_CACHED = 256  # most records of a table are created with the same parts
 
 Kind: TypeAlias = Literal["map", "list", "set", "text", "counter"]
-Part: TypeAlias = tuple[tuple[str, ...], Kind | None]
 Parts: TypeAlias = dict[Keys, str | None]
+
+
+class Part(NamedTuple):
+    path: tuple[str, ...]
+    kind: Kind | None
+    amount: int = 0  # that a counter was created with
+
 
 _DELETED = pack(None)
 _decode_part = msgspec.msgpack.Decoder(Part).decode
@@ -55,13 +65,14 @@ def ids_in(doc: Writer, key: str) -> set[str]:
 class Stored:
     """One record in the document: its plain ``value`` or ``ABSENT``, and the kinds of its ``parts`` by path."""
 
-    __slots__ = ("doc", "parts", "path", "store", "value")
+    __slots__ = ("_replaced", "doc", "parts", "path", "store", "value")
 
     def __init__(self, doc: Writer, key: str, id: str) -> None:
         self.doc = doc
         self.path = (key, id)
         self.parts: Parts = {}
         self.value: Value = ABSENT
+        self._replaced: dict[Keys, dict[Dot, int]] = {}  # the last operation and the amount of each earlier creation
         table = doc.find((key,), MapStore)
         store = self.store = None if table is None else table.shown(id)
         marks = doc._root.child(TABLE_MARKS + key, MapStore)
@@ -79,20 +90,30 @@ class Stored:
         """Fill ``parts``. Returns False if the record was deleted."""
         records = marks.child(RECORDS, MapStore)
         mark = None if records is None else records.child(id, RegisterStore)
-        if mark is not None and mark.last is not None:
-            creations = [raw for raw in mark.ranked(self.doc.actors) if raw != _DELETED]
-            if not creations:
-                return False
-            self.parts.update(_created_parts(creations[0]))
+        if mark is not None and mark.last is not None and not self._read_creations(mark):
+            return False
         section = marks.child(PARTS, MapStore)
         edits = None if section is None else section.child(id, MapStore)
         for mark in () if edits is None else edits.stores():
             if type(mark) is RegisterStore and mark.is_live():
                 with suppress(msgspec.DecodeError):
                     parts = [_decode_part(raw) for raw in mark.ranked(self.doc.actors)]
-                    path, kind = parts[0]
-                    self.parts[path] = kind if all(other for _, other in parts) else None
+                    self.parts[parts[0].path] = parts[0].kind if all(part.kind for part in parts) else None
         return True
+
+    def _read_creations(self, mark: RegisterStore) -> bool:
+        """Returns False if there is none."""
+        exists = False
+        for dot, _, raw in reversed(mark.ordered(self.doc.actors)) if mark.more else mark.writes:
+            if raw == _DELETED:
+                continue
+            exists = True
+            for path, kind, amount in _created_parts(raw):
+                if path in self.parts:
+                    self._replaced.setdefault(path, {})[dot] = amount
+                else:
+                    self.parts[path] = kind
+        return exists
 
     def _fields(self, store: MapStore, above: Keys) -> dict[str, Value]:
         fields = {}
@@ -104,14 +125,34 @@ class Stored:
             shown = self.shown(store, path)
             if type(shown) is MapStore:
                 fields[key] = self._fields(shown, path)
-            elif type(shown) is ListStore and shown.objects is not None:
-                elements = zip(shown.content(), shown.value(self.doc.actors), strict=True)
-                fields[key] = [value for raw, value in elements if raw != LEFT]
-            elif type(shown) is CounterStore and DEFAULT_MARKS in self.doc._root.children:
-                fields[key] = shown.number - excess(self.doc, (*self.path, *path))
             elif shown is not None:
-                fields[key] = shown.value(self.doc.actors)
+                fields[key] = self.without_remnants(shown, path, shown.value(self.doc.actors))
         return fields
+
+    def without_remnants(self, store: Any, path: Keys, content: Any) -> Any:
+        """The ``content`` of the object at ``path``, as a table shows it."""
+        if type(store) is CounterStore:
+            for dot, amount in self._replaced.get(path, {}).items():
+                row = store.table.get(dot & INDEX_MASK)
+                if row is not None and row.base[0] < row.first <= dot >> INDEX_BITS:  # no removal has reset it since
+                    content -= amount
+            has_defaults = DEFAULT_MARKS in self.doc._root.children
+            return content - excess(self.doc, (*self.path, *path)) if has_defaults else content
+        remnants = self.remnants(store, path)
+        if not remnants:
+            return content
+        kept = [element for index, element in enumerate(content) if index not in remnants]
+        return "".join(kept) if type(store) is TextStore else kept
+
+    def remnants(self, store: Any, path: Keys) -> set[int]:
+        """The indices in a list or text of what was replaced, or was edited and removed at the same time."""
+        found: set[int] = set()
+        if type(store) is ListStore and store.objects is not None:
+            found.update(index for index, raw in enumerate(store.content()) if raw == LEFT)
+        if path in self._replaced and type(store) in (ListStore, TextStore):
+            ends = {self.doc.actors.names[dot & INDEX_MASK]: dot >> INDEX_BITS for dot in self._replaced[path]}
+            found.update(index for index, (actor, seq, _) in enumerate(names_in(store)) if seq <= ends.get(actor, 0))
+        return found
 
     def shown(self, parent: MapStore, path: Keys) -> Any:
         """The object that holds the field at ``path``, or None."""
@@ -131,11 +172,6 @@ class Stored:
             if path and kind is not None and type(parent) is dict and path[-1] not in parent:
                 parent[path[-1]] = type(EMPTY[kind])()
         return fields
-
-
-def is_weak(store: Any) -> bool:
-    """Whether it is a register that holds a default, or an entry of a dict that was expanded."""
-    return type(store) is RegisterStore and all(stamp <= EXPANDED_STAMP for _, stamp, _ in store.writes)
 
 
 @lru_cache(SHAPES_CACHED)

@@ -11,12 +11,14 @@ from crdt.defaults.marks import Keys, group_of, mark_of, shown_at
 from crdt.engine.writer import Writer
 from crdt.tables.lists import edit_list, is_same
 from crdt.tables.model import Shape
-from crdt.tables.reading import ABSENT, PARTS, Stored, is_weak
+from crdt.tables.reading import ABSENT, PARTS, Stored
+from crdt.types.counter import Counter
+from crdt.types.elements import remove_at
 from crdt.types.handle import HANDLES
 from crdt.types.map import MapStore, delete
 from crdt.types.objects import Map
 from crdt.types.placeholders import EMPTY
-from crdt.types.register import RegisterStore, assign
+from crdt.types.register import RegisterStore, assign, is_weak
 
 
 def delete_record(doc: Writer, key: str, id: str) -> None:
@@ -30,6 +32,12 @@ def remove_remnants(doc: Writer, key: str, id: str) -> None:
     delete(doc, (TABLE_MARKS + key, PARTS, id))
     for section in ("copies", "removed"):
         delete(doc, (*group_of((key, id)), section))
+
+
+def created_part(doc: Writer, record: Keys, path: Keys, kind: str | None) -> list[Value]:
+    """The entry for a part in the mark of a record that has just been written."""
+    amount = Counter(doc, (*record, *path)).value if kind == "counter" else 0
+    return [list(path), kind, amount] if amount else [list(path), kind]
 
 
 class RecordWriter:
@@ -51,7 +59,7 @@ class RecordWriter:
             remove_remnants(self._doc, key, id)
             self._edit_map((), self._shape, {}, value, {})
             self._keep_if_empty(value)
-            parts = [[list(path), kind] for path, kind in self._marked.items()]
+            parts = [created_part(self._doc, (key, id), path, kind) for path, kind in self._marked.items()]
             assign(self._doc, (TABLE_MARKS + key, RECORDS, id), parts)
 
     def edit(self, old: dict[str, Value], new: dict[str, Value]) -> None:
@@ -121,8 +129,9 @@ class RecordWriter:
             old = EMPTY[kind]
         elif shape.kind_for(now) != kind and path in self._removed_since:
             return  # it was removed after `old` was read, and a delete wins
-        now = self._prepare(path, kind, now if shape.kind_for(now) == kind else old)
-        handle: Any = HANDLES[kind](self._doc, place)
+        if shape.kind_for(now) != kind:
+            now = old
+        handle = self._open(path, kind, now)
         if kind == "map":
             self._edit_map(path, shape, old, new, now)
         elif kind == "list":
@@ -134,15 +143,18 @@ class RecordWriter:
         elif new != old:
             handle += new - old
 
-    def _prepare(self, path: Keys, kind: str, value: Value) -> Value:
-        """Make the field an object of that kind. If it is none yet, it begins with ``value``, which is returned."""
+    def _open(self, path: Keys, kind: str, value: Value) -> Any:
+        """The field as an object of that kind, without remnants. If it is none yet, it begins with ``value``."""
         place = (*self._stored.path, *path)
         parent = self._doc.find(place[:-1], MapStore)
         store = None if parent is None else self._stored.shown(parent, path)
-        if store is None or store.kind != kind:
+        handle: Any = HANDLES[kind](self._doc, place)
+        if store is None or [other.kind for other in parent.live(path[-1]) if not is_weak(other)] != [kind]:
             self._doc.expand(place, kind, value)
+        else:
+            remove_at(handle, self._stored.remnants(store, path))
         self._mark(path, kind)
-        return value
+        return handle
 
     def _remove(self, path: Keys) -> None:
         place = (*self._stored.path, *path)

@@ -190,7 +190,7 @@ class List(SequenceHandle, Places[int]):
         """The store of this list, or a temporary one with the elements of its default. None if there is neither."""
         doc = self._doc
         store = doc.find(self._path, ListStore)
-        if store is not None and store.spans.live:
+        if store is not None and (store.spans.live or doc.has_emptied(self._path, ListStore)):
             return store
         parent = doc.find(self._path[:-1], MapStore)
         default = None if parent is None else parent.shown(self._path[-1])

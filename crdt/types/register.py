@@ -11,7 +11,7 @@ from crdt.core.actors import ActorTable
 from crdt.core.causal import Clock, Names, Needs, Op, Rows, Seen, Store, Thaw, is_seen, join_dots, register, resolve
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from crdt.core.errors import InvalidBytes
-from crdt.core.hlc import DEFAULT_STAMP, HLC_MAX
+from crdt.core.hlc import DEFAULT_STAMP, EXPANDED_STAMP, HLC_MAX
 from crdt.core.owner import Owner
 from crdt.core.path import SHORT_KEY, Path, check_path
 from crdt.core.value import Value, check_packed, pack, unpack
@@ -207,6 +207,11 @@ class Multi(Register):
         """The concurrently written values, in the same order on every replica. Empty if there was no write."""
         store = self._doc.find(self._path, MultiStore)
         return [] if store is None else store.value(self._doc.actors)
+
+
+def is_weak(store: Any) -> bool:
+    """Whether it is a register that holds a default, or an entry of a dict that was expanded."""
+    return type(store) is RegisterStore and all(stamp <= EXPANDED_STAMP for _, stamp, _ in store.writes)
 
 
 def assign(doc: Owner, path: Path, value: Value, write: type[Write] = Write) -> None:

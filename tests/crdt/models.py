@@ -63,6 +63,7 @@ FIELDS = {
         [lambda old, n: [*old, Item(f"i{n}", n, "kg")], with_first_counted, lambda old, _: old[1:]],
     ),
     "best": Field(Item | None, Item("tea", 1, "cup"), [lambda _, n: Item("tea", n, "cup"), lambda *_: None]),
+    "maybe": Field(list[int] | None, None, [lambda _, n: [n], lambda *_: [], lambda *_: None]),
     "stock": Field(
         dict[int, Item],
         {0: Item("tea", 1, "cup")},

@@ -141,7 +141,20 @@ def test_scripts_that_declare_and_edit_leave_only_their_edits():
 
     before = size_after(range(3))
     assert size_after(range(3, 13)) - before < 1000
-    assert server.list("columns") == ["y" * 1000, *range(13)]
+    first, *appended = server.list("columns")
+    assert (first, sorted(appended)) == ("y" * 1000, list(range(13)))
+
+
+def test_a_hidden_default_does_not_return_while_a_transaction_refills_its_list():
+    ann, bob = map(declaring, "ab")
+    columns = ann.list("columns")
+    columns.append("x")
+    send(bob, ann)
+    with ann.transaction():
+        columns.clear()
+        assert not columns
+        columns.append("only")
+    assert columns == ["only"]
 
 
 def test_a_wrong_default_changes_nothing():

@@ -145,3 +145,21 @@ def test_concurrent_first_edits_count_the_initial_value_once(rng, origin):
     assert (merged.tags, merged.steps) == ({-2, 3}, [-1, 7, -2, 8])
     assert [(item.count, item.unit) for item in merged.items] == [(2, "pot")]
     assert ann.doc.get("t")[id]["votes"] == 16
+
+
+@some
+@given(st.randoms(use_true_random=True), st.booleans())
+def test_the_later_of_two_creations_replaces_the_earlier(rng, by_snapshot):
+    """As when a script that starts empty saves one id in each run."""
+    names = ("title", "votes", "note", "steps", "items")
+    server = Replica("server", "msgspec", names)
+    for run in range(1, 4):
+        script = Replica(f"{rng.choice('az')}{run}", "msgspec", names)
+        script.doc.hlc.now = run * 1000
+        expected = script.write(rng, "x", names, run)
+        sync(server.doc, script.doc, by_snapshot=by_snapshot)
+        assert server.read()["x"] == expected
+    copy = Replica("copy", "msgspec", names)
+    copy.doc.restore(server.doc.export())
+    assert copy.read() == server.read()
+    server.write(rng, "x", names, 9)

@@ -74,7 +74,7 @@ def test_an_app_with_defaults_through_cuts_restarts_and_new_nodes(seed):
                 case "cut":
                     cuts.append(world.partition(hosts[:1], hosts[1:]))
                 case "heal" if cuts:
-                    cuts.pop().heal()
+                    cuts.pop().undo()
                 case "restart":
                     hosts[-1].crash()
                     hosts[-1].restart()
@@ -94,7 +94,7 @@ def test_an_app_with_defaults_through_cuts_restarts_and_new_nodes(seed):
             world.run_for(rng.choice([0.01, 8.0]))
             assert (hosts[0].node.space().get("tax"), hosts[0].node.space().get("hint")) == (7, None)
         for cut in cuts:
-            cut.heal()
+            cut.undo()
         world.run_until(converged, within=120.0)
 
         shown = {}

@@ -1,0 +1,28 @@
+"""The elements of a list or a text, by name and by index."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import groupby
+
+from crdt.core.clock import INDEX_BITS
+from crdt.core.path import Name
+from crdt.sequence.nested import ListStore
+from crdt.sequence.sequence import SequenceStore
+from crdt.types.cursor import SequenceHandle
+
+
+def names_in(store: SequenceStore) -> list[Name]:
+    """The names of the elements that show, in their order."""
+    spans = [span for span in store.spans if span.live]
+    places = [span.first + (offset << INDEX_BITS) for span in spans for offset in range(len(span.content))]
+    if isinstance(store, ListStore):
+        return [store.name(place) for place in places]
+    return [(store.names.names[actor], seq, offset) for actor, seq, offset in map(store.outside, places)]
+
+
+def remove_at(handle: SequenceHandle, indices: Iterable[int]) -> None:
+    """Remove these elements, with one operation for each run of neighbours."""
+    for _, pairs in groupby(enumerate(sorted(indices, reverse=True)), sum):
+        run = [index for _, index in pairs]
+        handle._remove(run[-1], len(run))
