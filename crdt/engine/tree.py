@@ -20,8 +20,8 @@ from crdt.types.placeholders import stands_for
 class Tree:
     """Typed objects in maps and lists, which are made on the way to what is written. See ``Document``.
 
-    Internal: ``actors``, ``on_access``, ``shown_path``, ``value_at``, ``find``, ``target``, ``expand``, ``has_emptied``,
-    ``holders``, ``settle``.
+    Internal: ``actors``, ``on_access``, ``shown_path``, ``value_at``, ``find``, ``target``, ``expand``,
+    ``has_emptied``, ``holders``, ``settle``.
     """
 
     def __init__(self) -> None:

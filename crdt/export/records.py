@@ -65,6 +65,8 @@ def _fields(stored: Stored, store: MapStore, above: Keys) -> Content:
     for key in sorted(store.children):
         path = (*above, key)
         shown = stored.shown(store, path)
+        if shown is None and path not in stored.parts:
+            shown = store.shown(key)  # a plain map may have written it
         if shown is None:
             continue
         field = _fields(stored, shown, path) if type(shown) is MapStore else content_of(shown, stored.doc.actors)

@@ -65,13 +65,14 @@ def ids_in(doc: Writer, key: str) -> set[str]:
 class Stored:
     """One record in the document: its plain ``value`` or ``ABSENT``, and the kinds of its ``parts`` by path."""
 
-    __slots__ = ("_replaced", "doc", "parts", "path", "store", "value")
+    __slots__ = ("_is_created", "_replaced", "doc", "parts", "path", "store", "value")
 
     def __init__(self, doc: Writer, key: str, id: str) -> None:
         self.doc = doc
         self.path = (key, id)
         self.parts: Parts = {}
         self.value: Value = ABSENT
+        self._is_created = False
         self._replaced: dict[Keys, dict[Dot, int]] = {}  # the last operation and the amount of each earlier creation
         table = doc.find((key,), MapStore)
         store = self.store = None if table is None else table.shown(id)
@@ -103,17 +104,16 @@ class Stored:
 
     def _read_creations(self, mark: RegisterStore) -> bool:
         """Returns False if there is none."""
-        exists = False
         for dot, _, raw in reversed(mark.ordered(self.doc.actors)) if mark.more else mark.writes:
             if raw == _DELETED:
                 continue
-            exists = True
+            self._is_created = True
             for path, kind, amount in _created_parts(raw):
                 if path in self.parts:
                     self._replaced.setdefault(path, {})[dot] = amount
                 else:
                     self.parts[path] = kind
-        return exists
+        return self._is_created
 
     def _fields(self, store: MapStore, above: Keys) -> dict[str, Value]:
         fields = {}
@@ -157,9 +157,12 @@ class Stored:
     def shown(self, parent: MapStore, path: Keys) -> Any:
         """The object that holds the field at ``path``, or None."""
         shown = parent.shown(path[-1])
-        if path not in self.parts or shown is None or shown.kind == self.parts[path]:
+        kind = self.parts.get(path)
+        if shown is None or shown.kind == kind:
             return shown
-        if self.parts[path] is None:
+        if path not in self.parts and not (self._is_created and type(shown) is MapStore):
+            return shown
+        if kind is None:  # removed, or a piece of a nested record that an earlier record with this id had
             shown = parent.child(path[-1], RegisterStore)
             return None if shown is None or is_weak(shown) else shown
         return next((store for store in parent.live(path[-1]) if not is_weak(store)), None)

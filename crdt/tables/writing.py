@@ -94,7 +94,7 @@ class RecordWriter:
 
     def _keep_if_empty(self, value: dict[str, Value]) -> None:
         """Only a record without a register needs a mark to exist. So a plain map can delete all others."""
-        if all(self._shape.at(key).kind_for(field) != "register" for key, field in value.items()):
+        if _can_vanish(self._shape, value):
             self._mark((), "map")
 
     def _mark(self, path: Keys, kind: str | None) -> None:
@@ -132,6 +132,8 @@ class RecordWriter:
         if shape.kind_for(now) != kind:
             now = old
         handle = self._open(path, kind, now)
+        if kind != "map" or shape.entries is not None or _can_vanish(shape, new):
+            self._mark(path, kind)  # that of a default has none yet
         if kind == "map":
             self._edit_map(path, shape, old, new, now)
         elif kind == "list":
@@ -151,9 +153,9 @@ class RecordWriter:
         handle: Any = HANDLES[kind](self._doc, place)
         if store is None or [other.kind for other in parent.live(path[-1]) if not is_weak(other)] != [kind]:
             self._doc.expand(place, kind, value)
+            self._mark(path, kind)
         else:
             remove_at(handle, self._stored.remnants(store, path))
-        self._mark(path, kind)
         return handle
 
     def _remove(self, path: Keys) -> None:
@@ -165,6 +167,11 @@ class RecordWriter:
             self._mark(part, None)
             delete(self._doc, mark_of((*self._stored.path, *part), "copies"))
         delete(self._doc, place)
+
+
+def _can_vanish(shape: Shape, fields: dict[str, Value]) -> bool:
+    """Whether the map has no register, so that it disappears when its parts are empty."""
+    return all(shape.at(key).kind_for(value) != "register" for key, value in fields.items())
 
 
 def _edit_set(handle: Any, old: list[Value], new: list[Value]) -> None:

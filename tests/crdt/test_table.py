@@ -135,6 +135,20 @@ def test_an_edit_keeps_what_arrives_during_its_block():
     assert not ours
 
 
+@pytest.mark.parametrize("is_default", [False, True])
+def test_an_edit_of_a_deleted_record_leaves_no_piece_in_its_successor(is_default):
+    ann, ours = table_of("a")
+    bob, theirs = table_of("b")
+    (ours.defaults if is_default else ours.update)({"c": Card("old", stock={"k": Item("k", 1, "k")})})
+    sync(ann, bob)
+    del ours["c"]
+    ours["c"] = Card("new")
+    with theirs.edit("c") as card:
+        card.stock["k"].count = 2
+    sync(ann, bob)
+    assert ours == theirs == {"c": Card("new")}
+
+
 def test_queries_follow_a_transaction_and_its_rollback():
     doc, cards = table_of("a")
     cards.update({id: Card("tea") for id in "abcdefgh"})

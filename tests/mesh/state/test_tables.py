@@ -71,10 +71,11 @@ def test_an_app_with_defaults_through_cuts_restarts_and_new_nodes(seed):
         cuts = []
         for number in range(12):
             match rng.choice(["cut", "heal", "restart", "install"]):
-                case "cut":
+                case "cut" if not cuts:
                     cuts.append(world.partition(hosts[:1], hosts[1:]))
+                    world.run_until(lambda: cuts[0].fired, within=120.0)
                 case "heal" if cuts:
-                    cuts.pop().undo()
+                    cuts.pop().remove()
                 case "restart":
                     hosts[-1].crash()
                     hosts[-1].restart()
@@ -94,7 +95,7 @@ def test_an_app_with_defaults_through_cuts_restarts_and_new_nodes(seed):
             world.run_for(rng.choice([0.01, 8.0]))
             assert (hosts[0].node.space().get("tax"), hosts[0].node.space().get("hint")) == (7, None)
         for cut in cuts:
-            cut.undo()
+            cut.remove()
         world.run_until(converged, within=120.0)
 
         shown = {}
