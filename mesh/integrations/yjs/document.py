@@ -19,19 +19,27 @@ INITIAL_TRIALS = 20  # an encoding with two forms then passes for a fixed one in
 
 
 class Document:
-    """``on_edit`` receives the update of each edit that Python makes in ``doc``.
+    """``on_edit`` receives each change of ``doc`` that ``apply`` has not made.
 
     pycrdt mishandles an update that arrives before its cause: it may never apply it, omits it from ``get_update``, and
     may omit it from events. So such updates are kept here, and are applied again with each later one.
     """
 
-    def __init__(self, on_edit: Callable[[bytes], None]) -> None:
-        self.doc: Doc[Any] = Doc()
+    def __init__(self, on_edit: Callable[[TransactionEvent], None] = lambda event: None) -> None:
         self._on_edit = on_edit
-        self._pending = EMPTY
         self._is_applying = False
         self._has_changed = False
+        self._begin()
+
+    def _begin(self) -> None:
+        self.doc: Doc[Any] = Doc()
+        self._pending = EMPTY
         self._subscription = self.doc.observe(self._on_transaction)
+
+    def clear(self) -> None:
+        """Replace ``doc`` with an empty one."""
+        self.close()
+        self._begin()
 
     def close(self) -> None:
         """Stop observing. pycrdt never frees a document that has an observer."""
@@ -53,16 +61,15 @@ class Document:
             return get_update(update, self.doc.get_state())
 
     def apply(self, update: bytes) -> bool:
-        """Return whether ``update`` had anything new. Raises ``InvalidMessage``."""
+        """Return whether ``update`` had anything new. Raises ``InvalidMessage``, perhaps after applying a part."""
         was_pending = self._pending
         update = merge(was_pending, update)
         self._has_changed = False
+        self._is_applying = True
         try:
+            # Observers run at the end of the transaction, so their errors do not count as invalid data.
             with self.doc.transaction(), _decoding():
                 self.doc.apply_update(update)
-                # Observers run at the end of the block. If pycrdt gave up half way, the part that it has applied
-                # counts as an edit, so that the document never has more than is stored.
-                self._is_applying = True
         except InvalidMessage:
             raise
         except Exception:
@@ -71,14 +78,13 @@ class Document:
             self._is_applying = False
         rest = self.unknown_part(update)
         self._pending = rest if _is_ahead(rest, self.clocks()) else EMPTY
-        # A transaction that the program holds open across an `await` reports the change as an edit, at its end.
         return self._has_changed or self._pending != was_pending
 
     def _on_transaction(self, event: TransactionEvent) -> None:
         if self._is_applying:
             self._has_changed = True
         else:
-            self._on_edit(event.update)
+            self._on_edit(event)
 
 
 def merge(*updates: bytes) -> bytes:
@@ -154,7 +160,7 @@ def initial_update(fill: Callable[[Doc[Any]], object]) -> bytes:
 def text_offset(text: Text | XmlText, index: int, *, utf16: bool = False) -> int:
     """Return the offset that pycrdt needs for the character at ``index`` of ``text``.
 
-    pycrdt counts UTF-8 bytes, and an edit at an offset inside a character is lost without an error. ``index`` counts
+    pycrdt counts UTF-8 bytes, and an edit at an offset inside a character damages the document. ``index`` counts
     characters as ``str`` does, or with ``utf16`` as JavaScript does. An embedded object counts as one character.
 
     Raises ``IndexError`` if ``index`` is outside the text, or inside a character.

@@ -5,6 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from typing import Any
+
+from pycrdt import Doc
 
 from gossamer.root import MeshError
 from mesh.base.loggers import escaping_logger
@@ -12,6 +15,7 @@ from mesh.integrations.yjs import wire
 from mesh.integrations.yjs.connection import Connection
 from mesh.integrations.yjs.document import EMPTY, Document, has_insertions, merge
 from mesh.integrations.yjs.presence import Presence
+from mesh.integrations.yjs.program_copy import ProgramCopy
 from mesh.integrations.yjs.update_log import CHUNK_BYTES, UpdateLog
 from mesh.integrations.yjs.wire import Awareness, CloseCode, InvalidMessage, Kind
 from mesh.state.space import Space
@@ -24,14 +28,14 @@ RETRY_S = 1.0  # between attempts to save after a failure
 
 
 class Room:
-    """``publish`` sends a message about presence to this room on the other nodes.
+    """``publish`` sends a message about the presence of a client, or of all, to this room on the other nodes.
 
     y-websocket has no acknowledgement, so an open socket is a client's only sign that its edits are saved. When a write
     fails, ``failure`` is set and the clients are closed. The edits are kept and written again, so that the document of
     the Python program stays valid.
     """
 
-    def __init__(self, name: str, space: Space, bytes_max: int, publish: Callable[[bytes], None]) -> None:
+    def __init__(self, name: str, space: Space, bytes_max: int, publish: Callable[[int | None, bytes], None]) -> None:
         self.name = name
         self.connections: list[Connection] = []
         self.open_count = 0  # calls of `Rooms.open` without a `release`
@@ -43,10 +47,10 @@ class Room:
         self._presence = Presence()
         self._unsaved: list[tuple[bytes, dict[str, str]]] = []  # updates, each with its new authors
         self._saver: asyncio.Task[None] | None = None
-        self._end: MeshError | None = None
-        self.document = Document(self._on_edit)
+        self._copy: ProgramCopy | None = None
+        self._document = Document()
         self.pull()
-        publish(Kind.QUERY_AWARENESS.value)  # topics keep nothing for a late subscriber
+        publish(None, Kind.QUERY_AWARENESS.value)  # topics keep nothing for a late subscriber
 
     @property
     def is_idle(self) -> bool:
@@ -56,22 +60,37 @@ class Room:
     def is_empty(self) -> bool:
         return not (self._log.size or self._unsaved)
 
+    def open(self) -> Doc[Any]:
+        """Return the document for the program."""
+        if self._copy is None or self._copy.end is not None:
+            self._copy = ProgramCopy(self._document, self._on_edit, self._reload)
+        self.open_count += 1
+        return self._copy.document.doc
+
+    def fill(self, update: bytes) -> None:
+        """Add the initial content."""
+        if self._document.apply(update):
+            self._store(update, {})
+            self._share(update)
+
     def close(self, cause: MeshError) -> None:
         """Close the clients. If the program has the document open, its further edits raise ``cause``."""
-        self._end = cause
         self._close_connections(CloseCode.GOING_AWAY, str(cause))
         if self._saver is not None:
             self._saver.cancel()
         if self.failure is not None:
             log.error("room %r is closed with edits that are not saved: %s", self.name, self.failure)
-        if not self.open_count:
-            self.document.close()
+        self._document.close()
+        if self._copy is not None:
+            self._copy.end = cause
+            if not self.open_count:
+                self._copy.document.close()
 
     # Clients
 
     def join(self, connection: Connection) -> None:
         self.connections.append(connection)
-        connection.send(wire.encode(Kind.SYNC_STEP_1, self.document.doc.get_state()))
+        connection.send(wire.encode(Kind.SYNC_STEP_1, self._document.doc.get_state()))
         if present := self._presence.present():
             connection.send(wire.encode_awareness(present))
 
@@ -85,7 +104,7 @@ class Room:
             kind, payload = wire.decode(message)
             match kind:
                 case Kind.SYNC_STEP_1:
-                    connection.send(wire.encode(Kind.SYNC_STEP_2, self.document.update_since(payload)))
+                    connection.send(wire.encode(Kind.SYNC_STEP_2, self._document.update_since(payload)))
                 case Kind.SYNC_STEP_2 | Kind.UPDATE if not connection.permit.read_only:
                     self._on_update(payload, connection)
                 case Kind.UPDATE:
@@ -101,26 +120,36 @@ class Room:
             connection.close(CloseCode.INVALID, str(error))
 
     def _on_update(self, update: bytes, connection: Connection) -> None:
-        update = self.document.unknown_part(update)
+        update = self._document.unknown_part(update)
         if not self._fits(update):
             connection.close(CloseCode.TOO_LARGE, f"the edit was not saved: a room has at most {self._bytes_max} bytes")
             return
-        known_clients = self.document.clocks()
-        if not self.document.apply(update):
+        known_clients = self._document.clocks()
+        try:
+            is_new = self._document.apply(update)
+        except InvalidMessage:
+            self._reload()
+            raise
+        if not is_new:
             return  # a client sends all deletions that it knows whenever it connects
         # A client that comes from another node may also bring the edits of others.
-        new_clients = self.document.clocks().keys() - known_clients.keys()
+        new_clients = self._document.clocks().keys() - known_clients.keys()
         user = connection.permit.user
         authors = {str(client): user for client in new_clients if user and connection.client in (client, None)}
         self._store(update, authors)
-        self._broadcast(wire.encode(Kind.UPDATE, update), but=connection)
+        self._share(update, but=connection)
 
     def _fits(self, update: bytes) -> bool:
         if self._log.size + len(update) <= self._bytes_max:
             return True
         # Deleting must be possible in a full room, also in one that grew on both sides of a cut.
         bytes_max = self._bytes_max if has_insertions(update) else 4 * self._bytes_max
-        return len(self.document.update_since()) + len(update) <= bytes_max
+        return len(self._document.update_since()) + len(update) <= bytes_max
+
+    def _share(self, update: bytes, but: Connection | None = None) -> None:
+        self._broadcast(wire.encode(Kind.UPDATE, update), but)
+        if self._copy is not None and self._copy.end is None:
+            self._copy.document.apply(update)
 
     def _broadcast(self, message: bytes, but: Connection | None = None) -> None:
         for connection in self.connections:
@@ -142,14 +171,14 @@ class Room:
         elif kind is Kind.QUERY_AWARENESS:
             for connection in self.connections:
                 for entry in self._presence.owned_by(connection):
-                    self._publish(wire.encode_awareness([entry]))
+                    self._publish(entry.client, wire.encode_awareness([entry]))
 
     def _on_awareness(self, entry: Awareness, sender: Connection | None) -> None:
         if self._presence.update(entry, sender, asyncio.get_running_loop().time()):
             message = wire.encode_awareness([entry])
             self._broadcast(message)
             if sender is not None:
-                self._publish(message)
+                self._publish(entry.client, message)
         elif sender is not None and entry.state != wire.NULL and (removal := self._presence.removal_of(entry.client)):
             # It has reconnected with its old clock, which others ignore. Its own removal makes it raise the clock.
             sender.send(wire.encode_awareness([removal]))
@@ -174,13 +203,18 @@ class Room:
                     log.warning("room %r skips the stored update %r: %s", self.name, id, error)
 
     def _apply_stored(self, update: bytes) -> None:
-        update = self.document.unknown_part(update)
-        if update != EMPTY and self.document.apply(update):
-            self._broadcast(wire.encode(Kind.UPDATE, update))
+        update = self._document.unknown_part(update)
+        if update != EMPTY and self._document.apply(update):
+            self._share(update)
+
+    def _reload(self) -> None:
+        """Remove from the document what pycrdt has kept of an invalid update."""
+        self._document.clear()
+        self._log.rewind()
+        self.pull()
+        self._document.apply(merge(*(update for update, _ in self._unsaved)))
 
     def _on_edit(self, update: bytes) -> None:
-        if self._end is not None:
-            raise self._end
         self._store(update, {})
         self._broadcast(wire.encode(Kind.UPDATE, update))
 
@@ -242,4 +276,4 @@ class Room:
             self._log.sweep()
             if self._log.needs_compaction:
                 self.pull()
-                self._log.compact(len(self.document.update_since()))
+                self._log.compact(len(self._document.update_since()))

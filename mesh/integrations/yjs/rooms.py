@@ -37,6 +37,7 @@ NAME_BYTES_MAX = 256
 READY_S = 10.0  # for the first fetch of the space; y-websocket gives up after 30 s of silence
 TICK_S = 10.0  # between keep-alive messages, and between unloads of idle rooms
 PRESENCE_QUEUE_MAX = 4096  # messages that wait to be published
+PRESENCE_S = 0.2  # between two states of a client on the mesh; a caret costs more bytes than a letter
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -92,7 +93,8 @@ class Rooms:
         check_topic(self._topic)
         self._loaded: dict[str, Room] = {}
         self._connection_count = 0
-        self._presence_queue: asyncio.Queue[tuple[str, bytes]] = asyncio.Queue(PRESENCE_QUEUE_MAX)
+        self._presence_queue: dict[tuple[str, int | None], bytes] = {}  # the latest message, by room and client
+        self._has_presence = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
         self._is_closed = False
         self._refusals = RefusalLog()
@@ -111,8 +113,7 @@ class Rooms:
         """
         _check_name(name)
         room = await self._load(name, may_create=self._may_write)
-        room.open_count += 1
-        return room.document.doc
+        return room.open()
 
     def release(self, name: str) -> None:
         """Undo one ``open``, so that the room can leave memory. Do not use its document afterwards."""
@@ -246,7 +247,7 @@ class Rooms:
             self._loaded[name] = Room(name, self._space, self._limits.room_bytes_max, publish)
         room = self._loaded[name]
         if may_create and room.is_empty and self._initial is not None:
-            room.document.doc.apply_update(initial_update(partial(self._initial, name)))
+            room.fill(initial_update(partial(self._initial, name)))
         return room
 
     def _free_slot(self) -> None:
@@ -258,7 +259,7 @@ class Rooms:
     def _unload_idle(self) -> None:
         for room in [room for room in self._loaded.values() if room.is_idle]:
             del self._loaded[room.name]
-            room.document.close()
+            room.close(Closed(f"room {room.name!r}"))
 
     def _start(self) -> None:
         loops = (self._follow_space(), self._receive_presence(), self._send_presence(), self._tick())
@@ -288,20 +289,25 @@ class Rooms:
             if name in self._loaded:
                 self._loaded[name].pull()
 
-    def _queue_presence(self, name: str, message: bytes) -> None:
-        with suppress(asyncio.QueueFull):  # clients repeat their presence every 15 s
-            self._presence_queue.put_nowait((name, message))
+    def _queue_presence(self, name: str, client: int | None, message: bytes) -> None:
+        if len(self._presence_queue) < PRESENCE_QUEUE_MAX:  # clients repeat their presence every 15 s
+            self._presence_queue[name, client] = message
+            self._has_presence.set()
 
     async def _send_presence(self) -> None:
         has_warned = False
-        while True:
-            name, message = await self._presence_queue.get()
+        while await self._has_presence.wait():
+            self._has_presence.clear()
+            queued = self._presence_queue
+            self._presence_queue = {}
             try:
-                await self._node.publish(self._topic, [name, message])
+                for (name, _), message in queued.items():
+                    await self._node.publish(self._topic, [name, message])
             except MeshError as error:
                 if not has_warned and not isinstance(error, Closed):
                     has_warned = True
                     log.warning("presence does not reach other nodes: %s", error)
+            await asyncio.sleep(PRESENCE_S)
 
     async def _receive_presence(self) -> None:
         with suppress(Closed, AccessDenied):  # the watch of the space ends for the same cause

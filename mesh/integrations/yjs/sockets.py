@@ -65,7 +65,10 @@ class AiohttpSocket:
         self.response = web.WebSocketResponse(max_msg_size=message_bytes_max, heartbeat=HEARTBEAT_S, compress=False)
 
     async def accept(self) -> None:
-        await self.response.prepare(self.request.native)
+        try:
+            await self.response.prepare(self.request.native)
+        except ConnectionError:
+            raise web.HTTPBadRequest(text="the client has left") from None  # aiohttp logs any other error
 
     async def receive(self) -> bytes | None:
         frame = await self.response.receive()

@@ -46,6 +46,10 @@ class UpdateLog:
         self._sizes = {id: len(new[id]) if id in new else self._sizes[id] for id in stored}
         return new
 
+    def rewind(self) -> None:
+        """Make all updates new again."""
+        self._sizes = {}
+
     def ignore(self, id: str) -> None:
         """Leave an update as it is. A node with a later pycrdt may be able to read it."""
         self._ignored.add(id)

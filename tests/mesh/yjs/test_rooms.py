@@ -138,9 +138,15 @@ def test_updates_count_in_any_order(seed: int, small_logs: None) -> None:
         doc = world.run_in(member, rooms.open("note"))
         sender = Editor(4).connect(world, member, rooms)
         watcher = Editor(5)
+
+        async def edit_in_python() -> bytes:
+            return random_edit(rng, doc)
+
         for index, update in enumerate(updates):
             sender.send(create_update_message(update))
             world.run_for(0.05)
+            if index % 5 == 0:
+                oracle.apply_update(world.run_in(member, edit_in_python()))
             if index == 12:
                 watcher.connect(world, member, rooms)
         assert str(text_of(doc)) == str(watcher.text) == stored_text(world, member) == str(text_of(oracle))
@@ -265,6 +271,14 @@ def test_presence_reaches_late_clients_and_ends_with_its_connection() -> None:
         assert ann.presence == {1: b"null"}, "which makes y-websocket raise its clock"
 
         ben.received.clear()
+        mover = Editor(4).connect(world, here, rooms)
+        for clock in range(100):
+            mover.announce(clock, b"%d" % clock)
+            world.run_for(0.01)
+        world.run_for(1.0)
+        assert ben.presence[4] == b"99" and len(ben.received) < 10
+
+        ben.received.clear()
         world.run_for(25.0)
         assert ben.received, "y-websocket reconnects after 30 s of silence"
 
@@ -362,6 +376,32 @@ def test_a_failing_observer_loses_no_edit_and_a_stopped_node_takes_none() -> Non
         assert raised.group_contains(Closed)
 
 
+@pytest.mark.parametrize("is_own_text", [True, False])
+def test_an_insertion_inside_a_character_raises_and_spares_the_room(is_own_text: bool) -> None:
+    with World(0) as world:
+        [member], [rooms] = serving(world, 1)
+        text = text_of(world.run_in(member, rooms.open("note")))
+        editor = Editor(1).connect(world, member, rooms)
+        editor.edit(0, 0, "" if is_own_text else "é😀ab")
+        world.run_for(1.0)
+
+        async def edit() -> None:
+            text.insert(0, "é😀ab" if is_own_text else "")
+            before = stored(member)
+            for offset in (3, 0):
+                with pytest.raises(ExceptionGroup) as raised:
+                    text.insert(offset, "|")
+                assert raised.group_contains(ValueError, match="text_offset")
+            assert stored(member) == before
+            text_of(await rooms.open("note")).insert(0, ">")
+
+        world.run_in(member, edit())
+        world.run_for(1.0)
+        editor.edit(9, 9, "c")
+        world.run_for(1.0)
+        assert Editor(2).connect(world, member, rooms).text_at_sync == stored_text(world, member) == ">é😀abc"
+
+
 def test_offsets_count_as_python_and_javascript_do() -> None:
     for index, utf16_index in enumerate([0, 1, 3, 4]):
         text = text_of(Doc())
@@ -393,3 +433,23 @@ def test_5000_rooms_are_open_on_two_nodes() -> None:
         world.run_for(10.0)
         assert [str(text_of(doc)) for doc in docs] == names
         assert other_rooms.names() == sorted(names)
+
+
+@pytest.mark.slow
+def test_1000_letters_in_3_mb_send_under_1_mb() -> None:
+    rng = Random(0)
+    sizes = []
+    with World(0) as world:
+        [writer, reader], [rooms, other_rooms] = serving(world, 2)
+        doc = world.run_in(reader, other_rooms.open("note"))
+        editor = Editor(1).connect(world, writer, rooms)
+        editor.edit(0, 0, rng.randbytes(1_500_000).hex())
+        world.run_until(lambda: len(text_of(doc)) == 3_000_000, within=30.0)
+        world.trace.is_kept = True
+        world.network.overhear = lambda text, frame: sizes.append(len(frame))
+        for position in range(10, 1010):
+            editor.edit(position, position, "x")
+            world.run_for(0.1)
+        assert str(text_of(doc)) == str(editor.text)
+        assert len(sizes) > 1000 and sum(sizes) < 1_000_000
+        assert len(stored(reader)) < 100

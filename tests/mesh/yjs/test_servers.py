@@ -22,6 +22,7 @@ from mesh.cli.process import yjs_server
 from mesh.cli.process.yjs import YjsOptions, prepare_rooms
 from mesh.control.errors import ControlError
 from tests.lan.lan import NEVER_S
+from tests.mesh.audit.test_callers import Hall
 from tests.mesh.gateway.certificates import Authority
 from tests.mesh.yjs.editor import splice, text_of
 from tests.test_docs import blocks
@@ -146,6 +147,16 @@ async def test_a_token_counts_until_it_is_removed(node: Node, tmp_path: Path, mo
                 pass
             assert connection.close_code == 1013
         assert await visit(f"{url}note?token={TOKEN}") == 4403
+
+
+async def test_in_a_mesh_by_invitation_a_caller_needs_a_grant_to_edit(tmp_path: Path) -> None:
+    tokens = tmp_path / "tokens"
+    tokens.write_text(f"{TOKEN} ann\n")
+    hall = Hall()
+    async with hall.node, prepare_rooms(YjsOptions(address="127.0.0.1:0", tokens=tokens))(hall.node) as url:
+        assert await visit(f"{url}note?token={TOKEN}", "no") == ""
+        hall.grant("space", "yjs")
+        assert await visit(f"{url}note?token={TOKEN}", "yes") == "yes"
 
 
 async def test_a_client_certificate_names_the_author(node: Node, tmp_path: Path) -> None:
