@@ -87,6 +87,8 @@ class YjsServer:
             return Permit(caller, read_only=not self._rights.allows(SPACE, "write", caller))
 
     async def _close_when_changed(self, socket: AiohttpSocket, request: web.Request, permit: Permit) -> None:
+        if not permit.user:
+            return  # without a token or certificate, nothing can be withdrawn
         with suppress(Refused):
             while await self._permit(request) == permit:  # noqa: ASYNC110 (a token file reports no change)
                 await asyncio.sleep(RECHECK_S)

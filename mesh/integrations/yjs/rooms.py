@@ -19,7 +19,7 @@ from mesh.base.http.refusal_log import RefusalLog
 from mesh.base.http.request_checks import Receive, Scope, Send
 from mesh.base.loggers import escaping_logger
 from mesh.core.node import CoreNode
-from mesh.integrations.yjs.connection import Connection, Permit, Socket, close_socket
+from mesh.integrations.yjs.connection import CLOSE_S, Connection, Permit, Socket, close_socket
 from mesh.integrations.yjs.document import initial_update
 from mesh.integrations.yjs.rights import RoomRights
 from mesh.integrations.yjs.room import AUTHORS, Room
@@ -93,6 +93,7 @@ class Rooms:
         check_topic(self._topic)
         self._loaded: dict[str, Room] = {}
         self._connection_count = 0
+        self._all_left = asyncio.Event()
         self._presence_queue: dict[tuple[str, int | None], bytes] = {}  # the latest message, by room and client
         self._has_presence = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
@@ -150,6 +151,9 @@ class Rooms:
         finally:
             self._stop(Closed("this `Rooms`"))
             await asyncio.wait(tasks)
+            with suppress(TimeoutError):
+                if self._connection_count:
+                    await asyncio.wait_for(self._all_left.wait(), 2 * CLOSE_S)
 
     async def aiohttp(self, request: web.Request) -> web.StreamResponse:
         """The handler for a route of aiohttp that has the variable ``room``, such as ``/yjs/{room:.+}``."""
@@ -190,7 +194,7 @@ class Rooms:
             await self.serve(socket, name, Permit() if answer is True else answer)
             return
         reason = "access to this room is denied" if self._authorize else "`Rooms` needs `authorize=` to admit clients"
-        self._refusals.add(f"room {name!r:.300}: {reason}")
+        self._refusals.add(f"room {name!r:.100}: {reason}")
         await close_socket(socket, CloseCode.FORBIDDEN, reason)
 
     async def serve(self, socket: Socket, name: str, permit: Permit) -> None:
@@ -198,11 +202,13 @@ class Rooms:
         self._connection_count += 1
         try:
             code, reason = await self._serve(socket, name, permit)
+            if code is not CloseCode.GOING_AWAY:
+                self._refusals.add(f"room {name!r:.100}: {reason}")
+            await close_socket(socket, code, reason)
         finally:
             self._connection_count -= 1
-        if code is not CloseCode.GOING_AWAY:
-            self._refusals.add(f"room {name!r:.300}: {reason}")
-        await close_socket(socket, code, reason)
+            if self._is_closed and not self._connection_count:
+                self._all_left.set()
 
     async def _serve(self, socket: Socket, name: str, permit: Permit) -> tuple[CloseCode, str]:
         if self._connection_count > self._limits.connections_max:

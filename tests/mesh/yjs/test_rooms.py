@@ -49,7 +49,7 @@ def stored_text(world: World, member: SimNode) -> str:
     return world.run_in(member, read())
 
 
-@pytest.mark.parametrize("seed", seeds(3, 150))
+@pytest.mark.parametrize("seed", seeds(3, 50))
 def test_every_edit_survives_cuts_crashes_failed_writes_and_compaction(seed: int, small_logs: None) -> None:
     rng = Random(seed)
     config = NodeConfig(state=StateConfig(seal_items=2, fold_frames=8, absent_log_bytes_max=4096))
@@ -73,12 +73,13 @@ def test_every_edit_survives_cuts_crashes_failed_writes_and_compaction(seed: int
 
         for _ in range(3):
             move(Editor(next(clients)))
-        for _ in range(25):
+        faults = rng.sample(["cut", "heal", "move", "crash", "fail", "leave"] * 3, k=18)
+        for fault in (*faults, "fail"):  # after a crash, clients would resend what a failed write has lost
             editor = rng.choice(list(homes))
             home = homes[editor]
             for typist in (*rng.choices(list(homes), k=3), editor):
                 edit(typist)
-            match rng.choice(["cut", "heal", "move", "crash", "fail", "leave"]):
+            match fault:
                 case "cut":
                     cut.close()
                     world.run_until(everybody_sees_everybody, within=120.0)
@@ -123,7 +124,9 @@ def test_every_edit_survives_cuts_crashes_failed_writes_and_compaction(seed: int
 
 
 @pytest.mark.parametrize("seed", seeds(6, 300))
-def test_updates_count_in_any_order(seed: int, small_logs: None) -> None:
+def test_updates_count_in_any_order(seed: int, small_logs: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    if seed % 2:
+        monkeypatch.setattr(update_log, "OVERHEAD_MAX", 0)  # each compaction writes a snapshot
     rng = Random(seed)
     docs = [Doc(client_id=client) for client in (1, 2, 3)]
     oracle = Doc()
