@@ -72,6 +72,7 @@ nav:
       - A task that survives its node: first-task.md
       - The simulator: simulator.md
   - How-to:
+      - Modelling an app's data: modelling.md
       - Agents: agents.md
       - Crews: crews.md
       - Tasks: tasks.md
@@ -90,6 +91,7 @@ nav:
       - Choosing a level of consistency: consistency.md
       - Messages: messages.md
       - Blobs: blobs.md
+      - Export and import: export.md
       - Spaces on some members: partial-spaces.md
       - Clean-up: clean-up.md
       - Private records: store.md

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
 from typing import Any
 
 from crdt import genesis
 from crdt.core.causal import Store
 from crdt.core.clock import VectorClock
-from crdt.core.errors import ActorReused, HistoryCut, LogClosed
+from crdt.core.errors import ActorReused, HistoryCut, InvalidValue, LogClosed
 from crdt.core.path import Step
 from crdt.core.value import Value
+from crdt.defaults import copies, declared, reconciliation
 from crdt.engine import garbage, json_values
 from crdt.engine import snapshot as snapshots
 from crdt.engine.change import Change
@@ -19,9 +21,16 @@ from crdt.engine.digest import Digest
 from crdt.engine.events import Conflict, Event, conflicts_under, event_at
 from crdt.engine.intake import Intake
 from crdt.engine.join_events import Marks
+from crdt.export.capture import capture
+from crdt.export.decoder import decode
+from crdt.export.encoder import encode
+from crdt.export.restore import Restore, Restored
+from crdt.tables.model import stored_form
+from crdt.tables.table import Record, Table
 from crdt.types.bounded import Bounded, bounded_paths
 from crdt.types.objects import Objects
 from gossamer.moved import Renamed
+from gossamer.root import MeshError
 
 
 class Document(Intake, Objects):
@@ -36,7 +45,7 @@ class Document(Intake, Objects):
     in a transfer, or raises ``ValueError``. ``hlc.ahead_ms_max`` is how many milliseconds a timestamp may be ahead of
     the wall clock and still advance this document's clock.
 
-    Internal: ``conflicts_below``, ``collect``, ``state_in_steps``, ``is_in_transaction``, ``is_finished``,
+    Internal: ``collect``, ``state_in_steps``, ``is_in_transaction``, ``is_finished``,
     ``held_counters``.
     """
 
@@ -46,6 +55,7 @@ class Document(Intake, Objects):
     ) -> None:  # fmt: skip
         super().__init__(actor, clock_ms, on_change, keep_history)
         self._path = ()
+        self._is_reconciling = False
 
     @property
     def _doc(self) -> Document:  # type: ignore[override]
@@ -93,10 +103,39 @@ class Document(Intake, Objects):
         """Return the places where concurrent writes left other values beside the visible one."""
         return conflicts_under(self._root, self.actors)
 
-    def conflicts_below(self, path: tuple[Step, ...]) -> list[Conflict]:
-        """For handles: those of the map or list at ``path``."""
-        place = self.shown_path(path)
-        return [each for each in self.conflicts() if each.path[: len(place)] == place]
+    # -- tables and defaults -----------------------------------------------------------------------------------------
+
+    def table(self, key: str, model: type[Record], *, index: str | Iterable[str] = ()) -> Table[Record]:
+        """Return the table at ``key``, with records of the class ``model``. ``index`` names fields for ``where``."""
+        return Table(self, key, model, index)
+
+    def defaults(self, values: Mapping[str, Any]) -> None:
+        """Declare initial values. Dicts and records become maps, lists become lists, and the rest become registers.
+
+        A default is identified by its path. It is there once however many replicas declare it, loses to every write,
+        and stays deleted once it is deleted. For that, ``apply`` and ``join`` may write a change. Raises
+        ``InvalidValue``, and ``TransactionOpen`` inside a transaction.
+        """
+        plain = stored_form(dict(values) if isinstance(values, Mapping) else values)
+        if type(plain) is not dict:
+            raise InvalidValue(f"defaults are a dict by key, got {type(values).__name__}")
+        declared.declare(self, plain)
+
+    def expand(self, path: tuple[Step, ...], kind: str, value: Value) -> None:
+        copies.expand(self, path, kind, value)
+
+    def reconcile(self) -> None:
+        if not self.stale.defaults or self._is_reconciling or self._transaction is not None:
+            return
+        unread = self._unread
+        self._unread = None  # those events are to show the values after this
+        self._is_reconciling = True
+        try:
+            with suppress(MeshError):  # this replica cannot write now; another one can, or a later call
+                reconciliation.reconcile(self)
+        finally:
+            self._is_reconciling = False
+            self._unread = unread
 
     # -- whole states ------------------------------------------------------------------------------------------------
 
@@ -210,6 +249,7 @@ class Document(Intake, Objects):
             self._stamp = 0
         self._note_news(advanced)
         self._digest = None
+        self.stale.note_all(self._root)
         self._census = None  # what was asked and answered in there is not known
         self.hlc.observe(theirs.hlc)
         if self._history is not None:
@@ -221,6 +261,7 @@ class Document(Intake, Objects):
         except ActorReused as reused:
             reused.events = self._events_at(changed) + self._events_of(waited or [])
             raise
+        self._reconcile_if_allowed()
         return self._events_at(changed) + self._events_of(waited) if waited else self._events_at(changed)
 
     @classmethod
@@ -234,7 +275,9 @@ class Document(Intake, Objects):
         everything that the actor has written; otherwise use a new name.
         """
         doc = cls(actor, clock_ms, on_change, keep_history=keep_history)
+        doc.reconciles_at_once = False
         doc.join(raw, events=False)
+        doc.reconciles_at_once = True
         return doc
 
     @classmethod
@@ -260,6 +303,23 @@ class Document(Intake, Objects):
     def from_json(cls, text: str, *, actor: str, clock_ms: Callable[[], int] | None = None) -> Document:
         """Like ``from_value``, for the result of ``to_json`` or any other JSON object. Raises ``InvalidValue``."""
         return cls.from_value(json_values.from_json(text), actor=actor, clock_ms=clock_ms)
+
+    def export(self) -> str:
+        """Return all values with their types as readable JSON, for ``restore``.
+
+        Raises ``InvalidValue`` for an object of a custom type.
+        """
+        return encode(capture(self))
+
+    def restore(self, text: str | bytes) -> Restored:
+        """Make this document equal to the result of an ``export``, and return the keys that have changed.
+
+        Only differences are written, as ordinary changes. Keys that the export lacks are deleted. ``text`` may be the
+        bytes of a file in UTF-8 or UTF-16. If it is damaged, ``InvalidValue`` names the place, and nothing changes.
+        """
+        restore = Restore(self, decode(text))
+        with self.bulk():
+            return restore.run()
 
     def stats(self) -> dict[str, Any]:
         """Return figures on the size of the document. Takes time in proportion to that size.

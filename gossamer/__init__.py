@@ -107,6 +107,7 @@ __all__ = [
     "LinkLost",
     "LinkOpened",
     "List",
+    "Listener",
     "LocalBackend",
     "Lock",
     "LockTimeout",
@@ -183,6 +184,7 @@ __all__ = [
     "QuotaReclaimed",
     "QuotaRevoked",
     "Record",
+    "RecordChange",
     "RecordFenced",
     "RecordsRefused",
     "Register",
@@ -226,6 +228,8 @@ __all__ = [
     "Subscription",
     "SuspicionConfig",
     "SwimConfig",
+    "Table",
+    "TableWatch",
     "TaskCanceled",
     "TaskContext",
     "TaskDuplicated",
@@ -263,6 +267,7 @@ __all__ = [
     "UnknownTask",
     "Url",
     "UsageError",
+    "ValueChange",
     "ValueRefused",
     "VersionMismatch",
     "Voter",
@@ -293,6 +298,7 @@ if TYPE_CHECKING:
         TransactionOpen,
         TypeClash,
     )
+    from crdt.typed.registration import register_type
     from gossamer.root import MayHaveHappened, NotPermitted, TryAgain, UsageError
     from mesh.agent_types import Agent
     from mesh.audit.events import AuditLogAltered
@@ -343,7 +349,6 @@ if TYPE_CHECKING:
     from mesh.base.state_config import StateConfig
     from mesh.base.urls.errors import AdapterError, InvalidUrl, MissingExtra
     from mesh.base.urls.url import Url
-    from mesh.base.values.registration import register_type
     from mesh.blocking_types import BlockingClient, BlockingNode
     from mesh.client import Client
     from mesh.consensus.base.errors import (
@@ -449,10 +454,12 @@ if TYPE_CHECKING:
     from mesh.protocol.stack import StackConfig
     from mesh.protocol.suspicion import SuspicionConfig
     from mesh.protocol.swim import SwimConfig
+    from mesh.state.listener import Listener, ValueChange
     from mesh.state.replica.rejected_writes import LostWrite
     from mesh.state.replica.watch import Watch
     from mesh.state.space import Space, Transaction
     from mesh.state.store import Scan, Store
+    from mesh.state.table import RecordChange, Table, TableWatch
     from mesh.storage.blobs.blobs import BlobRef, Blobs
     from mesh.storage.errors import (
         BlobDamaged,
@@ -591,6 +598,11 @@ else:
         "Traced": "mesh.messaging.content.trace.Arrived",
         "Transaction": "mesh.state.space.Transaction",
         "Turn": "mesh.integrations.gateway.backends.base.Turn",
+        "Table": "mesh.state.table.Table",
+        "TableWatch": "mesh.state.table.TableWatch",
+        "RecordChange": "mesh.state.table.RecordChange",
+        "Listener": "mesh.state.listener.Listener",
+        "ValueChange": "mesh.state.listener.ValueChange",
         "Watch": "mesh.state.replica.watch.Watch",
         "Broker": "mesh.integrations.brokers.broker.Broker",
         "Record": "mesh.integrations.brokers.broker.Record",
@@ -641,7 +653,7 @@ else:
         "ExtensionContext": "mesh.core.extension.Context",
         "Peer": "mesh.core.extension.Peer",
         "Timer": "mesh.transport.base.Timer",
-        "register_type": "mesh.base.values.registration.register_type",
+        "register_type": "crdt.typed.registration.register_type",
     }
     _NAMES = globals().pop("__all__")  # ``import *`` asks ``__getattr__``, which adds the old names of events
 

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import AbstractContextManager
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from typing import TYPE_CHECKING, Any, Final, cast
 from weakref import ref as weakref
 
 from crdt.core.actors import check_actor
-from crdt.core.causal import Op
+from crdt.core.causal import Op, Store
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, SEQ_MAX, Dot
 from crdt.core.errors import (
     ActorReused,
@@ -18,15 +18,18 @@ from crdt.core.errors import (
     LogClosed,
     TransactionOpen,
 )
-from crdt.core.hlc import Hlc
-from crdt.core.path import Name, Route, Step, WireStep, as_keys, is_deep, resolved, whose
+from crdt.core.hlc import DEFAULT_STAMP, EXPANDED_STAMP, Hlc
+from crdt.core.marks import DEFAULT_MARKS
+from crdt.core.path import Name, Route, Step, WireStep, as_keys, as_wire, is_deep, resolved, whose
 from crdt.engine.change import CHANGE_BYTES_MAX, Change, Item
 from crdt.engine.digest import Digest
-from crdt.engine.events import Events
+from crdt.engine.events import Conflict, Events, conflicts_under
 from crdt.engine.history import History
 from crdt.engine.retirement import Mark, Retire
+from crdt.engine.stale import Stale
 from crdt.engine.transaction import Transaction
 from crdt.engine.tree import Tree
+from crdt.types.register import RegisterStore, assign, is_weak
 
 if TYPE_CHECKING:
     from crdt.engine.garbage import Census
@@ -39,7 +42,8 @@ class Writer(Tree):
     """Typed objects under one clock, and the way of a local write into them. See ``Document``.
 
     Internal: ``bundle_causes``, ``write``, ``seen``, ``refer``, ``upcoming``, ``together``, ``spelled``,
-    ``require_open``, ``forgets``, ``check_op``.
+    ``require_open``, ``forgets``, ``check_op``, ``weakly``, ``bulk``, ``stale``, ``reconcile``, ``version``,
+    ``write_weakly``, ``has_emptied``, ``conflicts_below``.
     """
 
     def __init__(
@@ -57,6 +61,7 @@ class Writer(Tree):
         self._transaction: Transaction | None = None
         self._digest: Digest | None = None
         self._census: Census | None = None
+        self.stale = Stale()
         self._become(actor)
         self._unread: weakref[Events] | None = None  # the events that were returned last
 
@@ -97,8 +102,10 @@ class Writer(Tree):
     def transaction(self) -> Transaction:
         """Return a context manager whose writes become one change at the end of the block.
 
-        The writes are visible at once. An exception undoes all of them. The block must not contain an ``await`` or
-        another transaction.
+        The writes are visible at once. An exception undoes all of them. The block must not contain an ``await``.
+
+        Transactions nest. An exception that leaves an inner block undoes only the writes of that block, and nothing is
+        committed before the outermost block ends.
         """
         return Transaction(self)
 
@@ -114,7 +121,6 @@ class Writer(Tree):
         if self._unread is not None:
             self._tell()
         index = self.index
-        seq = self._clock[index] + 1
         try:
             if self.guard is not None:
                 self.guard()
@@ -125,6 +131,7 @@ class Writer(Tree):
             store = op.store
             if store is not None and not checked:
                 self.target(op.path, store)
+            seq = self._clock[index] + 1
             if op.path.__class__ is Route:
                 op.path = self.spelled(op.path)
                 found = None
@@ -169,9 +176,48 @@ class Writer(Tree):
 
     def together(self) -> AbstractContextManager[None]:
         """For handles: what is written inside is kept whole or not at all, also as a part of an open transaction."""
-        if self.on_access is not None:
-            self.on_access()
-        return Transaction(self) if self._transaction is None else self._transaction.part()
+        return Transaction(self)
+
+    def weakly(self, stamp: int) -> AbstractContextManager[None]:
+        """Like ``together``. The registers that are written inside get ``stamp``, and lose to concurrent writes."""
+        return Transaction(self, stamp)
+
+    def write_weakly(self, path: tuple[Step, ...], value: Any) -> None:
+        """For ``setdefault``."""
+        # Without a clock, the write would else be taken for a default, which may have been deleted.
+        lowest = EXPANDED_STAMP if DEFAULT_MARKS in self._root.children else DEFAULT_STAMP
+        with self.weakly(max(self.hlc.weak(), lowest)):
+            assign(self, as_wire(path), value)
+
+    def conflicts_below(self, path: tuple[Step, ...]) -> list[Conflict]:
+        """For handles: those of the map or list at ``path``."""
+        place = self.shown_path(path)
+        return [found for found in conflicts_under(self._root, self.actors) if found.path[: len(place)] == place]
+
+    def has_emptied(self, path: tuple[Step, ...], store: type[Store]) -> bool:
+        if self._transaction is None or self.find(path, store) is None or not is_weak(self.find(path, RegisterStore)):
+            return False
+        return any(place[: len(path)] == path for place in reversed(self._transaction._places))
+
+    def version(self) -> object:
+        """A value that stays equal until the document changes. None inside a transaction."""
+        return (self._root, sum(self._clock)) if self._transaction is None else None
+
+    @contextmanager
+    def bulk(self) -> Iterator[None]:
+        """Ask the guard once for all changes in the block, so that a full backlog does not stop a load halfway."""
+        guard = self.guard
+        if guard is not None:
+            guard()
+        self.guard = None
+        try:
+            yield
+        finally:
+            self.guard = guard
+
+    def reconcile(self) -> None:
+        """Write what keeps the defaults right after the latest changes."""
+        raise NotImplementedError
 
     def spelled(self, path: Iterable[Step]) -> tuple[WireStep, ...]:
         """For handles: steps in the shape they travel in, for the operation about to be written."""
@@ -285,6 +331,9 @@ class Writer(Tree):
             self._names, self._refs = {}, []
         else:
             change = Change(self.actor, seq, stamp, Item(0, step, ops))
+        if step < 0:
+            change.what.step = stamp
+            change.what.is_absolute = True
         self._clock[self.index] = seq + len(ops) - 1
         self._root.is_asked = False
         self._stamp = stamp
@@ -292,8 +341,13 @@ class Writer(Tree):
             self._digest = self._digest.after((change,))
         if self._history is not None:
             self._history.append(change)
+        has_defaults = DEFAULT_MARKS in self._root.children
+        if has_defaults or self.stale.indexes:
+            self.stale.note(ops, self._root)
         if self.on_change is not None:
             self.on_change(change)
+        if has_defaults:
+            self.reconcile()
 
     def _change(self, ops: Sequence[Op], seq: int, stamp: int, step: int) -> Change:
         """The change of these operations, as it would be now."""
@@ -327,4 +381,4 @@ class Writer(Tree):
         if self.on_access is not None:
             self.on_access()
         if self._transaction is not None:
-            raise TransactionOpen("a transaction is open: nothing is read out of it, taken in or begun meanwhile")
+            raise TransactionOpen("a transaction is open, and this call needs committed state: move it after the block")

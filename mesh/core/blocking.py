@@ -13,8 +13,9 @@ from __future__ import annotations
 import dataclasses
 import inspect
 import logging
+import operator
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from enum import Enum
 from functools import cache, cached_property, partial, wraps
 from types import GenericAlias
@@ -22,12 +23,13 @@ from typing import Any, NoReturn
 
 from msgspec import Struct
 
-from crdt import Event, Set
+from crdt import Event, Set, Table
 from crdt.types.handle import Handle
 from mesh.base.errors import Closed
 from mesh.core.reserved_loop import is_reserved, reserve, run_reserved
 from mesh.transport.errors import Misuse
 from mesh.transport.system import LoopThread
+from mesh.transport.system.program_end import watching
 
 _VALUES = (Struct, Enum, BaseException, Event, str, bytes, tuple, list, dict)
 _ASYNC_PROTOCOLS = ("__aiter__", "__aenter__")
@@ -177,8 +179,8 @@ class Blocking:
         return ["run", *(name for name in dir(self._live) if not name.startswith("_"))]
 
     def __eq__(self, other: object) -> bool:
-        if isinstance(self._live, Handle):
-            return bool(self._do(self._live.__eq__, other))
+        if isinstance(self._live, Handle | Table):
+            return bool(self._do(operator.eq, self._live, other))
         return self._live is (other._live if isinstance(other, Blocking) else other)
 
     def __hash__(self) -> int:
@@ -269,12 +271,15 @@ def _iterate(self: Blocking) -> Any:
 def _next(self: Blocking) -> Any:
     if self._thread.is_here():
         raise Misuse("a blocking iterator cannot be read inside a call to its node: pass list(…) of it")
+    ends_with_node = getattr(self._live, "_ends_with_node", False)
+    is_endless = getattr(self._live, "_is_endless", ends_with_node)
     try:
-        return self._do(anext, self._live)
+        with watching() if is_endless else nullcontext():
+            return self._do(anext, self._live)
     except StopAsyncIteration:
         raise StopIteration from None
     except Closed:
-        if getattr(self._live, "_ends_with_node", False):  # any other would seem complete
+        if ends_with_node:  # any other would seem complete
             raise StopIteration from None
         raise
 

@@ -3,21 +3,26 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
 from types import TracebackType
 from typing import Any, Protocol
 
-from crdt import Conflict, Document, Objects
+from crdt import Conflict, Document, Objects, Restored
 from crdt.core.path import Step
 from crdt.core.value import check_key
+from crdt.tables.table import Record
 from gossamer.moved import Renamed
+from mesh.base.callbacks import log as logger
 from mesh.base.durations import to_seconds
 from mesh.base.errors import TransactionSpansAwait
 from mesh.base.own_loop import running_task
+from mesh.state.listener import Listener, ValueChange
 from mesh.state.members.quorum import Level
 from mesh.state.replica.rejected_writes import LostWrite, forget, writes
 from mesh.state.replica.replica import Replica
 from mesh.state.replica.watch import Watch
+from mesh.state.table import Table
 from mesh.transport.base import Timer
 
 
@@ -44,11 +49,13 @@ class Transaction:
 
     def __enter__(self) -> None:
         replica = self._replica
-        self._inner = replica.doc.transaction()
-        self._inner.__enter__()
-        self._owner = running_task()
-        replica.writer.open_transaction = self
-        replica.doc.on_access = self._on_access
+        if self._timer is None:  # else it is entered twice, which the document refuses
+            self._inner = replica.doc.transaction()
+        self._inner.__enter__()  # aborts the transaction of another task
+        if replica.writer.open_transaction is None:
+            self._owner = running_task()
+            replica.writer.open_transaction = self
+            replica.doc.on_access = self._on_access
         env = replica.services.env
         self._timer = env.call_at(env.mono(), self._turn)  # rings only if the loop gets a turn before the end
 
@@ -85,6 +92,10 @@ class Transaction:
         """Commit, or roll back if there is an ``error``."""
         if self._timer is not None:
             self._timer.cancel()
+            self._timer = None
+        if self._replica.writer.open_transaction is not self:
+            self._inner.__exit__(error)  # it is nested, and the outermost one commits
+            return
         self._replica.doc.on_access = None
         try:
             self._inner.__exit__(error)
@@ -168,12 +179,43 @@ class Space(Objects):
         """Return figures on memory use, as ``Document.stats`` does. Takes time in proportion to the space's size."""
         return self._doc.stats()
 
+    def table(self, key: str, model: type[Record], *, index: str | Iterable[str] = ()) -> Table[Record]:
+        """Return the table at ``key``, with records of the class ``model``. ``index`` names fields for ``where``."""
+        return Table(self._doc, key, model, index, self._watchable)
+
+    def defaults(self, values: Mapping[str, Any]) -> None:
+        """Declare initial values. Dicts and records become maps, lists become lists, and the rest become registers.
+
+        Call it at each start, also offline. A default is identified by its path. It is there once however many nodes
+        declare it, loses to every write, and stays deleted once it is deleted. Raises ``InvalidValue``, and
+        ``TransactionOpen`` inside a transaction.
+        """
+        self._doc.defaults(values)
+
+    def export(self) -> str:
+        """Return this node's copy of all values, with their types, as readable JSON for ``restore``."""
+        return self._doc.export()
+
+    def restore(self, text: str | bytes) -> Restored:
+        """Make the space equal to the result of an ``export``, as ``Document.restore`` does.
+
+        Call it on one node, after ``ready``: writes that this node has not seen are merged with the restored values.
+        If a write fails, the earlier ones stay, and a second call writes the rest.
+        """
+        self._replica.writer.check_home()
+        restored = self._doc.restore(text)
+        for path in restored.conflicts:
+            logger.warning("space %r: only the first of the concurrent values at %r was restored", self.name, path)
+        return restored
+
     def transaction(self) -> Transaction:
         """Return a context manager whose writes become one change.
 
         An exception in the block undoes all its writes. So does an ``await`` during which other code ran: the block
         then raises ``TransactionSpansAwait`` at its end, or at its next write. A transaction belongs to the task that
         opened it: other tasks never see its writes before its end, and their own writes stay.
+
+        Transactions nest. An exception that leaves an inner block undoes only the writes of that block.
         """
         self._replica.writer.check_home()
         return Transaction(self._replica)
@@ -189,12 +231,29 @@ class Space(Objects):
 
         In a private namespace it raises ``AccessDenied`` when this node loses its grant.
         """
-        self._replica.writer.check_home()
-        if denial := self._replica.read_denial():
-            raise denial
+        self._watchable()
         if key is not None:
             check_key(key)
         return Watch(self._replica.watches, key, self._replica.services.config.watch_events_max)
+
+    def on_change(self, callback: Callable[[ValueChange], object], path: str | Sequence[str | int] = ()) -> Listener:
+        """Call ``callback(change)`` whenever the value at ``path`` has changed, for any cause.
+
+        ``path`` is a key, or a sequence of keys and list indices; the default is the whole space. Each call copies the
+        value at ``path``, so use ``watch`` for a large one.
+
+        The callback runs on the node's event loop, after the write has returned. It may be async, and it may write. An
+        exception in it is logged. Its calls never overlap: all writes since the previous call give one change.
+
+        It ends with ``cancel()`` of the result, when the space is closed, or when the node stops.
+        """
+        return Listener(self._watchable(), callback, path)
+
+    def _watchable(self) -> Replica:
+        self._replica.writer.check_home()
+        if denial := self._replica.read_denial():
+            raise denial
+        return self._replica
 
     async def flush(self) -> None:
         """Wait until all writes so far are on this node's disk. Raises ``SpaceReadOnly`` if writing failed."""

@@ -113,6 +113,42 @@ def test_a_transaction_is_one_change_or_none_and_other_threads_wait_for_it() -> 
         assert b.value == 1
 
 
+def test_a_callback_can_write_through_the_blocking_node() -> None:
+    with quiet("ann") as node:
+        copies = node.space().watch("copy")
+        listener = node.space().on_change(lambda change: node.register("copy").set([change.new, change.member]), "n")
+        node.counter("n").increment()
+        assert next(copies).value == [1, "ann"]
+        listener.cancel()
+
+
+async def test_a_callback_can_stop_its_node() -> None:
+    stopped = asyncio.Event()
+
+    async def stop(change: object) -> None:
+        await node.stop()
+        stopped.set()
+
+    async with quiet("ann") as node:
+        node.space().on_change(stop, "quit")
+        node.flag("quit").enable()
+        await asyncio.wait_for(stopped.wait(), 60)
+
+
+def test_transactions_nest() -> None:
+    with quiet("ann") as node:
+        space = node.space()
+        watch = space.watch()
+        with space.transaction():
+            with space.transaction():
+                space.counter("n").increment(1)
+            with pytest.raises(KeyError), space.transaction():
+                space.counter("n").increment(10)
+                raise KeyError
+            space.counter("n").increment(100)
+        assert [event.value for event in watch.take_all()] == [101]
+
+
 def test_the_large_value_of_an_event_is_read_on_the_nodes_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     readers: set[str] = set()
     read = SetStore.value
@@ -240,3 +276,37 @@ def test_a_program_that_just_ends_keeps_what_it_wrote_and_a_fork_of_it_is_told(t
         assert node.counter("n").value == 1000
         assert {"run", "counter", "members"} <= set(dir(node)) and "one node" in str(node.send.__doc__)
     node.stop()
+
+
+THREADS = """
+import asyncio, threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from gossamer import Node
+
+node = ExitStack().enter_context(Node("ann", listen="127.0.0.1:0", discovery=False))
+idle_pool = ThreadPoolExecutor()
+idle_pool.submit(int)
+changes = node.space().watch()
+has_seen = threading.Event()
+
+def watch():
+    for change in changes:
+        print(change.value)
+        has_seen.set()
+    print("ended")
+
+def serve():
+    threading.main_thread().join()
+    node.counter("n").increment(node.run(lambda _: asyncio.to_thread(int, "7")))
+    has_seen.wait()
+
+threading.Thread(target=watch).start()
+threading.Thread(target=serve).start()
+"""
+
+
+@pytest.mark.skipif((3, 12) <= sys.version_info < (3, 12, 3), reason="it starts no thread after the main one")
+def test_a_node_runs_until_only_watching_threads_are_left() -> None:
+    done = subprocess.run([sys.executable, "-c", THREADS], capture_output=True, text=True, timeout=60)
+    assert (done.stdout, done.stderr) == ("7\nended\n", "")

@@ -1,0 +1,182 @@
+"""Reads a record as plain values. This needs no model, so all versions of an app read the same.
+
+A map cannot say that it was deleted, nor that a list in it is empty. Marks do:
+
+- ``records/ID`` is None after a delete. Else it lists the *parts* that the record was created with: its maps, lists,
+  sets, texts and counters, each as a path and a kind. A creation wins over a concurrent delete, since it is whole.
+  Of two concurrent creations, the later one *replaces* what the earlier one put into a list, a text or a counter.
+- ``parts/ID/…`` has a path and a kind for each part that an edit has added, and None as the kind if one has removed it.
+  A removal wins.
+
+An edit that is concurrent with a delete leaves remnants in the map, which the marks hide. A record without marks is a
+default, or was written through a plain map.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from functools import lru_cache
+from typing import Any, Literal, NamedTuple, TypeAlias
+
+import msgspec
+
+from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
+from crdt.core.hlc import EXPANDED_STAMP
+from crdt.core.marks import DEFAULT_MARKS, RECORDS, TABLE_MARKS
+from crdt.core.value import Value, pack, unpack
+from crdt.defaults.copies import excess
+from crdt.defaults.marks import Keys
+from crdt.engine.writer import Writer
+from crdt.sequence.entries import LEFT
+from crdt.sequence.nested import ListStore
+from crdt.types.counter import CounterStore
+from crdt.types.elements import names_in
+from crdt.types.map import MapStore
+from crdt.types.placeholders import EMPTY
+from crdt.types.register import RegisterStore, is_weak
+from crdt.types.text import TextStore
+
+PARTS = "parts"
+ABSENT: Any = object()
+SHAPES_CACHED = 256  # most records of a table are created with the same parts
+
+Kind: TypeAlias = Literal["map", "list", "set", "text", "counter"]
+Parts: TypeAlias = dict[Keys, str | None]
+
+
+class Part(NamedTuple):
+    path: tuple[str, ...]
+    kind: Kind | None
+    amount: int = 0  # that a counter was created with
+
+
+_DELETED = pack(None)
+_decode_part = msgspec.msgpack.Decoder(Part).decode
+_decode_parts = msgspec.msgpack.Decoder(list[Part]).decode
+
+
+def ids_in(doc: Writer, key: str) -> set[str]:
+    """The ids under which there may be a record."""
+    marks = TABLE_MARKS + key
+    maps = [doc.find(path, MapStore) for path in ((key,), (marks, RECORDS), (marks, PARTS))]
+    return {id for found in maps if found is not None for id in found.children}
+
+
+class Stored:
+    """One record in the document: its plain ``value`` or ``ABSENT``, and the kinds of its ``parts`` by path."""
+
+    __slots__ = ("_replaced", "doc", "parts", "path", "store", "value")
+
+    def __init__(self, doc: Writer, key: str, id: str) -> None:
+        self.doc = doc
+        self.path = (key, id)
+        self.parts: Parts = {}
+        self.value: Value = ABSENT
+        self._replaced: dict[Keys, dict[Dot, int]] = {}  # the last operation and the amount of each earlier creation
+        table = doc.find((key,), MapStore)
+        store = self.store = None if table is None else table.shown(id)
+        marks = doc._root.child(TABLE_MARKS + key, MapStore)
+        is_deleted = marks is not None and not self._read_marks(marks, id)
+        if type(store) is MapStore:
+            if not is_deleted:
+                self.value = self._with_empty_parts(self._fields(store, ()))
+        elif store is not None:  # written as one value through a plain map
+            if not (is_deleted and is_weak(store)):
+                self.value = store.value(doc.actors)
+        elif () in self.parts and not is_deleted:
+            self.value = self._with_empty_parts({})
+
+    def _read_marks(self, marks: MapStore, id: str) -> bool:
+        """Fill ``parts``. Returns False if the record was deleted."""
+        records = marks.child(RECORDS, MapStore)
+        mark = None if records is None else records.child(id, RegisterStore)
+        if mark is not None and mark.last is not None and not self._read_creations(mark):
+            return False
+        section = marks.child(PARTS, MapStore)
+        edits = None if section is None else section.child(id, MapStore)
+        for mark in () if edits is None else edits.stores():
+            if type(mark) is RegisterStore and mark.is_live():
+                with suppress(msgspec.DecodeError):
+                    parts = [_decode_part(raw) for raw in mark.ranked(self.doc.actors)]
+                    self.parts[parts[0].path] = parts[0].kind if all(part.kind for part in parts) else None
+        return True
+
+    def _read_creations(self, mark: RegisterStore) -> bool:
+        """Returns False if there is none."""
+        exists = False
+        for dot, _, raw in reversed(mark.ordered(self.doc.actors)) if mark.more else mark.writes:
+            if raw == _DELETED:
+                continue
+            exists = True
+            for path, kind, amount in _created_parts(raw):
+                if path in self.parts:
+                    self._replaced.setdefault(path, {})[dot] = amount
+                else:
+                    self.parts[path] = kind
+        return exists
+
+    def _fields(self, store: MapStore, above: Keys) -> dict[str, Value]:
+        fields = {}
+        for key, slot in sorted(store.children.items()):
+            if type(slot) is RegisterStore and slot.last and not slot.more and slot.last[1] > EXPANDED_STAMP:  # mostly
+                fields[key] = unpack(slot.last[2])
+                continue
+            path = (*above, key)
+            shown = self.shown(store, path)
+            if type(shown) is MapStore:
+                fields[key] = self._fields(shown, path)
+            elif shown is not None:
+                fields[key] = self.without_remnants(shown, path, shown.value(self.doc.actors))
+        return fields
+
+    def without_remnants(self, store: Any, path: Keys, content: Any) -> Any:
+        """The ``content`` of the object at ``path``, as a table shows it."""
+        if type(store) is CounterStore:
+            for dot, amount in self._replaced.get(path, {}).items():
+                row = store.table.get(dot & INDEX_MASK)
+                if row is not None and row.base[0] < row.first <= dot >> INDEX_BITS:  # no removal has reset it since
+                    content -= amount
+            has_defaults = DEFAULT_MARKS in self.doc._root.children
+            return content - excess(self.doc, (*self.path, *path)) if has_defaults else content
+        remnants = self.remnants(store, path)
+        if not remnants:
+            return content
+        kept = [element for index, element in enumerate(content) if index not in remnants]
+        return "".join(kept) if type(store) is TextStore else kept
+
+    def remnants(self, store: Any, path: Keys) -> set[int]:
+        """The indices in a list or text of what was replaced, or was edited and removed at the same time."""
+        found: set[int] = set()
+        if type(store) is ListStore and store.objects is not None:
+            found.update(index for index, raw in enumerate(store.content()) if raw == LEFT)
+        if path in self._replaced and type(store) in (ListStore, TextStore):
+            ends = {self.doc.actors.names[dot & INDEX_MASK]: dot >> INDEX_BITS for dot in self._replaced[path]}
+            found.update(index for index, (actor, seq, _) in enumerate(names_in(store)) if seq <= ends.get(actor, 0))
+        return found
+
+    def shown(self, parent: MapStore, path: Keys) -> Any:
+        """The object that holds the field at ``path``, or None."""
+        shown = parent.shown(path[-1])
+        if path not in self.parts or shown is None or shown.kind == self.parts[path]:
+            return shown
+        if self.parts[path] is None:
+            shown = parent.child(path[-1], RegisterStore)
+            return None if shown is None or is_weak(shown) else shown
+        return next((store for store in parent.live(path[-1]) if not is_weak(store)), None)
+
+    def _with_empty_parts(self, fields: dict[str, Value]) -> dict[str, Value]:
+        for path, kind in sorted(self.parts.items()):
+            parent: Any = fields
+            for key in path[:-1]:
+                parent = parent.get(key) if type(parent) is dict else None
+            if path and kind is not None and type(parent) is dict and path[-1] not in parent:
+                parent[path[-1]] = type(EMPTY[kind])()
+        return fields
+
+
+@lru_cache(SHAPES_CACHED)
+def _created_parts(raw: bytes) -> list[Part]:
+    try:
+        return _decode_parts(raw)
+    except msgspec.DecodeError:
+        return []
