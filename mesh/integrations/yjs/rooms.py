@@ -19,7 +19,7 @@ from mesh.base.http.refusal_log import RefusalLog
 from mesh.base.http.request_checks import Receive, Scope, Send
 from mesh.base.loggers import escaping_logger
 from mesh.core.node import CoreNode
-from mesh.integrations.yjs.connection import Connection, Permit, Socket, close_socket
+from mesh.integrations.yjs.connection import CLOSE_S, Connection, Permit, Socket, close_socket
 from mesh.integrations.yjs.document import initial_update
 from mesh.integrations.yjs.rights import RoomRights
 from mesh.integrations.yjs.room import AUTHORS, Room
@@ -37,6 +37,7 @@ NAME_BYTES_MAX = 256
 READY_S = 10.0  # for the first fetch of the space; y-websocket gives up after 30 s of silence
 TICK_S = 10.0  # between keep-alive messages, and between unloads of idle rooms
 PRESENCE_QUEUE_MAX = 4096  # messages that wait to be published
+PRESENCE_S = 0.2  # between two states of a client on the mesh; a caret costs more bytes than a letter
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -92,7 +93,9 @@ class Rooms:
         check_topic(self._topic)
         self._loaded: dict[str, Room] = {}
         self._connection_count = 0
-        self._presence_queue: asyncio.Queue[tuple[str, bytes]] = asyncio.Queue(PRESENCE_QUEUE_MAX)
+        self._all_left = asyncio.Event()
+        self._presence_queue: dict[tuple[str, int | None], bytes] = {}  # the latest message, by room and client
+        self._has_presence = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
         self._is_closed = False
         self._refusals = RefusalLog()
@@ -111,8 +114,7 @@ class Rooms:
         """
         _check_name(name)
         room = await self._load(name, may_create=self._may_write)
-        room.open_count += 1
-        return room.document.doc
+        return room.open()
 
     def release(self, name: str) -> None:
         """Undo one ``open``, so that the room can leave memory. Do not use its document afterwards."""
@@ -149,6 +151,9 @@ class Rooms:
         finally:
             self._stop(Closed("this `Rooms`"))
             await asyncio.wait(tasks)
+            with suppress(TimeoutError):
+                if self._connection_count:
+                    await asyncio.wait_for(self._all_left.wait(), 2 * CLOSE_S)
 
     async def aiohttp(self, request: web.Request) -> web.StreamResponse:
         """The handler for a route of aiohttp that has the variable ``room``, such as ``/yjs/{room:.+}``."""
@@ -189,7 +194,7 @@ class Rooms:
             await self.serve(socket, name, Permit() if answer is True else answer)
             return
         reason = "access to this room is denied" if self._authorize else "`Rooms` needs `authorize=` to admit clients"
-        self._refusals.add(f"room {name!r:.300}: {reason}")
+        self._refusals.add(f"room {name!r:.100}: {reason}")
         await close_socket(socket, CloseCode.FORBIDDEN, reason)
 
     async def serve(self, socket: Socket, name: str, permit: Permit) -> None:
@@ -197,11 +202,13 @@ class Rooms:
         self._connection_count += 1
         try:
             code, reason = await self._serve(socket, name, permit)
+            if code is not CloseCode.GOING_AWAY:
+                self._refusals.add(f"room {name!r:.100}: {reason}")
+            await close_socket(socket, code, reason)
         finally:
             self._connection_count -= 1
-        if code is not CloseCode.GOING_AWAY:
-            self._refusals.add(f"room {name!r:.300}: {reason}")
-        await close_socket(socket, code, reason)
+            if self._is_closed and not self._connection_count:
+                self._all_left.set()
 
     async def _serve(self, socket: Socket, name: str, permit: Permit) -> tuple[CloseCode, str]:
         if self._connection_count > self._limits.connections_max:
@@ -246,7 +253,7 @@ class Rooms:
             self._loaded[name] = Room(name, self._space, self._limits.room_bytes_max, publish)
         room = self._loaded[name]
         if may_create and room.is_empty and self._initial is not None:
-            room.document.doc.apply_update(initial_update(partial(self._initial, name)))
+            room.fill(initial_update(partial(self._initial, name)))
         return room
 
     def _free_slot(self) -> None:
@@ -258,7 +265,7 @@ class Rooms:
     def _unload_idle(self) -> None:
         for room in [room for room in self._loaded.values() if room.is_idle]:
             del self._loaded[room.name]
-            room.document.close()
+            room.close(Closed(f"room {room.name!r}"))
 
     def _start(self) -> None:
         loops = (self._follow_space(), self._receive_presence(), self._send_presence(), self._tick())
@@ -288,20 +295,25 @@ class Rooms:
             if name in self._loaded:
                 self._loaded[name].pull()
 
-    def _queue_presence(self, name: str, message: bytes) -> None:
-        with suppress(asyncio.QueueFull):  # clients repeat their presence every 15 s
-            self._presence_queue.put_nowait((name, message))
+    def _queue_presence(self, name: str, client: int | None, message: bytes) -> None:
+        if len(self._presence_queue) < PRESENCE_QUEUE_MAX:  # clients repeat their presence every 15 s
+            self._presence_queue[name, client] = message
+            self._has_presence.set()
 
     async def _send_presence(self) -> None:
         has_warned = False
-        while True:
-            name, message = await self._presence_queue.get()
+        while await self._has_presence.wait():
+            self._has_presence.clear()
+            queued = self._presence_queue
+            self._presence_queue = {}
             try:
-                await self._node.publish(self._topic, [name, message])
+                for (name, _), message in queued.items():
+                    await self._node.publish(self._topic, [name, message])
             except MeshError as error:
                 if not has_warned and not isinstance(error, Closed):
                     has_warned = True
                     log.warning("presence does not reach other nodes: %s", error)
+            await asyncio.sleep(PRESENCE_S)
 
     async def _receive_presence(self) -> None:
         with suppress(Closed, AccessDenied):  # the watch of the space ends for the same cause
