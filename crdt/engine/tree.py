@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import reduce
 from itertools import pairwise
 from typing import Any, Final
 
 from crdt.core.actors import ActorTable
 from crdt.core.causal import Store
 from crdt.core.errors import ObjectRemoved, TypeClash
-from crdt.core.path import Path, Step, as_keys
+from crdt.core.path import Path, Step, as_keys, below
 from crdt.core.value import Value
 from crdt.engine.retirement import Root
 from crdt.sequence.nested import ListStore
@@ -106,7 +107,8 @@ class Tree:
                     if not stands_for(shown, wanted.kind, path[:depth], self.actors):
                         raise TypeClash(self.shown_path(path[:depth]), wanted.kind, live)
                     if expands:
-                        self.expand(path[:depth], wanted.kind, shown.value(self.actors))
+                        place = reduce(below, path[1:depth], path[:1])  # a slice would no longer be a ``Route``
+                        self.expand(place, wanted.kind, shown.value(self.actors))
                         return self._target(path, store, expands)
                 slot = node.child(step, wanted)
             node = slot

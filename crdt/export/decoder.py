@@ -39,7 +39,7 @@ class _Duplicate(NamedTuple):
 
 class _File(msgspec.Struct, forbid_unknown_fields=True):
     format: str
-    version: int
+    version: Annotated[int, msgspec.Meta(ge=1)]
     values: Any
     tables: dict[str, Any] = {}
     defaults: list[Annotated[tuple[str, ...], msgspec.Meta(min_length=1)]] = []
@@ -94,8 +94,8 @@ def _check_header(fields: Any) -> None:
     _check_unique(fields)
     if not isinstance(fields, dict) or fields.get("format") != FORMAT:
         raise InvalidValue(f'this is no export, since it lacks "format": "{FORMAT}". `dump` and `to_json` lose types')
-    version = fields.get("version", VERSION)
-    if version != VERSION:
+    version = fields.get("version")
+    if isinstance(version, int) and version > VERSION:
         raise InvalidValue(f"the export has version {version!r:.40}, and this gossamer reads {VERSION}: upgrade it")
 
 

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import AsyncGenerator, AsyncIterator
+from collections.abc import AsyncGenerator, AsyncIterator, Callable
 from functools import partial
-from itertools import islice
 from typing import Any
 
 from crdt import Document, Restored
@@ -23,7 +22,7 @@ from mesh.trust.policy import space_need
 from mesh.trust.statements import is_own_space
 
 EXPORT_BYTES_MAX = 4 << 30  # as for a snapshot
-STEPS_PER_TURN = 500  # guess: some tens of milliseconds
+TURN_S = 0.05  # guess: far below the time after which peers suspect a node, and above that of a commit
 
 
 class ExportSpace(SpaceQuery, ControlStream, frozen=True, tag="export"):
@@ -70,7 +69,7 @@ class ImportSpace(ControlUpload, frozen=True, tag="import"):
             else:
                 # Recorded first, so that an import that is interrupted has its entry too.
                 audit.record("space.imported", space=self.space, bytes=len(raw))
-                restored = await _restore(space, export)
+                restored = await _restore(space, export, context.clock)
                 if self.confirm is not None:
                     await space.confirm(self.confirm, timeout=self.timeout)
         return dataclasses.asdict(restored)
@@ -89,13 +88,14 @@ def _restore_copy(snapshot: bytes, export: Export) -> Restored:
     return Restore(Document.load(snapshot, "dry-run", keep_history=False), export).run()
 
 
-async def _restore(space: Space, export: Export) -> Restored:
+async def _restore(space: Space, export: Export, clock: Callable[[], float]) -> Restored:
     """Like ``Space.restore``, but it waits for the disk between steps, while the node serves its peers."""
     restore = Restore(space._doc, export)
     steps = restore.steps()
     while True:
+        deadline = clock() + TURN_S
         with space._doc.bulk():
-            taken = len(list(islice(steps, STEPS_PER_TURN)))
+            is_done = all(clock() < deadline for _ in steps)
         await space.flush()
-        if taken < STEPS_PER_TURN:
+        if is_done:
             return restore.result

@@ -180,6 +180,23 @@ def test_concurrent_values_are_kept_or_reported() -> None:
     assert empty.restore(ann.export()) == Restored(added=["m"], conflicts=[("m", "owner")])
 
 
+def test_a_restore_in_a_transaction_is_one_change() -> None:
+    ann = Document.from_value({"a": [1, {"b": 2}], "c": 3}, actor="ann")
+    bob = Document("bob")
+    with bob.transaction():
+        bob.restore(ann.export())
+    assert bob.value == ann.value
+    assert len(bob.changes_since({})) == 1
+
+
+def test_the_empty_containers_of_an_initial_value_stay_usable() -> None:
+    doc = Document("bob")
+    doc.restore(Document.from_value({"rows": [{"tags": []}], "names": {}}, actor="ann").export())
+    doc.list("rows").map(0).list("tags").append("a")
+    doc.map("names")["b"] = 1
+    assert doc.value == {"rows": [{"tags": ["a"]}], "names": {"b": 1}}
+
+
 def test_objects_larger_than_a_change_and_the_deepest_ones_are_restored() -> None:
     doc = Document("ann")
     for letter in "abcdef":

@@ -146,6 +146,22 @@ def test_restored_records_stay_whole_or_absent_beside_concurrent_writes() -> Non
     assert not cards.invalid()
 
 
+def test_a_restored_default_list_survives_a_concurrent_first_edit() -> None:
+    ann, bob = apart("ann", "bob")
+    declare(ann)
+    meet(ann, bob)
+    text = ann.export()
+    ann.list("columns").clear()
+    ann.list("columns").append("mistake")
+    ann.restore(text)
+    bob.list("columns").append("later")
+    meet(ann, bob)
+    meet(ann, bob)
+    assert ann.list("columns") == bob.list("columns") == ["todo", "done", "later"]
+    ann.list("columns").clear()
+    assert ann.list("columns") == []
+
+
 def test_a_restored_default_loses_to_a_write() -> None:
     ann, bob = (Document(name, lambda: 1_000_000) for name in ("ann", "bob"))
     restorer = Document("restorer", lambda: 2_000_000)

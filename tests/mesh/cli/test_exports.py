@@ -16,6 +16,7 @@ from crdt import Document, Restored
 from gossamer import Node, NodeConfig, StateConfig
 from mesh.cli.__main__ import run
 from mesh.control.server import ControlServer
+from mesh.trust.statements import Privacy
 from tests.lan.lan import NEVER_S
 from tests.mesh.audit.test_callers import Hall
 from tests.mesh.cli.test_commands import ROOT, gossamer
@@ -46,7 +47,7 @@ def files() -> dict[Path, bytes]:
 
 
 def large_export() -> str:
-    """More than the backlog, the window of a channel and one turn of an import."""
+    """More than the backlog, and than the window of a channel."""
     return Document.from_value({"rows": {str(row): "é" + "x" * 5000 for row in range(600)}}, actor="a").export()
 
 
@@ -61,7 +62,8 @@ async def serving(**options: Any) -> AsyncIterator[Node]:
             await server.stop()
 
 
-async def test_an_import_reports_what_it_changes(capsys: Capture) -> None:
+async def test_an_import_reports_what_it_changes(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("mesh.control.export_requests.TURN_S", 0)  # it pauses after each step
     async with serving() as node:
         node.register("junk").set(1)
         for words, printed in (
@@ -107,6 +109,15 @@ async def test_an_import_needs_the_right_and_is_audited(role: str, code: int, ev
         assert bool(node.space().value) == (role == "writer")
     assert await gossamer("audit", "show") == 0
     assert event in capsys.readouterr().out
+
+
+async def test_a_private_space_is_closed_to_a_node_outside(capsys: Capture) -> None:
+    hall = Hall()
+    async with serving(invite=hall.invite("till", "writer")) as hall.node:
+        hall.publish(Privacy("hr"))
+        for words in (["export"], ["import", "shop.json"]):
+            assert await gossamer(*words, "--space", "hr/main") == 1
+            assert "--namespace hr" in capsys.readouterr().err
 
 
 async def test_a_partial_space_is_fetched_before_an_import() -> None:
