@@ -36,7 +36,7 @@ from mesh.state.members.reports import Reports
 from mesh.state.members.upkeep import Upkeep
 from mesh.state.members.writers import Writers
 from mesh.state.open_spaces import OpenSpaces
-from mesh.state.replica import backup, forks, revocation
+from mesh.state.replica import forks, revocation
 from mesh.state.replica.held_logs import HeldLogs
 from mesh.state.replica.joining import join
 from mesh.state.replica.replica import Replica
@@ -216,8 +216,6 @@ class Spaces:
         self.holders.close()
         self.comparisons.close()
         for replica in self._replicas.values():
-            if self._services.has_disk:
-                replica.perform(backup.save_shared(replica.state))
             replica.writer.close()
         if not self.journal.is_closed:
             with contextlib.suppress(StorageFault):  # those who wrote were told

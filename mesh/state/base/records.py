@@ -8,9 +8,11 @@
     forks   stream, origin             two stubs of frames that prove equivocation
     ends    stream, origin             the first sequence that its author had no right to write (``revocation.py``)
     apart   stream, origin             nothing: a former log of our own that no peer agreed with yet (``backup.py``)
-    shared  stream, origin             sequence and hash up to which a peer had a log of our own (``backup.py``)
+    unsent  stream, origin             the sequence after which a log of our own was sent to no peer (``provenance.py``)
+    folded  stream, origin             what is known of its frames that were folded unchecked (``provenance.py``)
     lost    stream, origin, last seq   a signed frame of our own that can be nobody's history any more
                                        (``rejected_writes.py``)
+    undone  stream, origin             the document in which such frames were folded, a large one in pieces
     store   name of a store, key       what an application keeps for itself (``store.py``)
     counted node                       whether that member has a disk and was met (one byte), seconds away (5 bytes)
     absent  node, or b"clock"          the running time in ms since which a writer is absent (``absences.py``)
@@ -28,7 +30,10 @@ from mesh.transport.identity import KEY_BYTES, LOG_BYTES, Origin
 OWN, FRAMES, BASE, FORKS, APART, LOST, COUNTED = "own", "frames", "base", "forks", "apart", "lost", "counted"
 STORE, ENDS = "store", "ends"
 ABSENT = "absent"
-SHARED = "shared"
+UNSENT = "unsent"
+FOLDED = "folded"
+UNDONE = "undone"
+REJECTED = (LOST, UNDONE)  # the tables of ``space.rejected_writes()``
 SEQ_BYTES = 8
 ORIGIN_BYTES = KEY_BYTES + LOG_BYTES
 
@@ -68,11 +73,11 @@ def after_prefix(prefix: bytes) -> bytes:
     return prefix + b"\xff" * (ORIGIN_BYTES + SEQ_BYTES + 1)
 
 
-def cut_all(stream: str, *, spare: str = "") -> list[Cut]:
-    """Remove all that is kept of a stream, except in the table ``spare``."""
+def cut_all(stream: str, *, spare: tuple[str, ...] = ()) -> list[Cut]:
+    """Remove all that is kept of a stream, except in the tables ``spare``."""
     key = stream_key(stream)
-    tables = OWN, FRAMES, BASE, FORKS, APART, SHARED, LOST, ENDS
-    return [(table, key, after_prefix(key)) for table in tables if table != spare]
+    tables = OWN, FRAMES, BASE, FORKS, APART, UNSENT, FOLDED, ENDS, *REJECTED
+    return [(table, key, after_prefix(key)) for table in tables if table not in spare]
 
 
 def cut_up_to(slot: Slot, seq: int) -> Cut:

@@ -51,6 +51,7 @@ class Exchange:
         self._asked: dict[Origin, tuple[NodeId, int]] = {}
         self._moved_at: dict[NodeId, int] = {}  # when a requested frame last came from each
         self._patience_ns = PATIENCE_NS
+        replica.state.awaits_answer = True
 
     @property
     def is_busy(self) -> bool:
@@ -124,6 +125,7 @@ class Exchange:
         if partner.first is None or (partner.answer is not None and answer.is_complete > partner.answer.is_complete):
             partner.first = partner.logs
         partner.answer, partner.number, partner.mine, partner.pages = answer, 0, [], []
+        replica.state.awaits_answer = False
         self._peer_holds(peer, [Have(replica.name, each.origin, each.seq, each.head) for each in partner.logs.values()])
         for origin, theirs in partner.logs.items():
             log = replica.logs.get(origin)
@@ -143,17 +145,20 @@ class Exchange:
     def push(self, held: Held, nodes: Iterable[NodeId]) -> None:
         """Send a new frame. Where it may not arrive, a comparison follows."""
         origin = held.slot.origin
-        try:
-            raw = self._replica.frame_at(self._replica.logs[origin], held.first) if held.size else None
-        except StorageFault:
-            raw = None
         for node in nodes:
             partner = self.partners[node]
             if (theirs := partner.logs.get(origin)) is not None and theirs.seq >= held.head.seq:
                 continue
             # Not before its first answer: it may know another history of this log, if this disk is a restored backup.
-            if raw is None or partner.answer is None or not self._network.push(node, raw):
+            raw = None if partner.answer is None else self._frame_of(held)
+            if raw is None or not self._network.push(node, raw):
                 partner.is_due = partner.has_news = True
+
+    def _frame_of(self, held: Held) -> bytes | None:
+        try:
+            return self._replica.frame_at(self._replica.logs[held.slot.origin], held.first) if held.size else None
+        except StorageFault:
+            return None
 
     def on_held(self, held: Held) -> bool:
         """Whether that completes a request."""

@@ -43,7 +43,6 @@ class Reports:
         self._known: dict[NodeId, dict[Slot, Head]] = {}
         self._heard: dict[tuple[NodeId, str], int] = {}  # monotonic ns of a member's last report on a stream
         self._rounds: dict[str, _Round] = {}
-        self._has_met_member = False  # since this node started
 
     # -- what is known -----------------------------------------------------------------------------------------------
 
@@ -66,10 +65,8 @@ class Reports:
     def _awaited(self, replica: Replica) -> list[NodeId]:
         """Return the members that must have a frame on disk before it is folded. The others get a snapshot."""
         counted = self.counted(replica.name)
-        if not is_overdue(replica.state):
-            return counted
-        if not self._has_met_member or replica.state.doubted:
-            # This disk may be a restored backup. Its writes must then be withdrawn, and folded ones cannot be.
+        # Writes in doubt may be withdrawn in a moment, and folded ones cannot be returned one by one.
+        if not is_overdue(replica.state) or replica.state.doubted:
             return counted
         present = [node for node in counted if self._quorum.is_present(node)]
         rights = self._services.rights
@@ -140,7 +137,6 @@ class Reports:
         for key in [key for key in self._heard if key[0] not in self._quorum]:
             del self._heard[key]
         if any(came):
-            self._has_met_member = True
             for each in list(self._rounds.values()):
                 self.settled(each.replica)
                 self.want(each.replica)

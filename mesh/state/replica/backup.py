@@ -9,23 +9,26 @@ from __future__ import annotations
 from mesh.base.messages import Want
 from mesh.protocol.effects import Head, Held
 from mesh.state.base import records
-from mesh.state.replica import own_log, rejected_writes
-from mesh.state.replica.actions import Actions, Feed, Pause, Rebuild, Send, Start, Write
-from mesh.state.replica.log import BOTTOM, Log
+from mesh.state.replica import base, own_log, rejected_writes
+from mesh.state.replica.actions import Actions, Feed, Pause, Rebuild, Send, Start
+from mesh.state.replica.log import Log, follows
+from mesh.state.replica.provenance import Folded, Provenance
 from mesh.state.replica.replay import changes_of
 from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.state import SpaceState
 from mesh.transport.base import SECOND
-from mesh.transport.frame import SignedFrame, parse
+from mesh.transport.frame import SignedFrame, parse, parse_stub
 from mesh.transport.identity import NodeId
 
 ASK_AGAIN_NS = SECOND
 DOUBT_NS = 10 * SECOND  # a peer that holds another history of our log is asked for it, and serves it in far less
+OLDER_COPY = "this disk is an older copy, which was written to apart from the others"
+MAY_BE_HELD = "; the others have folded this log, and may hold some of these writes: check the values first"
 
 
 def may_be_apart(state: SpaceState) -> bool:
     """Whether others may know a log of ours better than this disk: it had met some, and none has spoken yet."""
-    return state.is_unheard and any(log.brought for log in state.logs.values())
+    return state.is_unheard and any(log.unchecked for log in state.logs.values())
 
 
 def brings(state: SpaceState, log: Log) -> None:
@@ -37,7 +40,7 @@ def brings(state: SpaceState, log: Log) -> None:
     it went what had been written since, and sent.)
     """
     if log is state.own or state.all_apart or log.slot.origin in state.apart:
-        log.brought = log.head.seq
+        log.unchecked = Provenance(state.disk, log.key, log.head.seq)
 
 
 def doubt(state: SpaceState, log: Log, seq: int, head: bytes, peer: NodeId) -> Actions:
@@ -48,26 +51,29 @@ def doubt(state: SpaceState, log: Log, seq: int, head: bytes, peer: NodeId) -> A
     Only until a peer's history agreed with what this disk brought: from then on, a second one is equivocation.
     """
     state.is_unheard = False
-    if state.shared.get(log.slot.origin, BOTTOM).seq < seq <= log.saved.seq:
-        state.shared[log.slot.origin] = Head(seq, head)
-    if not log.brought or log.fork or seq <= log.floor.seq or not is_ours_alone(state, log):
+    if not log.unchecked or log.fork or not is_ours_alone(state, log):
         return
-    if _is_history(state, log, Head(seq, head)):
-        if seq >= log.brought:
+    folded = _folded(log)
+    if seq <= log.floor.seq:
+        if not (folded and folded.excludes(Head(seq, head))):
+            return
+    elif _is_history(state, log, Head(seq, head)):
+        if seq >= log.unchecked.brought:
             yield from own_log.settle(state, log)
         return
     if log.slot.origin not in state.doubted:
         state.doubted[log.slot.origin] = set()
+        state.base.is_outdated = True  # a fold that is under way may have the frames in doubt
         yield Start(_believe(state, log))
-    if seq <= log.saved.seq and peer not in state.doubted[log.slot.origin]:
+    if (folded or seq <= log.saved.seq) and peer not in state.doubted[log.slot.origin]:
         state.doubted[log.slot.origin].add(peer)
-        yield from _ask(state, log, peer)
+        yield from _ask(state, log, peer, min(seq - 1, log.floor.seq))
 
 
-def _ask(state: SpaceState, log: Log, peer: NodeId) -> Actions:
+def _ask(state: SpaceState, log: Log, peer: NodeId, after: int) -> Actions:
     """Until it is settled: the peer may have to fold its space first, and then serves nothing for a moment."""
     while log.slot.origin in state.doubted:
-        yield Send(peer, Want(state.name, log.slot.origin, log.floor.seq))
+        yield Send(peer, Want(state.name, log.slot.origin, after))
         yield Pause(ASK_AGAIN_NS)
 
 
@@ -103,44 +109,74 @@ def is_ours_alone(state: SpaceState, log: Log) -> bool:
     return log.slot.origin.node == state.node and log.slot.origin not in state.lost
 
 
-def save_shared(state: SpaceState) -> Actions:
-    """The node stops, and its disk may be copied: record which of its writes were not made apart from the others."""
-    for origin, head in state.shared.items():
-        if origin in state.logs and origin not in state.doubted:
-            yield Write([(records.SHARED, state.logs[origin].key, head.seq.to_bytes(records.SEQ_BYTES) + head.hash)])
-    state.shared.clear()
+def _folded(log: Log) -> Folded | None:
+    return log.unchecked.folded if log.unchecked else None
 
 
-def _shared_end(state: SpaceState, log: Log, stub: SignedFrame) -> int:
-    """Up to where ``log`` is known to be a part of the history that ends with ``stub``."""
-    raw = state.disk.get(records.SHARED, log.key)
-    if raw is None:
-        return log.floor.seq
-    frame = log.frame_over(state.disk, int.from_bytes(raw[: records.SEQ_BYTES]))
-    if frame is None or frame.digest != raw[records.SEQ_BYTES :]:
-        return log.floor.seq
-    # A later one was written after the restore, and reached a member that did not know the other history.
-    is_earlier = frame.last < stub.last and frame.hlc <= stub.hlc
-    return frame.last if is_earlier else log.floor.seq
+def is_base_doubted(state: SpaceState) -> bool:
+    """Whether the base may have writes of another history. A peer that joined it could not take them out again."""
+    # A neighbour lists its logs before it asks for any. The holder of a partial space may ask first.
+    suspects = state.logs if state.awaits_answer else state.doubted
+    return any(_folded(state.logs[origin]) for origin in suspects)
+
+
+def contradicts_base(state: SpaceState, log: Log, frame: SignedFrame) -> bool:
+    """Whether ``frame``, if genuine, proves that this node has folded another history of its log than the mesh has."""
+    folded = _folded(log)
+    if folded is None or log.slot.origin not in state.doubted:
+        return False
+    if frame.last <= log.floor.seq:
+        return folded.excludes(Head(frame.last, frame.digest))
+    return frame.first <= log.floor.seq + 1 and not follows(frame, log.floor)
+
+
+def _may_precede(state: SpaceState, log: Log, seq: int, stub: SignedFrame) -> bool:
+    """Whether ``log`` up to ``seq`` can be a part of the history that ends with ``stub``. A later frame was written
+    after the restore, and was sent to a member that did not know the other history."""
+    frame = parse_stub(log.stub) if log.stub and seq == log.floor.seq else log.frame_over(state.disk, seq)
+    return frame is not None and frame.last < stub.last and frame.hlc <= stub.hlc
 
 
 def give_way(state: SpaceState, snapshot: Snapshot) -> Actions:
     """``snapshot`` is about to be joined. Where it holds a log of our own that is in doubt, the frames that would show
-    where the histories part were folded away: all that no peer is known to have had is withdrawn, though some of it
-    may be in the snapshot as well."""
+    where the histories part were folded away: all that may have been written after the restore is withdrawn."""
     for origin in list(state.doubted):
-        log, stub = state.logs[origin], snapshot.stubs.get(origin)
-        if stub is None or stub.last <= log.floor.seq or log.saved.seq <= log.floor.seq:
-            continue
-        if not _is_history(state, log, Head(stub.last, stub.digest)):
-            words = "; the others have folded this log, and may hold some of these writes: check the values first"
-            yield from withdraw(state, log, _shared_end(state, log, stub) + 1, words)
+        log = state.logs[origin]
+        stub = snapshot.stubs.get(origin)
+        if stub is not None and log.unchecked:
+            yield from _give_way_to(state, log, log.unchecked, stub)
+
+
+def _give_way_to(state: SpaceState, log: Log, provenance: Provenance, stub: SignedFrame) -> Actions:
+    if contradicts_base(state, log, stub):
+        yield from start_over(state, log)
+        return
+    if stub.last <= log.floor.seq or _is_history(state, log, Head(stub.last, stub.digest)):
+        return
+    shared = provenance.shared if _may_precede(state, log, provenance.shared, stub) else 0
+    kept = max(shared, log.floor.seq)
+    if shared < kept and provenance.folded:
+        yield from start_over(state, log)
+    elif kept < log.saved.seq:
+        # The writes of an earlier run may be in the backup, and the original may have sent them afterwards.
+        yield from withdraw(state, log, kept + 1, MAY_BE_HELD if kept < provenance.brought else "")
+    else:
+        yield from own_log.settle(state, log)
+
+
+def start_over(state: SpaceState, log: Log) -> Actions:
+    """The writes to withdraw from ``log`` are in the base. Return the whole document, and fetch the space again."""
+    yield from rejected_writes.keep_document(state, log, OLDER_COPY)
+    for held in list(state.logs.values()):
+        yield from own_log.settle(state, held)
+    yield from base.clear(state)
+    yield from own_log.closed(state, OLDER_COPY)
 
 
 def withdraw(state: SpaceState, log: Log, seq: int, words: str = "") -> Actions:
     """Others hold another history of our own log from ``seq`` on, and it is theirs that stays: ours was written to a
     restored backup. It is kept aside for the application, and writing goes on in a new log."""
-    reason = f"this disk is an older copy, which was written to apart from the others{words}"
+    reason = OLDER_COPY + words
     cut = min(log.saved, log.head_before(state.disk, seq))
     frames = [parse(raw) for raw in log.frames_after(state.disk, cut.seq, log.saved.seq)]
     if log is state.own:

@@ -11,12 +11,12 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from typing import NamedTuple
 
-from mesh.protocol.effects import Head
+from mesh.protocol.effects import Head, Held
 from mesh.state.base import records
 from mesh.state.disk import pieces
 from mesh.state.replica import pruning
-from mesh.state.replica.actions import Actions, Bridge, Deciding, Keep, Save, Sweep, Work
-from mesh.state.replica.log import UNKNOWN_HASH
+from mesh.state.replica.actions import Actions, Bridge, Deciding, Feed, Keep, Save, Start, Sweep, Work, Write
+from mesh.state.replica.log import BOTTOM, UNKNOWN_HASH
 from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.state import SpaceState
 from mesh.transport.base import Cut, Put, StorageFault
@@ -116,10 +116,10 @@ def drop(state: SpaceState, new: NewBase) -> Actions:
     yield Sweep(pieces.named(*new.head))
 
 
-def place(state: SpaceState, new: NewBase, *, is_joined: bool = False) -> Actions:
-    """Let what ``make`` made count."""
+def place(state: SpaceState, new: NewBase, puts: Sequence[Put] = (), *, is_joined: bool = False) -> Actions:
+    """Let what ``make`` made count, in one commit with ``puts``."""
     state.base.is_held = False
-    yield from _place(state, new, [new.head], is_joined)
+    yield from _place(state, new, [*puts, new.head], is_joined)
 
 
 def replace(state: SpaceState, snapshot: Snapshot, *, is_joined: bool = False) -> Actions:
@@ -128,6 +128,16 @@ def replace(state: SpaceState, snapshot: Snapshot, *, is_joined: bool = False) -
     state.base.is_outdated = True
     new = _seal(state, snapshot, state.prunes)
     yield from _place(state, new, [*new.parts, new.head], is_joined)
+
+
+def clear(state: SpaceState) -> Actions:
+    """Remove the base and all frames, so that the space is fetched again. The caller rebuilds the document."""
+    for log in [log for log in state.logs.values() if log.head.seq]:
+        log.fall(BOTTOM)
+        log.frames = log.bytes = 0
+        yield Write([], [records.cut_from(log.slot, 1)])
+        yield Feed(Held(log.slot, 0, BOTTOM, None, 0))
+    yield Start(replace(state, Snapshot(state.name, {}, b""), is_joined=True))
 
 
 def _place(state: SpaceState, new: NewBase, puts: Sequence[Put], is_joined: bool) -> Actions:

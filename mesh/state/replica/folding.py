@@ -17,7 +17,8 @@ from mesh.state.replica.replay import fold as fold_frames
 from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.spooled_logs import SpooledLogs
 from mesh.state.replica.state import SpaceState
-from mesh.transport.base import StorageFault
+from mesh.transport.base import Put, Records, StorageFault
+from mesh.transport.frame import parse
 from mesh.transport.identity import Origin
 
 FOLD_READ_BYTES = 4 << 20  # of frames in one attempt, unless the base is larger still
@@ -93,26 +94,57 @@ def fold(state: SpaceState, spans: Mapping[Origin, Span]) -> Actions:
     # A causal order goes on with at least one log whatever the shares, and the next attempt takes the rest.
     share = max(FOLD_READ_BYTES, 2 * state.base.size) // len(spans)
     forks = dict(state.dropped)
+    unchecked: dict[Origin, list[Head]] = {origin: [] for origin in spans if state.logs[origin].unchecked}
     with contextlib.suppress(StorageFault):  # folding can wait; nothing is lost by it
-        new = yield from base.make(state, partial(_fold, state, spans, share, forks))
+        new = yield from base.make(state, partial(_fold, state, spans, share, forks, unchecked))
         if new is None:
             return
         if any(log.fork and origin in new.snapshot.stubs and new.snapshot.stubs[origin].last >= log.fork
                for origin, log in state.logs.items()):  # fmt: skip
             yield from base.drop(state, new)
         else:
-            yield from base.place(state, new)
+            yield from _place(state, new, unchecked)
 
 
-def _fold(state: SpaceState, spans: Mapping[Origin, Span], share: int, forks: Mapping[str, int]) -> Snapshot | None:
+def _place(state: SpaceState, new: base.NewBase, unchecked: Mapping[Origin, list[Head]]) -> Actions:
+    """Let ``new`` count, together with what is recorded of the ``unchecked`` frames in it (``provenance.py``)."""
+    floors = base.heads_in(state, new.snapshot)
+    puts: list[Put] = []
+    before = []
+    for origin, frames in unchecked.items():
+        log = state.logs[origin]
+        if log.unchecked and origin in floors:
+            before.append((log, log.floor, log.unchecked.folded))
+            puts += log.unchecked.on_fold(log.floor, floors[origin], frames)
+    yield from base.place(state, new, puts)
+    for log, floor, folded in before:
+        if log.unchecked and log.floor == floor:  # the disk refused, so these frames can still be sent
+            log.unchecked.folded = folded
+
+
+def _fold(
+    state: SpaceState,
+    spans: Mapping[Origin, Span],
+    share: int,
+    forks: Mapping[str, int],
+    unchecked: Mapping[Origin, list[Head]],
+) -> Snapshot | None:
     """The base with these on top, about ``share`` bytes of each log. ``None``: it is damaged, and what lies above it
-    cannot rest on nothing."""
+    cannot rest on nothing. Fills the lists in ``unchecked`` with the frames of those logs."""
+
+    def read(there: Records) -> Iterator[tuple[Origin, bytes]]:
+        for origin, span in spans.items():
+            for raw in _first_bytes(read_frames(there, *span), share):
+                if origin in unchecked:
+                    frame = parse(raw)
+                    unchecked[origin].append(Head(frame.last, frame.digest))
+                yield origin, raw
+
     with state.disk.reader() as there:
         raw = pieces.load(there, records.BASE, state.key, state.spool)
         if raw is None and any(span.floor for span in spans.values()):
             return None
-        logs = {origin: _first_bytes(read_frames(there, *span), share) for origin, span in spans.items()}
-        frames = SpooledLogs(((origin, raw) for origin, log in logs.items() for raw in log), state.spool)
+        frames = SpooledLogs(read(there), state.spool)
     old = Snapshot(state.name, {}, b"") if raw is None else Snapshot.parse(raw)
     folded: Snapshot = state.compute(len(old.state) + frames.size, fold_frames, old, frames, forks, state.spool)
     return folded

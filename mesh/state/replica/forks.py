@@ -34,7 +34,9 @@ def differs(state: SpaceState, log: Log, frame: SignedFrame, peer: NodeId | None
     """``frame`` is genuine and not of the history held. Proof are two frames after one common predecessor."""
     held = log.frame_over(state.disk, frame.first)
     proof = None if held is None else Proof.of(held, frame)
-    if proof is not None and proof.has_one_predecessor:
+    if backup.contradicts_base(state, log, frame):
+        yield from backup.start_over(state, log)
+    elif proof is not None and proof.has_one_predecessor:
         if backup.is_ours_alone(state, log):
             yield from backup.withdraw(state, log, frame.first)
             yield Offer(frame, peer)

@@ -8,7 +8,7 @@ from mesh.protocol.effects import Slot
 from mesh.protocol.reasons import DropReason
 from mesh.state.base.services import Services
 from mesh.state.disk.pieces import Whole
-from mesh.state.replica import base
+from mesh.state.replica import backup, base
 from mesh.state.replica.log import Log
 from mesh.state.replica.replica import Replica
 from mesh.state.replica.snapshot import Snapshot
@@ -33,6 +33,8 @@ class HeldLogs:
         """The held frames of a log after ``after``, in order, up to the one that reaches ``bytes_max``.
         ``None``: they were folded away, serve ``snapshot``."""
         replica, log = self._replicas.get(slot.stream), self.log_of(slot)
+        if replica is not None and backup.is_base_doubted(replica.state):
+            return []
         if replica is None or log is None:
             return None if after < self.floor_of(slot) else []
         if after < log.floor.seq:

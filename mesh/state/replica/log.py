@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from crdt.core.actors import shared
 from mesh.protocol.effects import Head, Slot, slot_of
 from mesh.state.base import records
+from mesh.state.replica.provenance import Provenance
 from mesh.transport.base import Records, Storage
 from mesh.transport.frame import GENESIS, SignedFrame, parse, span_of
 
@@ -36,13 +37,13 @@ class Log:
     floor <= saved <= head. Up to ``floor`` frames were folded into the space's base; ``stub`` proves that one. What is
     at or below ``saved`` is on disk. ``head`` is what was applied. Frame boundaries, all three.
     ``tip`` proves the head, while it is known without the disk. ``fork``: from this sequence on the origin equivocated
-    and nothing is kept; 0: it did not. ``brought``: of a log of our own that this disk may have been written to apart
-    from the others, how far it had it at the start, until a peer's history agreed with that.
+    and nothing is kept; 0: it did not. ``unchecked``: of a log of our own that this disk may have been written to
+    apart from the others, until a peer's history agreed with what it had at the start.
     """
 
     __slots__ = (
-        "actor", "brought", "bytes", "floor", "fork", "frames", "head", "key", "saved", "slot", "stub", "tip",
-        "unsaved",
+        "actor", "bytes", "floor", "fork", "frames", "head", "key", "saved", "slot", "stub", "tip",
+        "unchecked", "unsaved",
     )  # fmt: skip
 
     def __init__(self, slot: Slot, floor: Head = BOTTOM, stub: bytes = b"", fork: int = 0) -> None:
@@ -52,7 +53,7 @@ class Log:
         self.floor = self.saved = self.head = floor
         self.stub = stub
         self.tip = b""
-        self.brought = 0
+        self.unchecked: Provenance | None = None
         self.fork = fork
         self.unsaved: dict[int, SignedFrame] = {}  # by first sequence, in order
         self.frames = self.bytes = 0  # above the floor, about: what folding could gain

@@ -66,7 +66,7 @@ def closed(state: SpaceState, reason: str) -> Actions:
 def _begin(state: SpaceState) -> Actions:
     """That the old log agrees with no peer's yet outlives a restart."""
     log = state.own
-    if log.brought and log.slot.origin not in state.apart:
+    if log.unchecked and log.slot.origin not in state.apart:
         state.apart.add(log.slot.origin)
         yield Write([(records.APART, log.key, b"")])
     state.own = state.log(state.new_origin())
@@ -74,7 +74,9 @@ def _begin(state: SpaceState) -> Actions:
 
 def settle(state: SpaceState, log: Log) -> Actions:
     """This log of ours is the others' history, as far as it is here. On disk before what rests on it leaves."""
-    log.brought = 0
+    if log.unchecked and (cuts := log.unchecked.on_checked()):
+        yield Write([], cuts)
+    log.unchecked = None
     state.doubted.pop(log.slot.origin, None)
     if log.slot.origin in state.apart:
         state.apart.remove(log.slot.origin)

@@ -20,8 +20,11 @@ from crdt.core.path import Step, as_steps
 from mesh.protocol.effects import Slot
 from mesh.protocol.facts import WritesLost
 from mesh.state.base import records
+from mesh.state.disk import pieces
 from mesh.state.replica.actions import Actions, Tell, Write
+from mesh.state.replica.log import Log
 from mesh.state.replica.replay import changes_of
+from mesh.state.replica.snapshot import load
 from mesh.state.replica.state import SpaceState
 from mesh.transport.frame import SignedFrame, parse
 
@@ -38,6 +41,9 @@ class LostWrite:
 
     ``type`` is the type of the value, or "" for the deletion of a key. ``act`` is the name of the operation. ``fields``
     has its arguments, such as ``{"amount": 3}`` for an increment or ``{"value": "x"}`` for a write to a register.
+
+    If a restored backup has compacted its writes, one entry stands for them all. Its ``act`` is "snapshot", its
+    ``path`` is empty, and ``fields["value"]`` is the value that the whole space had on this node.
     """
 
     origin: str
@@ -62,6 +68,16 @@ def keep(state: SpaceState, slot: Slot, frames: Iterable[SignedFrame], reason: s
          for frame in taken],
     )  # fmt: skip
     yield told(state, slot, taken, reason)
+
+
+def keep_document(state: SpaceState, log: Log, reason: str) -> Actions:
+    """The rejected frames of ``log`` were folded. Replace the space on disk by its document, and report it."""
+    parts, head = pieces.split(records.UNDONE, log.key, state.doc.snapshot(), state.entropy)
+    # In one commit, or a crash could leave the base without the records that show it to be another history.
+    yield Write([*parts, head], records.cut_all(state.name, spare=(*records.REJECTED, records.FORKS, records.ENDS)))
+    first = log.unchecked.shared + 1 if log.unchecked else 1
+    text = f"{reason}; these writes were compacted, so one entry has the former value of the space; {REMEDY}"
+    yield Tell(WritesLost(state.title, log.slot.origin, min(first, log.floor.seq), log.head.seq, text))
 
 
 def returned(state: SpaceState, slot: Slot, frame: SignedFrame) -> Actions:
@@ -94,10 +110,20 @@ def stuck(state: SpaceState, frames: list[SignedFrame]) -> Actions:
 def writes(state: SpaceState) -> list[LostWrite]:
     """What was lost, and what waits behind a damaged record; the oldest first. Raises ``StorageFault``."""
     kept = (parse(raw) for _, raw in state.disk.scan(records.LOST, state.key, records.after_prefix(state.key)))
-    found: list[LostWrite] = []
+    found = list(_documents(state))
     for frame in (*kept, *(frame for _, frame in _stuck(state))):
         found += _writes_of(frame)
     return found
+
+
+def _documents(state: SpaceState) -> Iterator[LostWrite]:
+    for key, _ in state.disk.scan(records.UNDONE, state.key, records.after_prefix(state.key)):
+        is_piece = len(key) > len(state.key) + records.ORIGIN_BYTES
+        if not is_piece and (raw := pieces.load(state.disk, records.UNDONE, key, state.spool)) is not None:
+            doc = load(raw, "rejected")
+            actor = str(records.read_origin(key))
+            at_ms = doc.hlc.now >> LOGICAL_BITS
+            yield LostWrite(actor, doc.clock[actor], at_ms, (), "map", "snapshot", {"value": doc.value})
 
 
 def _stuck(state: SpaceState) -> Iterator[tuple[Slot, SignedFrame]]:
@@ -114,7 +140,7 @@ def _stuck(state: SpaceState) -> Iterator[tuple[Slot, SignedFrame]]:
 def forget(state: SpaceState) -> Actions:
     """The application has seen them. What waited behind a damaged record is removed too: a peer that has it all the
     same may still bring it."""
-    cuts = [(records.LOST, state.key, records.after_prefix(state.key))]
+    cuts = [(table, state.key, records.after_prefix(state.key)) for table in records.REJECTED]
     state.handed_back.clear()
     for slot, frame in list(_stuck(state)):
         key = records.frame_key(slot, frame.last)

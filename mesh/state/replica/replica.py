@@ -23,6 +23,7 @@ from mesh.protocol.facts import Dropped, PeerMisbehaved, SpaceStalled
 from mesh.protocol.reasons import DropReason
 from mesh.state.base import records
 from mesh.state.base.services import Services
+from mesh.state.disk.journal import nothing
 from mesh.state.disk.pieces import Whole, named
 from mesh.state.replica import (
     backup,
@@ -107,7 +108,7 @@ class Replica:
         self._loose = [*loose, *replay.run(chained, self._on_read)]
         state.seqs = replay.seqs
         for origin, log in self.logs.items():
-            if log.frames and origin.node == state.node:
+            if log.head.seq and origin.node == state.node:
                 backup.brings(state, log)
 
     def _on_read(self, frame: SignedFrame) -> None:
@@ -180,7 +181,7 @@ class Replica:
     def holds(self, frame: SignedFrame) -> bool | None:
         """Whether these very bytes are held; ``None``: nothing is, at that place. False: others are, so verify it.
 
-        Below the floor nothing is left to compare: there it counts as held.
+        Below the floor nothing is left to compare: there it counts as held, unless this disk is a restored backup.
         """
         log = self.logs.get(frame.origin)
         if log is None:
@@ -188,7 +189,7 @@ class Replica:
         if frame.first > log.head.seq:
             return None
         if frame.first <= log.floor.seq or (log.fork and frame.last >= log.fork):
-            return True
+            return not backup.contradicts_base(self.state, log, frame)
         if frame.last > log.head.seq:
             return False
         unsaved = log.unsaved.get(frame.first)
@@ -303,7 +304,7 @@ class Replica:
             rule = f"a purge rests only on earlier operations (one in the space {self.title!r} was skipped)"
             services.tell(PeerMisbehaved(log.slot.origin.node, rule))
         head = self.grow(log, frame)
-        if log.brought and peer is not None:
+        if log.unchecked and peer is not None:
             self.perform(own_log.settle(state, log))  # what a peer has of it follows what is here
         state.seqs[log.actor] = head.seq
         services.journal.add((records.FRAMES, frame.place[1], frame.raw), self._on_saved, (log, frame))
@@ -404,7 +405,10 @@ class Replica:
         """The held frame that begins at ``first``; mostly the one that was just taken in."""
         frame = log.unsaved.get(first)
         if frame is not None:
-            return frame.raw if frame.last <= self.servable(log) and not frame.former else None
+            if frame.last > self.servable(log) or frame.former:
+                return None
+            self._on_send(log)
+            return frame.raw
         raw = next(self.frames_after(log, first - 1), None)
         return raw if raw is not None and parse(raw).first == first else None
 
@@ -417,9 +421,14 @@ class Replica:
                 self.perform(bridge.vouch(self.state))
                 return
             after = span_of(raw)[1]
+            self._on_send(log)
             yield raw
         if after < upto:
             self.perform(bridge.needed(self.state))
+
+    def _on_send(self, log: Log) -> None:
+        if log.unchecked and (cuts := log.unchecked.on_send()):
+            self.services.journal.append([], cuts, saved=nothing)
 
     # -- ending ------------------------------------------------------------------------------------------------------
 
@@ -443,5 +452,5 @@ class Replica:
         guard = self.doc.guard
         vars(self.doc).update(vars(self.load_document(Snapshot(self.name, {}, b""))))
         self.doc.guard = guard
-        spare = records.LOST if isinstance(over, Closed) else ""
+        spare = records.REJECTED if isinstance(over, Closed) else ()
         self.services.journal.append([], records.cut_all(self.name, spare=spare), saved=on_saved)

@@ -23,12 +23,10 @@ from mesh.state.replica.actions import (
     Retry,
     Review,
     Seal,
-    Start,
     TransactionEnd,
     Write,
 )
-from mesh.state.replica.log import BOTTOM, Log
-from mesh.state.replica.snapshot import Snapshot
+from mesh.state.replica.log import Log
 from mesh.state.replica.state import SpaceState
 from mesh.transport.base import SECOND, StorageFault
 from mesh.transport.identity import Origin
@@ -99,14 +97,9 @@ def start_over(state: SpaceState) -> Actions:
     yield TransactionEnd("start over")
     yield Seal()
     state.is_tainted = False
-    logs = [log for log in state.logs.values() if log.head.seq]
-    if any(log.slot.origin.node == state.node for log in logs):
+    if any(log.head.seq and origin.node == state.node for origin, log in state.logs.items()):
         return
-    for log in logs:
-        log.fall(BOTTOM)
-        yield Write([], [records.cut_from(log.slot, 1)])
-        yield Feed(Held(log.slot, 0, BOTTOM, None, 0))
-    yield Start(base.replace(state, Snapshot(state.name, {}, b""), is_joined=True))
+    yield from base.clear(state)
     yield Rebuild()
     yield Review()
 

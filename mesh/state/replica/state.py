@@ -78,6 +78,7 @@ class SpaceState:
         "apart",
         "asked",
         "awaited",
+        "awaits_answer",
         "base",
         "bytes",
         "compute",
@@ -120,7 +121,6 @@ class SpaceState:
         "refused",
         "rights",
         "seqs",
-        "shared",
         "spool",
         "title",
         "visitor_logs",
@@ -163,7 +163,7 @@ class SpaceState:
         self.proofs: dict[Origin, Evidence] = {}
         self.asked: set[tuple[Origin, NodeId]] = set()  # for another history; once a link is enough
         self.doubted: dict[Origin, set[NodeId]] = {}
-        self.shared: dict[Origin, Head] = {}  # how far peers have said since the start that they hold our own logs
+        self.awaits_answer = False  # it is partial, and no holder has listed its logs yet
         self.refused: dict[Origin, int] = {}  # up to where it was reported that frames of closed logs were refused
 
         self.is_stale = False  # the document shows what does not count any more, until another takes its place

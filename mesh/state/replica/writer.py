@@ -168,6 +168,8 @@ class Writer:
         puts = [(records.FRAMES, log.place_of(frame)[1], frame.raw)]
         if log.head.seq == 0:
             puts.append((records.OWN, self._key, log.slot.origin.log))
+        if log.unchecked:
+            puts += log.unchecked.on_write()
         self._state.seqs[log.actor] = self._replica.grow(log, frame).seq
         services.journal.append(puts, saved=partial(self._on_own_saved, log, frame), lost=self._on_own_lost)
         may_be_many = first == 1 or len(self._state.logs) > CAUSES_FEW  # all may write for the first time at once

@@ -182,7 +182,7 @@ def test_a_backup_that_wrote_apart_gives_way_to_a_snapshot_too() -> None:
     table.repair()
     assert again.space().value == b.space().value == {"n": 41}
     assert again.space().digest() == b.space().digest()
-    assert sum(each.fields["amount"] for each in again.space().rejected_writes()) >= 300
+    assert sum(each.fields["amount"] for each in again.space().rejected_writes()) == 300
     again.space().counter("n").increment(1000)
     table.repair()
     assert again.space().value == b.space().value == {"n": 1041}

@@ -1,0 +1,92 @@
+"""What a node records of its own log, so that it can find later where a restored backup parted from the mesh.
+
+A restored disk looks like any other at a start. So each log that the disk brought is *unchecked* until the history of a
+peer agrees with it (``backup.py``). The frames show where two histories part, unless one side has folded them:
+
+- If the peer has: they part at a start of this node, since the original continued from all that the backup has. It is
+  the present start, or an earlier one after which no frame was sent. The table ``unsent`` has the first of those.
+- If this node has: a peer with our history holds it up to a frame that was sent, or that ended a snapshot. The table
+  ``folded`` has a few bytes of the hash of each such frame. A peer that has any other one has another history.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+
+from mesh.protocol.effects import Head
+from mesh.state.base import records
+from mesh.transport.base import Cut, Put, Storage
+
+PREFIX_BYTES = 4  # of a hash
+# Each start adds the frames that were on disk then, 10 kB at most by default. Later folds are not recorded.
+PREFIXES_BYTES_MAX = 256 << 10
+
+
+@dataclass(frozen=True, slots=True)
+class Folded:
+    """The frames that end in (``after``, ``last``], and the hash prefixes of those that a peer may have."""
+
+    after: int
+    last: int
+    prefixes: bytes = b""
+
+    def excludes(self, head: Head) -> bool:
+        """Whether a peer cannot have got ``head`` from this disk."""
+        return self.after < head.seq <= self.last and head.hash[:PREFIX_BYTES] not in self.prefixes
+
+    def pack(self) -> bytes:
+        return self.after.to_bytes(records.SEQ_BYTES) + self.last.to_bytes(records.SEQ_BYTES) + self.prefixes
+
+    @classmethod
+    def unpack(cls, raw: bytes) -> Folded:
+        size = records.SEQ_BYTES
+        return cls(int.from_bytes(raw[:size]), int.from_bytes(raw[size : 2 * size]), raw[2 * size :])
+
+
+class Provenance:
+    """The records of the unchecked log with ``key``, which the disk had up to ``brought`` at the start."""
+
+    def __init__(self, disk: Storage, key: bytes, brought: int) -> None:
+        unsent = disk.get(records.UNSENT, key)
+        folded = disk.get(records.FOLDED, key)
+        self.brought = brought
+        self.shared = brought if unsent is None else int.from_bytes(unsent)  # up to here both histories are the same
+        if (records.UNSENT, key) in disk.damaged():
+            self.shared = 0
+        self.folded = None if folded is None else Folded.unpack(folded)
+        self._key = key
+        self._has_unsent = unsent is not None
+        self._has_sent = False  # since the start
+
+    def on_write(self) -> list[Put]:
+        """Return the records to commit with a new frame."""
+        if self._has_unsent or self._has_sent:
+            return []
+        self._has_unsent = True
+        return [(records.UNSENT, self._key, self.shared.to_bytes(records.SEQ_BYTES))]
+
+    def on_send(self) -> list[Cut]:
+        """Return the records to remove when a frame goes to a peer."""
+        cuts = [self._cut(records.UNSENT)] if self._has_unsent else []
+        self._has_unsent = False
+        self._has_sent = True
+        return cuts
+
+    def on_fold(self, old_floor: Head, floor: Head, frames: Iterable[Head]) -> list[Put]:
+        """Return the records to commit with the base into which ``frames`` were folded."""
+        before = self.folded or Folded(old_floor.seq, old_floor.seq)
+        if before.last != old_floor.seq or len(before.prefixes) >= PREFIXES_BYTES_MAX:
+            return []
+        sent = [frame for frame in frames if self._has_sent or frame.seq <= self.brought]
+        prefixes = b"".join(head.hash[:PREFIX_BYTES] for head in (*sent, floor))
+        self.folded = Folded(before.after, floor.seq, before.prefixes + prefixes)
+        return [(records.FOLDED, self._key, self.folded.pack())]
+
+    def on_checked(self) -> list[Cut]:
+        """Return the records to remove when the log is the history of the mesh."""
+        stored = {records.UNSENT: self._has_unsent, records.FOLDED: self.folded is not None}
+        return [self._cut(table) for table, is_stored in stored.items() if is_stored]
+
+    def _cut(self, table: str) -> Cut:
+        return table, self._key, self._key + b"\0"
