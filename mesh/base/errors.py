@@ -146,10 +146,12 @@ class NotConfirmed(MayHaveHappened, TimeoutError):
 
     def __init__(
         self, space: str, level: str, needed: int, having: Sequence[NodeId], missing: Sequence[NodeId],
-        name_of: NameOf | None = None, *, is_revoked: bool = False, is_alone: bool = True,
+        name_of: NameOf | None = None, *, is_revoked: bool = False, is_alone: bool = True, is_syncing: bool = False,
     ) -> None:  # fmt: skip
         no_others = "there is no other member yet" if is_alone else "no other holder is online with a disk that works"
         others = f"no answer from {names_of(missing, name_of)}" if missing else no_others
+        if is_syncing:
+            others = "this node has just joined, and is still learning the members"
         remedy = (
             "Members refuse this node as revoked, so its writes do not reach them. "
             "Ask for a new invitation, and use a new data directory"

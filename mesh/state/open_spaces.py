@@ -19,6 +19,7 @@ from mesh.state.members.confirm import Confirmations
 from mesh.state.members.decisions import SPACE as DECISIONS
 from mesh.state.members.decisions import Decisions
 from mesh.state.members.quorum import LEVELS, Quorum
+from mesh.state.replica.log import Log
 from mesh.state.replica.replica import Replica
 from mesh.state.space import Space
 from mesh.transport.base import SECOND, StorageFault
@@ -199,7 +200,7 @@ class OpenSpaces:
         def is_in_doubt() -> bool:
             """Whether the members that it knows may not be the mesh."""
             replica.writer.check_open()
-            return joining.is_new() or self._is_stranded(replica)
+            return joining.is_new() or self._is_stranded(replica, logs)
 
         async def ask_members() -> None:
             for log in logs:  # mostly one; more after a restored backup or a disk that refused
@@ -208,21 +209,24 @@ class OpenSpaces:
         was_new = joining.is_new()
         try:
             await ask_members()
-            while logs and level != "one" and (was_new or self._is_stranded(replica)):
+            while logs and level != "one" and (was_new or self._is_stranded(replica, logs)):
                 was_new = False
                 is_sure = await self._holders.until(lambda: not is_in_doubt(), deadline)
-                if not is_sure and (joining.is_dialing() or self._is_stranded(replica)):
+                if not is_sure and (joining.is_dialing() or self._is_stranded(replica, logs)):
                     raise NotConfirmed(replica.title, level, 2, [own], [], network.table.name_of)
+                if not is_sure and network.table.others:
+                    raise NotConfirmed(replica.title, level, 2, [own], [], network.table.name_of, is_syncing=True)
                 await ask_members()
         except NotConfirmed as error:
             raise joining.explained(error) from None
 
-    def _is_stranded(self, replica: Replica) -> bool:
+    def _is_stranded(self, replica: Replica, logs: list[Log]) -> bool:
         """Whether this node would count itself as the whole mesh, although that is forbidden or it has no disk."""
         network = self._services.network
         if not may_be_partial(replica.name) or (self._services.has_disk and network.joining.may_be_alone):
             return False
-        return network.joining.misses_mesh() or self._holders.misses_insiders(replica.name)
+        misses_mesh = network.joining.misses_mesh() or self._holders.misses_insiders(replica.name)
+        return misses_mesh and not self._confirmations.has_left_with(logs)
 
     # -- dropping ------------------------------------------------------------------------------------------------------
 

@@ -220,6 +220,7 @@ class Spaces:
         if not self.journal.is_closed:
             with contextlib.suppress(StorageFault):  # those who wrote were told
                 await self.journal.write([])
+            self._report_to_visitors()
         for replica in self._replicas.values():
             replica.watches.end()
         self._verifier.close()
@@ -229,6 +230,16 @@ class Spaces:
         self._upkeep.close()
         self._disk_status.close()
         self.journal.close()
+
+    def _report_to_visitors(self) -> None:
+        """Tell the members without a disk which of their writes this disk has. They cannot ask once it has left."""
+        if not self._services.has_disk:
+            return
+        visitors = {node for node in self._quorum.present() if not self._quorum.has_disk(node)}
+        for replica in self.of_program():
+            for origin, log in replica.logs.items():
+                if origin.node in visitors and log.saved.seq and self._may_report(origin.node, replica.name):
+                    self._services.reach(origin.node, self._reports.of([log]))
 
     def keep(self, puts: Sequence[Put], cuts: Sequence[Cut] = ()) -> None:
         """Make other rooms' records durable with the next commit; a disk that refuses gets them later."""

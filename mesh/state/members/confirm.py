@@ -138,6 +138,11 @@ class Confirmations:
                 if timer is not None:
                     timer.cancel()
 
+    def has_left_with(self, logs: list[Log]) -> bool:
+        """Whether a member that has stopped in order has all of ``logs`` on its disk."""
+        disks = self._quorum.stopped_disks()
+        return any(all(self._reports.has(node, log.slot, log.saved.seq) for log in logs) for node in disks)
+
     def _failure(self, confirm: _Confirm) -> NotConfirmed:
         stream, name_of = confirm.slot.stream, self._services.network.table.name_of
         counted, (having, required) = self._disks(stream), self._on_disks(confirm)

@@ -227,6 +227,11 @@ class Quorum:
         """Whether ``node`` is another member, and has a data directory."""
         return (each := self._members.get(node)) is not None and each.durable
 
+    def stopped_disks(self) -> list[NodeId]:
+        """The members with a disk that have left, and are not retired."""
+        left = (member.node for member in self._members.values() if member.durable and member.state == "left")
+        return [node for node in left if not self._is_retired(node)]
+
     def has_majority(self) -> bool:
         """Whether more than half of them and this node are present."""
         counted = self.counted()
