@@ -8,7 +8,7 @@ Source: Thaler and Ravishankar 1998, "Using name-based mappings to increase hit 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from hashlib import blake2b
 from typing import Protocol, TypeVar
 
@@ -46,6 +46,16 @@ def rank(id: str, nodes: Iterable[NodeId]) -> list[NodeId]:
     if len(order) > 1:
         order.sort(key=lambda node: score(id, node), reverse=True)
     return order
+
+
+def choose(id: str, count: int, has_disk: Mapping[NodeId, bool], keepers: Collection[NodeId]) -> list[NodeId]:
+    """Return ``count`` of the nodes in ``has_disk`` for data that is costly to move.
+
+    Those with a disk come first, and of each kind the present ``keepers``: so a member that joins displaces none.
+    Release 0.3 chooses alike.
+    """
+    order = sorted(rank(id, has_disk), key=lambda node: (not has_disk[node], node not in keepers))
+    return order[:count]
 
 
 def eligible(members: Iterable[C]) -> list[C]:

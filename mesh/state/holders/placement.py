@@ -1,14 +1,13 @@
-"""Chooses the keepers of a partial space, in the order of ``mesh.base.placement``.
+"""Finds the members that can keep a partial space. ``mesh.base.placement`` chooses among them.
 
 A keeper stays one when a member of higher rank joins: a space may be large, and joins frequent.
 """
 
 from __future__ import annotations
 
-import heapq
 from collections.abc import Callable, Collection
 
-from mesh.base.placement import score
+from mesh.base.placement import choose
 from mesh.protocol.members import Member, MemberTable
 from mesh.transport.identity import NodeId
 
@@ -26,14 +25,11 @@ def choose_keepers(
         is_willing = member.state.is_present and not record.status
         return is_willing and may_keep(record.node)
 
-    def rank(member: Member) -> tuple[bool, bool, bytes]:
-        node = member.record.node
-        return member.record.durable, node in keepers, score(stream, node)
-
     able = [each for node in keepers if (each := table.get(node)) is not None and each.record.durable and is_able(each)]
     if len(able) < replicas:
         able = [*filter(is_able, table)]
-    return [each.record.node for each in heapq.nlargest(replicas, able, key=rank)]
+    has_disk = {member.record.node: member.record.durable for member in able}
+    return choose(stream, replicas, has_disk, keepers)
 
 
 def keeper_of(holder: NodeId, keepers: list[NodeId]) -> NodeId:
