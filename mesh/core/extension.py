@@ -198,7 +198,7 @@ class Context:
         self.joins = joins
         self.may_be_alone = runtime.joining.may_be_alone
         self.root = self
-        self.left_behind: list[str] = []  # what its stop could not hand over: see ``hand_over.py``
+        self.left_behind = runtime.left_behind  # what its stop could not hand over: see ``hand_over.py``
         self.private: dict[str, Context] = {}  # of the private namespaces that this node is in
         self.entered: set[str] = set()  # those that it has been in since it started
         self.on_rights = Callbacks[Callable[[], object]]()  # see ``rights_changed``

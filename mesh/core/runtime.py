@@ -116,6 +116,7 @@ class Runtime:
         "groups", "guard",
         "identity",
         "joining",
+        "left_behind",
         "mesh",
         "on_members",
         "refusing",
@@ -237,6 +238,7 @@ class Runtime:
         self.serving = Serving(
             env, links=self.dialer.links, spaces=self.spaces, topics=self.topics, feed=self.feed, send=self.tunnel.send
         )  # fmt: skip
+        self.left_behind: list[str] = []  # what its stop could not hand over: see ``hand_over.py``
         self._drain = Drain(self, self._timers, config.messaging.drain_s)
         seen_by_others: Handled = {
             IHave: self._on_ihave,
