@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from mesh.base.callbacks import log
 from mesh.core.timers import STALL_NS, Timers
 from mesh.protocol.members import LEFT
 from mesh.state.holders.directory import may_be_partial
@@ -28,7 +27,7 @@ class Drain:
         self._unlinked_at = self._heard_at = never  # when a neighbour was last lost, and a lost one last heard
         self._published_at = self._written_at = never
         self._is_cut = False  # the neighbour that was lost last fell silent, so it may still run
-        self._has_warned = False
+        self._has_reported = False
 
     def on_unlinked(self, cause: str, heard_at: int) -> None:
         self._is_cut = cause == "timeout"
@@ -66,9 +65,9 @@ class Drain:
                 return
             if env.mono() >= until:
                 if not neighbours:
-                    self._has_warned = True
-                    log.warning(
-                        "this node stops just after its event loop was blocked, and has not reached a member again: "
+                    self._has_reported = True
+                    runtime.left_behind.append(
+                        "it has not reached a member since its event loop was blocked: "
                         "its last messages and writes may be on no other node. Move blocking calls to asyncio.to_thread"
                     )
                 return
@@ -85,12 +84,12 @@ class Drain:
         ):
             await self._env.sleep(LOOK_S)
         if topics.is_unheard and len(runtime.stack.swim.table) == 1 and runtime.joining.patience_s:
-            log.warning(
-                "this node stops without having met a member: no other node gets what it has published. "
+            runtime.left_behind.append(
+                "it has not met a member: no other node gets what it has published. "
                 "Check the addresses that it was given, or call node.wait_for_members(2) first"
             )
-        elif not runtime.neighbours and not self._has_warned and (lost := self._unheard()):
-            log.warning("this node stops while it reaches no member: %s may be lost", " and ".join(lost))
+        elif not runtime.neighbours and not self._has_reported and (lost := self._unheard()):
+            runtime.left_behind.append(f"it reaches no member: {' and '.join(lost)} may be lost")
 
     def _do_others_stay(self) -> bool:
         table = self._runtime.stack.swim.table

@@ -6,7 +6,6 @@ import asyncio
 import contextlib
 
 from crdt import CrdtError
-from mesh.base.callbacks import log
 from mesh.base.errors import MeshError
 from mesh.core.extension import Context
 from mesh.messaging.content.received import Message
@@ -51,10 +50,9 @@ class Escrow:
                 if not replica.doc.held_counters():
                     break
             if heirs and replica.doc.held_counters():
-                log.warning(
-                    "this node stops without a disk, and no member took its rights in the bounded counters of the "
-                    "space %r: they are lost. Call transfer() before the stop, or give it a data directory",
-                    replica.title,
+                self._context.left_behind.append(
+                    f"no member took its rights in the bounded counters of the space {replica.title!r}: it has no "
+                    "disk, so they are lost. Call transfer() before the stop, or give it a data directory"
                 )
 
     async def _transfer(self, replica: Replica, heir: NodeId, deadline: float) -> None:

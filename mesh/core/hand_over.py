@@ -10,6 +10,7 @@ from contextlib import suppress
 from math import inf
 from typing import NamedTuple, Protocol
 
+from mesh.base.callbacks import log
 from mesh.core.extension import Context
 
 IDLE_ROUNDS_MIN = 3  # before it gives up, since one lost request can make a round outlast the patience
@@ -57,6 +58,12 @@ async def _move_all(context: Context, share: Share, patience_s: float) -> None:
         if idle_rounds >= IDLE_ROUNDS_MIN and context.clock() - progress_at >= patience_s:
             return
         await asyncio.sleep(outcome.pause_s)
+
+
+def report(left_behind: list[str]) -> None:
+    """Log the one warning of a node that has stopped."""
+    if left_behind:
+        log.warning("this node stops, and %s", ". Also, ".join(left_behind))
 
 
 def fate(context: Context) -> str:

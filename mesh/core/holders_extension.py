@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from mesh.base.callbacks import log
 from mesh.core.escrow import Escrow
 from mesh.core.extension import Context, Extension
 from mesh.core.hand_over import Round, hand_over
@@ -54,12 +53,6 @@ class HoldersExtension(Extension):
             self.context.announce("stopping")
         self._runtime.spaces.holders.begin_hand_over()
         await hand_over(self.context, self, deadline)
-        if unsent := self._unsent():
-            log.warning(
-                "this node stops without having met a member, and has no disk: its writes to %s are lost. "
-                "Check that a member can be reached, or give it a data directory",
-                ", ".join(map(repr, unsent)),
-            )
 
     async def move(self) -> Round:
         """Count the spaces that are left. Each sends itself to its keepers."""
@@ -70,4 +63,10 @@ class HoldersExtension(Extension):
         return Round(left, PAUSE_S)
 
     def left_behind(self) -> list[str]:
-        return [str(failure) for failure in self._runtime.spaces.holders.left_behind(joins=self.context.joins)]
+        clauses = [str(failure) for failure in self._runtime.spaces.holders.left_behind(joins=self.context.joins)]
+        if unsent := self._unsent():
+            clauses.append(
+                f"it has no disk and has not met a member: its writes to {', '.join(map(repr, unsent))} are lost. "
+                "Check that a member can be reached, or give it a data directory"
+            )
+        return clauses

@@ -81,3 +81,17 @@ def test_one_warning_at_one_deadline_lists_all_that_is_left(world: World, caplog
     leaving.restart()
     world.run_for(15.0)
     data.check_on(leaving)
+
+
+def test_lost_rights_writes_and_messages_share_one_warning(world, caplog):
+    (server,) = world.spawn(1)
+    (script,) = world.spawn(1, data=None)
+    world.run_for(3.0)
+    with world.partition([server], [script]):
+        world.run_for(1.0)
+        script.node.space().bounded_counter("tea").increment(10)
+        world.run_in(script, script.node.publish("news", "done"))
+        script.stop()
+    (warning,) = [message for message in caplog.messages if " lost" in message]
+    assert "bounded counters" in warning
+    assert "its last messages and its last writes" in warning
