@@ -25,6 +25,7 @@ from mesh.core.admission import OtherMeshId
 from mesh.core.config import DEFAULT, NodeConfig, Profile, with_profile
 from mesh.core.enrolment import enrol, is_enrolled
 from mesh.core.extension import Context, Extension
+from mesh.core.hand_over import report
 from mesh.core.handles import SharedState
 from mesh.core.listening import listen
 from mesh.core.membership import Membership
@@ -233,6 +234,7 @@ class CoreNode(SharedState, Messenger, Membership):
             durable=self._data is not None, tell=self._tell, dropped=self._dropped,
             registry=self._registry, trust=trust, may_be_alone=self._may_be_alone,
         )  # fmt: skip
+        opened.callback(report, runtime.left_behind)
         opened.push_async_callback(runtime.close, leave=False)
         await runtime.open()
         listener = self._listener = await listen(
@@ -340,8 +342,6 @@ class CoreNode(SharedState, Messenger, Membership):
         limit_s = deadline - self._context.clock() + OVERDUE_S
         busy = [each for each in self._extensions.values() if not each.is_idle]
         await asyncio.gather(*(_contained(each, each.hand_over, deadline, within_s=limit_s) for each in busy))
-        if self._context.left_behind:
-            log.warning("this node stops, and %s", ". Also, ".join(self._context.left_behind))
 
     def _extension(self, kind: type[E]) -> E:
         """See ``Extension.of``."""
