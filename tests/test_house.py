@@ -55,7 +55,7 @@ CORES = (
     "mesh/observe/tracing/tree.py", "mesh/storage/records/log.py", "mesh/storage/records/wire.py",
     *(f"mesh/storage/blobs/{each}.py" for each in ("wire", "log", "chunks")), "mesh/base/placement.py",
     "mesh/state/base/records.py", "mesh/state/base/early_frames.py", "mesh/state/disk/pieces.py",
-    "mesh/state/base/visitors.py", "mesh/state/replica/pruning.py",
+    "mesh/state/base/visitors.py", "mesh/state/replica/pruning.py", "mesh/state/replica/provenance.py",
     *(f"mesh/state/replica/{each}.py" for each in ("state", "actions", "log", "fork_proof", "snapshot", "replay")),
     *(f"mesh/state/replica/{each}.py" for each in ("forks", "backup", "own_log", "retirement", "rejected_writes")),
     *(f"mesh/state/replica/{each}.py" for each in ("base", "folding", "bridge", "spooled_logs")),
