@@ -188,6 +188,19 @@ def test_garbage_is_collected_while_visitors_keep_coming(world: World) -> None:
     assert not has_garbage(home)
 
 
+@pytest.mark.parametrize("invited", [False, True])
+def test_a_killed_script_stops_neither_folding_nor_garbage_collection(invited: bool) -> None:
+    with World(0, invited=invited) as world:
+        (home,) = world.spawn(1, config=config(lease_s=20.0, fold_frames=2))
+        (script,) = world.spawn(1, data=None)
+        script.node.counter("visits").increment()
+        world.run_until(lambda: visits(home) == 1)
+        script.kill()
+        leave_garbage(home)
+        assert has_garbage(home)
+        world.run_until(lambda: not has_garbage(home) and len(base_of(home).stubs) == 2, within=40.0)
+
+
 def test_a_visitor_behind_a_cut_delays_nothing_and_its_writes_count_later(world: World) -> None:
     (home,) = world.spawn(1, config=config())
     (visitor,) = world.spawn(1, data=None, config=config())
