@@ -36,7 +36,7 @@ from mesh.state.members.reports import Reports
 from mesh.state.members.upkeep import Upkeep
 from mesh.state.members.writers import Writers
 from mesh.state.open_spaces import OpenSpaces
-from mesh.state.replica import backup, forks, revocation
+from mesh.state.replica import forks, revocation
 from mesh.state.replica.held_logs import HeldLogs
 from mesh.state.replica.joining import join
 from mesh.state.replica.replica import Replica
@@ -205,12 +205,11 @@ class Spaces:
         self.holders.close()
         self.comparisons.close()
         for replica in self._replicas.values():
-            if self._services.has_disk:
-                replica.perform(backup.save_shared(replica.state))
             replica.writer.close()
         if not self.journal.is_closed:
             with contextlib.suppress(StorageFault):  # those who wrote were told
                 await self.journal.write([])
+            self._report_to_visitors()
         for replica in self._replicas.values():
             replica.watches.end()
         self._verifier.close()
@@ -220,6 +219,16 @@ class Spaces:
         self._upkeep.close()
         self._disk_status.close()
         self.journal.close()
+
+    def _report_to_visitors(self) -> None:
+        """Tell the members without a disk which of their writes this disk has. They cannot ask once it has left."""
+        if not self._services.has_disk:
+            return
+        visitors = {node for node in self._quorum.present() if not self._quorum.has_disk(node)}
+        for replica in self.of_program():
+            for origin, log in replica.logs.items():
+                if origin.node in visitors and log.saved.seq and self._may_report(origin.node, replica.name):
+                    self._services.reach(origin.node, self._reports.of([log]))
 
     def keep(self, puts: Sequence[Put], cuts: Sequence[Cut] = ()) -> None:
         """Make other rooms' records durable with the next commit; a disk that refuses gets them later."""
