@@ -241,6 +241,11 @@ class Quorum:
         down = [member for member in self._members.values() if member.state in ("down", PARTED) and member.durable]
         return {member.node: self._away_ns(member) / SECOND for member in down if not self._is_retired(member.node)}
 
+    def remembered_name(self, node: NodeId) -> str:
+        """The name that a member with a disk had when this node last heard of it, or else its short id."""
+        _, _, name = self._kept.get(node, (0, 0, ""))
+        return name or node.short
+
     def shown_as(self, name: str) -> list[NodeId]:
         """The members with this name or ``NodeId.short``, also those that are known from disk alone."""
         named = {node for node, (_, _, kept_name) in self._kept.items() if name and kept_name == name}
