@@ -133,6 +133,7 @@ class CoreNode(SharedState, Messenger, Membership):
         self._may_be_alone = alone
         self._advertised: tuple[tuple[str, int], ...] = ()
         self._data = None if data is None else str(Path(data).expanduser())
+        self._profile = profile
         self._config = with_profile(config or DEFAULT, profile)
         Messenger.__init__(self)
         Membership.__init__(self, self._config.events_max)
