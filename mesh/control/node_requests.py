@@ -81,7 +81,8 @@ class Status(ControlQuery, frozen=True, tag="status"):
             "id": str(node.id), "name": node.name, "mesh": node.mesh_name, "addresses": list(node.addresses),
             "data": str(process.data), "pid": os.getpid(), "version": process.version, "members": states,
             "loopback_only": node.is_loopback_only, "chaos": process.chaos, "metrics": process.metrics(),
-            "join_state": node.join_state, "has_secret_file": bool(process.invitation.get("secret_file")),
+            "join_state": node.join_state, "profile": node._profile,
+            "has_secret_file": bool(process.invitation.get("secret_file")),
             **({"adapters": adapters} if adapters else {}), **({"spaces": spaces} if spaces else {}),
             **process.standing(),
         }  # fmt: skip

@@ -51,6 +51,12 @@ LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
     help="Address of another member, or a registry: dns://, etcd://, consul://, zookeeper://. May be repeated.",
 )  # fmt: skip
 @click.option("--no-discovery", is_flag=True, help="Do not search the LAN; use only --join and known peers.")
+@click.option(
+    "--not-alone",
+    is_flag=True,
+    envvar="GOSSAMER_NOT_ALONE",
+    help="The mesh exists: never act as a mesh of one, and wait for absent members that may know a task's key.",
+)
 @click.option("--data", type=PathName(file_okay=False), default=None, envvar="GOSSAMER_DATA", help="Data directory.")
 @click.option(
     "--profile",
@@ -91,7 +97,8 @@ def up(
     no_discovery: bool, data: Path | None, grace: float, log_level: str | None, as_json: bool, chaos: bool,
     advertise: str | None = None, archive: str | None = None, archive_calls: bool = False, archive_bodies: bool = False,
     mirror: tuple[str, ...] = (), audit: bool | None = None, invite: str | None = None, profile: Profile = "default",
-    agents: tuple[Agent, ...] = (), log_format: str = "text", consensus: str | None = None, **gateways: Any,
+    agents: tuple[Agent, ...] = (), log_format: str = "text", consensus: str | None = None, not_alone: bool = False,
+    **gateways: Any,
 ) -> None:  # fmt: skip
     """Run a node here until Ctrl-C, SIGTERM or `gossamer leave`.
 
@@ -121,7 +128,7 @@ def up(
         discovery=not no_discovery, data=data and data.absolute(), json=as_json, chaos=chaos, agents=agents,
         grace_s=grace, web=WebOptions.take(gateways), gateways=Gateways(**gateways), crew=NodeSettings.take(),
         consensus=consensus, archive=archive, archive_calls="bodies" if archive_bodies else archive_calls,
-        mirror=mirror, audit=audit, invite=invite, profile=profile,
+        mirror=mirror, audit=audit, invite=invite, profile=profile, alone=not not_alone,
     )  # fmt: skip
     if options.crew is not None and name in options.crew.leaving:
         from mesh.cli.process.crew_hand_over import run as hand_over

@@ -94,6 +94,7 @@ class UpOptions:
     mirror: tuple[str, ...] = ()
     invite: str | None = field(default=None, repr=False)
     profile: Profile = "default"
+    alone: bool = True
 
 
 def read_secret(path: Path | None) -> str | None:
@@ -164,7 +165,7 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
                 name, mesh=options.mesh, secret=secret, open=options.open, listen=options.listen,
                 advertise=options.advertise, bootstrap=options.join, discovery=options.discovery, data=str(data),
                 config=NodeConfig(tune_interpreter=True, audit=AuditConfig(enabled=options.audit)),
-                consensus=options.consensus, archive=options.archive, profile=options.profile,
+                consensus=options.consensus, archive=options.archive, profile=options.profile, alone=options.alone,
                 archive_calls=options.archive_calls, mirror=options.mirror, invite=options.invite,
             )  # fmt: skip
             for agent in options.agents:

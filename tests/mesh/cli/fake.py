@@ -129,6 +129,7 @@ class FakeNode:
     sent: list[Any] = field(default_factory=list)
     cut: list[NodeId] | None = None
     join_state: str = "joined"
+    _profile: str = "default"
     is_loopback_only: bool = True
     bug: Exception | None = None
     _extensions: dict[type, Any] = field(default_factory=lambda: dict.fromkeys(EXTENSIONS))

@@ -375,3 +375,14 @@ async def test_what_waits_for_a_member_and_spaces_can_go(node: FakeNode, capsys:
     assert await gossamer("drop-space", "main") == 0
     assert await gossamer("drop-space", "typo") == 1
     assert capsys.readouterr().out == "dropped\nthis node has no space 'typo'\n"
+
+
+@pytest.mark.parametrize("state", ["searching", "syncing", "joined", "alone", "unreached"])
+async def test_get_and_doctor_say_when_the_node_may_not_know_its_mesh(
+    node: FakeNode, capsys: pytest.CaptureFixture[str], state: str
+) -> None:
+    node.join_state = state
+    assert await gossamer("get", "missing") == 1
+    assert ("reaches no member" in capsys.readouterr().err) == (state == "unreached")
+    await gossamer("doctor")
+    assert (f"the join state of this node is {state}" in capsys.readouterr().out) == (state != "joined")

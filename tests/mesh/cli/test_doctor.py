@@ -6,7 +6,7 @@ import resource
 
 import pytest
 
-from tests.mesh.cli.nodes import Nodes, until
+from tests.mesh.cli.nodes import SHOP, Nodes, until
 
 OLDER = """
 import mesh.protocol.record
@@ -43,3 +43,12 @@ def test_a_full_member_is_named_until_it_can_write(nodes: Nodes) -> None:
     until(lambda: "BAD   bob is full" in nodes.run("doctor", "--data", "ann").stdout)
     resource.prlimit(bob.pid, resource.RLIMIT_FSIZE, limits)
     until(lambda: nodes.run("doctor", "--data", "ann").returncode == 0)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("program", [None, SHOP], ids=["up", "run"])
+def test_a_node_that_is_not_alone_is_not_taken_for_the_first_of_its_mesh(nodes: Nodes, program: str | None) -> None:
+    nodes.start("ann", "--not-alone", "--profile", "quiet", program=program)
+    until(lambda: nodes.json("status")["join_state"] == "unreached")
+    assert nodes.json("status")["profile"] == "quiet"
+    assert nodes.run("doctor").stdout.startswith("BAD")

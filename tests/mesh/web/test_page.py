@@ -67,6 +67,10 @@ async def test_a_kill_a_cut_and_a_heal_appear(tab: Tab) -> None:
             await tab.shows(".graph [data-condition=crashed]", "ben")
             await tab.counts(".graph .cut", 0)
             await tab.shows(".tiles", "2 of 3")
+
+            await tab.counts("#faults .aside", 0)
+            await tab.use("[aria-label='Kill cal']")
+            await tab.shows("main .notice", "Mesh not reached")
         await tab.shows("main .notice", "Not connected")
         await asyncio.gather(*(each.kill() for each in playground.running()))
 

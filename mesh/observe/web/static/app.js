@@ -73,6 +73,7 @@ function Frame({ session }) {
   const main = useRef(null);
   const [View, section, ...subject] = VIEWS.get(view) ?? [];
   const key = JSON.stringify([view, subject.map((each) => query[each])]);
+  const isUnreached = !status.error && status.data?.join_state === "unreached";
   const firstKey = useRef(key);
   useLayoutEffect(() => {
     if (key === firstKey.current) return;
@@ -95,7 +96,7 @@ function Frame({ session }) {
         )}
       </nav>
       <footer>
-        <p class="pulse ${status.error ? "bad" : status.data ? "good" : "idle"}">
+        <p class="pulse ${status.error ? "bad" : isUnreached ? "warn" : status.data ? "good" : "idle"}">
           ${status.error ? "Not connected" : status.data ? html`Live from <bdi>${status.data.name}</bdi>` : "Connecting…"}
         </p>
         <p class="wide">
@@ -110,6 +111,10 @@ function Frame({ session }) {
       ${status.error &&
       html`<${Notice} tone="bad">
         <b>Not connected:</b> ${status.error.message}. What you see may be out of date. The page keeps trying.
+      <//>`}
+      ${isUnreached &&
+      html`<${Notice} tone="warn">
+        <b>Mesh not reached:</b> this node reaches no other member, so what you see may be incomplete. Check that a member runs and can be reached.
       <//>`}
       <${Guard} key=${key}>
         ${View ? html`<${View} query=${query} />` : html`<${Empty} title="There is no such view">Choose one in the menu.<//>`}
