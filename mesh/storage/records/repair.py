@@ -470,6 +470,11 @@ class Repair:
     async def move(self) -> Round:
         """Copy sealed records. Open ones are only counted, since their coordinators move them."""
         await self._sealed.hand_over()
+        if self._sealed.should_spread:
+            # One page in each round, so that a record that is sealed meanwhile is made safe first.
+            left = self._count_left() + self._sealed.count_unspread()
+            has_spread = await self._sealed.spread()
+            return Round(left, pause_s=0.0 if has_spread else SETTLE_S, has_progressed=has_spread)
         left = self._count_left()
         return Round(left, pause_s=SETTLE_S + left * HAND_OVER_PAUSE_PER_RECORD_S)
 
@@ -483,7 +488,10 @@ class Repair:
         # Members that are silent do not delay the stop, but they may still run, and miss these tasks.
         if not left and members.away():
             left = sum(row.header.config.voters == (members.me,) for row in self._store.open.values())
-        return [f"{left} tasks were not handed over: {fate(self._context)}"] if left else []
+        clauses = [f"{left} tasks were not handed over: {fate(self._context)}"] if left else []
+        if not self._sealed.left and (unspread := self._sealed.count_unspread()):
+            clauses.append(f"{unspread} finished tasks lack a copy: the other members add it if they reach each other")
+        return clauses
 
     def _count_left(self) -> int:
         has_successors = bool(self._members.successors)

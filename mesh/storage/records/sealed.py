@@ -29,7 +29,6 @@ OTHERS_BEGIN_S = 10.0  # keepers other than the coordinator begin to sweep this 
 SWEEP_PAUSE_MAX_S = 60.0  # between sweeps that copy nothing, unless members change
 REFILL_S = 0.5  # how long a refill runs at a time
 REFILL_AGAIN_S = 10.0  # after a member could not take its records
-SPREAD_S = 2.0  # how long a stop spends on further copies of records that are safe
 FETCH_S = (0.01, 0.05, 0.2, 1.0)  # pauses while a new keeper fetches a large record
 
 
@@ -58,7 +57,8 @@ class SealedRecords:
         self._stays: dict[bytes, bool] = {}  # what the other keepers have answered to ``Stays``
         self._handed_over: set[tuple[bytes, ...]] = set()  # the records of these keepers are safe, except ``_added``
         self._added: list[tuple[str, Entry]] = []
-        self._has_spread = False
+        self._spread_position = FIRST
+        self._has_spread_failed = False
         self.left = 0  # records that are not known to be on a member that stays, also if ``hand_over`` is cancelled
 
     def on_members(self, returned: set[bytes]) -> None:
@@ -188,23 +188,40 @@ class SealedRecords:
         self.left = await self._hand_over_indexed()
         if not self.left:
             self.left = await self._hand_over_added()
-        if not self.left and not self._has_spread:
-            self._has_spread = True
-            with suppress(TimeoutError, StorageFault):
-                async with asyncio.timeout(SPREAD_S):
-                    await self._spread()
 
-    async def _spread(self) -> None:
-        """Give the records their full number of copies on the members that stay, as a search for a key assumes.
+    async def spread(self) -> bool:
+        """Give the next page of records all their copies on the members that stay. Return whether that worked.
 
-        The others would sweep within seconds, but this stop may cut them apart, as that of a hub does.
+        A search for a key assumes these copies. The others would sweep within seconds, but this stop may cut them
+        apart, as that of a hub does.
         """
-        thin = set(filter(self._gains_keeper, self._index.by_keepers))
-        position = FIRST
-        while thin and position != END:
-            page = self._index.page(position)
-            position = page.last
-            await self._copy_all([name for name, entry in page.entries if entry.keepers in thin])
+        thin = self._thin_keepers()
+        with suppress(StorageFault):
+            page = self._index.page(self._spread_position)
+            names = [name for name, entry in page.entries if entry.keepers in thin]
+            copied = await self._copy_all(names)
+            self._spread_position = page.last
+            if copied == len(names):
+                return True
+        self._has_spread_failed = True
+        return False
+
+    @property
+    def should_spread(self) -> bool:
+        """Whether all records are safe, and ``spread`` has more to do."""
+        return not self.left and self._spread_position != END and bool(self._thin_keepers())
+
+    def count_unspread(self) -> int:
+        """Return how many records lack a copy, because ``spread`` has failed or has not come to them."""
+        if self._spread_position == END and not self._has_spread_failed:
+            return 0
+        return sum(self._index.by_keepers[keepers] for keepers in self._thin_keepers())
+
+    def _thin_keepers(self) -> set[tuple[bytes, ...]]:
+        """Return the sets of keepers to which a successor can be added."""
+        if not self._members.successors:
+            return set()
+        return set(filter(self._gains_keeper, self._index.by_keepers))
 
     async def _hand_over_indexed(self) -> int:
         """Make one pass for the sets of keepers that still need one. Return how many records are left."""

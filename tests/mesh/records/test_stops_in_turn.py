@@ -214,3 +214,24 @@ def test_no_order_of_stops_and_starts_loses_a_task_or_repeats_a_once(seed: int) 
             assert world.run_in(servers[0], approve_all(servers[0], id), 100) == "paid"
         assert len(bank.paid) == 2 * len(tasks)
         assert {once for once, count in bank.paid.items() if count > 1} <= may_repeat
+
+
+@pytest.mark.parametrize("has_time", [True, False])
+def test_a_stop_restores_all_copies_of_finished_tasks_or_reports_the_rest(
+    world: World, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, has_time: bool
+) -> None:
+    # Small pages and slow links stand for a long history.
+    monkeypatch.setattr("mesh.storage.records.index.PAGE", 1)
+    if not has_time:
+        monkeypatch.setattr("mesh.core.node.HAND_OVER_S", 1.0)
+    leaving, *others = start(world, 3, Shop())
+    tasks = [submit(world, leaving) for _ in range(30)]
+    (spare,) = world.spawn(1, secret=SECRET)
+    world.run_for(3.0)
+    world.latency(0.001, least=0.1)
+    leaving.stop()
+    for keeper in others:
+        keeper.kill()
+    world.run_for(5.0)
+    assert (len(world.run(spare.node.tasks())) == len(tasks)) == has_time
+    assert ("finished tasks lack a copy" in caplog.text) != has_time
