@@ -24,6 +24,7 @@ from mesh.core.metrics import Metrics
 from mesh.core.node_metrics import declare_metrics, declare_queues
 from mesh.core.runtime import Runtime
 from mesh.core.search import ASK_S, Search
+from mesh.core.search import wait_while as wait_while
 from mesh.core.table import Table
 from mesh.messaging.calls.hooks import OWN
 from mesh.messaging.content.guard import Who
@@ -50,8 +51,6 @@ if TYPE_CHECKING:
     from mesh.core.admission import Admission
     from mesh.core.node import CoreNode
     from mesh.trust.trust import Trust
-
-POLL_S = 0.02  # how often ``catch_up`` looks
 
 T = TypeVar("T")
 E = TypeVar("E", bound="Extension")
@@ -175,7 +174,7 @@ class Context:
     ``require``, ``require_clearance``, ``require_open``, ``require_still_inside``, ``rights_changed``, ``root``,
     ``search``, ``sees_less_than_caller``, ``send``, ``spans``, ``table``, ``title``, ``trust``, ``unheard``,
     ``voters``, ``wait_for_mesh``, ``within``, ``is_partial``, ``left_behind``, ``may_be_alone``, ``reach_mesh``,
-    ``absences``, ``uptime_ms``.
+    ``absences``, ``name_of``, ``uptime_ms``.
     """
 
     namespace: str | None = None  # the private one that it serves: see ``mesh/work/private/context.py``
@@ -456,6 +455,11 @@ class Context:
         swim = self._runtime.stack.swim
         return None if (each := swim.table.get(id)) is None else member_of(swim.view(each))
 
+    def name_of(self, member: NodeId) -> str:
+        """Its name, also if this node knows it only from its disk. Otherwise its short id."""
+        peer = self.peers.get(member)
+        return self._runtime.spaces.remembered_name(member) if peer is None else peer.name
+
     def outdated_nodes(self) -> list[str]:
         """The names of the running nodes that are refused as members, because their release is too old."""
         return [record.name for record in self._runtime.stack.swim.outdated.running(self._env.mono())]
@@ -526,8 +530,7 @@ class Context:
 
     async def catch_up(self, space: str = "") -> None:
         """Wait while ``is_new``."""
-        while self.is_new(space):  # noqa: ASYNC110 - no one event ends it
-            await asyncio.sleep(POLL_S)
+        await wait_while(lambda: self.is_new(space))
 
     async def wait_for_mesh(self) -> None:
         """Return when this node has met the mesh since it started, or has looked for it long enough: ``DISCOVERY_S``
@@ -550,8 +553,7 @@ class Context:
         this node cannot say what exists."""
         deadline = self.clock() + JOIN_S
         await self.wait_for_mesh()
-        while self.joining.insists() and self.clock() < deadline:  # noqa: ASYNC110 - no one event ends it
-            await asyncio.sleep(POLL_S)
+        await wait_while(self.joining.insists, deadline - self.clock())
         return not self.joining.misses_mesh()
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import builtins
 import contextlib
 from abc import abstractmethod
@@ -17,6 +16,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, overload
 from mesh.base.durations import to_seconds
 from mesh.base.errors import AmbiguousName, UnknownMember
 from mesh.core.runtime import Runtime
+from mesh.core.search import POLL_S, wait_while
 from mesh.messaging.calls.hooks import Hook
 from mesh.messaging.calls.registry import Registry
 from mesh.messaging.calls.requests import PRIORITIES, Priority
@@ -36,7 +36,6 @@ from mesh.transport.base import SECOND
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import MESSAGE, request_need
 
-LOOK_S = 0.01  # while a new node waits to hear of a member
 ACK_S = 10.0  # how long a message may take to be acknowledged, as a question to be answered
 
 MessageHandlerT = TypeVar("MessageHandlerT", bound=MessageHandler)
@@ -230,18 +229,33 @@ class Messenger:
         check_name(name)
         if runtime.guard is not None:
             runtime.guard.require(request_need(name))
-        peer, context = self._resolve(runtime, to), runtime.delivery.causes.of(cause)
+        context = runtime.delivery.causes.of(cause)
         calling = self._registry.hooks.calling
         variables = copy_context()  # whoever reads goes in and out of this call
 
-        def begin(scope: contextlib.ExitStack) -> tuple[bytes, int]:
+        def begin(peer: NodeId, scope: contextlib.ExitStack) -> tuple[bytes, int]:
             about = scope.enter_context(calling("stream", name, peer, context, cause, variables))
             offered = isinstance(body, AsyncIterable)
             return about, scope.enter_context(runtime.delivery.feeds.offer(peer, body)) if offered else 0
 
         raw = b"" if isinstance(body, AsyncIterable) else encode_body(body)
-        take = None if returns is None else partial(answer_as, returns, peer=peer, name=name)
-        return runtime.delivery.streams.read(peer, name, raw, begin, take)
+
+        def read(peer: NodeId) -> AsyncGenerator[Answer, None]:
+            take = None if returns is None else partial(answer_as, returns, peer=peer, name=name)
+            return runtime.delivery.streams.read(peer, name, raw, partial(begin, peer), take)
+
+        async def read_once_joined() -> AsyncGenerator[Answer, None]:
+            peer = await self._resolve_once_joined(runtime, to, JOIN_S)
+            async with contextlib.aclosing(read(peer)) as items:
+                async for item in items:
+                    yield item
+
+        try:
+            return read(self._resolve(runtime, to))
+        except UnknownMember:
+            if name.startswith("mesh/") or not runtime.joining.expects_members():
+                raise
+            return read_once_joined()
 
     async def request(
         self,
@@ -283,7 +297,7 @@ class Messenger:
             began_ns = runtime.env.mono()
             peer = await self._resolve_once_joined(runtime, to, timeout)
             if timeout is not None:
-                timeout = max(LOOK_S, timeout - (runtime.env.mono() - began_ns) / SECOND)
+                timeout = max(POLL_S, timeout - (runtime.env.mono() - began_ns) / SECOND)
         context = runtime.delivery.causes.of(cause, key)
         with self._registry.hooks.calling("request", name, peer, context, cause) as about:
             if isinstance(body, AsyncIterable):
@@ -369,13 +383,16 @@ class Messenger:
 
     async def _resolve_once_joined(self, runtime: Runtime, to: NodeId | str, timeout_s: float | None) -> NodeId:
         """``_resolve``, for a member of which a new node may not have heard yet."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):
-                while runtime.joining.is_new() or runtime.joining.insists():
-                    await asyncio.sleep(LOOK_S)
-                    self._running("the search for a member")
-                    with contextlib.suppress(UnknownMember):
-                        return self._resolve(runtime, to)
+
+        def is_awaited() -> bool:
+            self._running("the search for a member")
+            try:
+                self._resolve(runtime, to)
+            except UnknownMember:
+                return runtime.joining.expects_members()
+            return False
+
+        await wait_while(is_awaited, timeout_s)
         return self._resolve(runtime, to)
 
     def _named(self, runtime: Runtime, to: str) -> NodeId:

@@ -6,7 +6,9 @@ address that one of them was given may still answer, they ask their neighbours, 
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 
 from mesh.base.callbacks import Callbacks
 from mesh.base.messages import Note
@@ -19,12 +21,24 @@ from mesh.transport.base import SECOND, Timer
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import request_need
 
+POLL_S = 0.01  # of a call that waits for the joining state
 ASK_S = 0.1  # between questions to the neighbours
 TICK_NS = int(TICK_S * SECOND)  # so often a new node looks whether its event loop runs
 SILENT_S = 1.0  # a neighbour that has not asked for this long no longer waits for an address
 
 NOTE = "mesh/search"
 WAITS, ASKS, ESTABLISHED = b"waits", b"asks", b"established"  # the first also asks, and its sender waits for an address
+
+
+async def wait_while(is_early: Callable[[], object], timeout_s: float | None = None) -> None:
+    """The wait of a call that asks ``Joining``. It also returns after ``timeout_s``.
+
+    It polls, since the answers depend on the time, on dials, on members and on logs, and no one event changes them.
+    """
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            while is_early():  # noqa: ASYNC110
+                await asyncio.sleep(POLL_S)
 
 
 class Search:
@@ -37,6 +51,8 @@ class Search:
         self._joining = runtime.joining
         self._joins = joins
         self._is_guest = any(member.record.is_guest for member in self._table if member.record.node == self._table.me)
+        self._known_hosts: list[NodeId] = []
+        self._hosts_version: int | None = None  # of the members, when that list was made
         self._ticker: Timer | None = None  # while it is new
         self._ticked_ns = self._blocked_ns = 0
         self._is_established = False  # it has met a member that is
@@ -81,7 +97,11 @@ class Search:
 
     def _hosts(self) -> list[NodeId]:
         """The members that are the mesh for a guest. Two scripts that overlap must not confirm each other's writes."""
-        return [member.record.node for member in self._table if not member.record.is_guest]
+        version = self._runtime.stack.members_version
+        if version != self._hosts_version:
+            self._hosts_version = version
+            self._known_hosts = [member.record.node for member in self._table if not member.record.is_guest]
+        return self._known_hosts
 
     def has_sign_of_mesh(self) -> bool:
         """A node with a disk has all that members handed over as they left, and the first one starts alone."""

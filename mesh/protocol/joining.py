@@ -13,6 +13,7 @@ E = TypeVar("E", bound=Exception)
 DISCOVERY_S = 1.0  # a new node waits this long for discovery to find a member; it takes 12 ms on a LAN
 JOIN_S = 10.0  # and this long for an address that it was given, or a first connection that is under way
 TICK_S = 0.25  # so often a new node is asked, at least
+# The next three are times, since no message marks the end of a list of members, or says that no agent will be added.
 SETTLE_S = 0.25  # after the first member was met: by then it has listed the others (guess)
 SETTLE_RTTS = 3  # and on a slow link
 TOGETHER_S = 2.0  # members that start together with this node have announced their agents and routes by then (guess)
@@ -154,6 +155,20 @@ class Joining:
         if not (self.has_met_within(CATCH_UP_S) and sees.reaches_member()):
             return False
         return self.has_met_within(SETTLE_S + SETTLE_RTTS * sees.rtt_s()) or not self._has_fetched(sees, stream)
+
+    def expects_members(self) -> bool:
+        """Whether it is too early to say that the mesh has no member of some name."""
+        return self.is_new() or self.insists()
+
+    @property
+    def unheard_wait_s(self) -> float:
+        """For how long a member that this node knows only from its disk is still waited for.
+
+        This outlasts ``syncing``: after a power cut, the members that were met may not have heard of it yet either.
+        """
+        if self._sees is None:
+            return JOIN_S
+        return max(0.0, self._began + JOIN_S - self._sees.clock())
 
     def may_appear(self, stream: str) -> bool:
         """Whether it is too early to say that ``stream`` lacks something."""

@@ -40,7 +40,16 @@ def states_of(world, machine, seconds):
     return states
 
 
+async def count(request):
+    yield 1
+
+
+async def read_stream(node):
+    return [number async for number in node.stream("server", "count")]
+
+
 async def serve(node):
+    node.on("count")(count)
     node.add(agent)
     node.on("ping")(pong)
 
@@ -82,6 +91,7 @@ CALLS = {
     "ready": (lambda node, task, blob: read_tax(node), 7, SpaceNotReady),
     "confirm": (lambda node, task, blob: write(node), None, NotConfirmed),
     "request": (lambda node, task, blob: node.request("server", "ping", timeout=20), "pong", UnknownMember),
+    "stream": (lambda node, task, blob: read_stream(node), [1], UnknownMember),
     "call": (lambda node, task, blob: node.call("echo", timeout=20), "echo", NoProvider),
     "quota": (lambda node, task, blob: node.namespace().quota("seats").take(1), None, QuotaExceeded),
     "kv": (lambda node, task, blob: read_colour(node), "red", NoQuorum),
@@ -245,3 +255,15 @@ def test_a_script_that_has_met_only_another_script_warns_of_its_lost_writes(worl
     script.node.counter("runs").increment()
     script.stop()
     assert caplog.text.count("its writes to 'main' are lost") == 1
+
+
+@pytest.mark.parametrize("name", ["request", "stream"])
+@pytest.mark.parametrize(("discovery", "search_s"), [(False, 0.0), (True, 1.0)])
+def test_a_single_node_waits_for_an_unknown_name_only_while_it_searches(world, name, discovery, search_s):
+    call, _, error = CALLS[name]
+    (single,) = world.spawn(1, discovery=discovery)
+    began = world.now
+    for _ in range(2):
+        with pytest.raises(error):
+            world.run_in(single, call(single.node, None, None))
+    assert world.now - began == pytest.approx(search_s, abs=0.1)

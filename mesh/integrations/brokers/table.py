@@ -9,7 +9,7 @@ from contextlib import suppress
 import msgspec
 
 from mesh.base.errors import MeshError
-from mesh.core.extension import Context, Peer
+from mesh.core.extension import Context, Peer, wait_while
 from mesh.transport.identity import NodeId
 
 SPREAD_S = 0.5  # a write has reached the other members by then; a guess, far above the time on a LAN
@@ -61,8 +61,7 @@ class RouteTable:
         """Take a rank behind the nodes that run the route. Return when this node is known to be the first, or as soon
         as another one is: that one forwards what arrives meanwhile, so this one must not keep it."""
         context, began_ms = self._context, self._context.now_ms()
-        while self._is_early() and not self._ranks(route):  # noqa: ASYNC110 - for seconds, once
-            await asyncio.sleep(LOOK_S)
+        await wait_while(lambda: self._is_early() and not self._ranks(route))
         self.update(route, rank=max([began_ms, *(rank + 1 for rank, _ in self._ranks(route))]))
         until = context.clock() + SPREAD_S
         while len(context.peers) > 1 and context.clock() < until and self.is_first(route):  # noqa: ASYNC110

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext
@@ -10,14 +9,13 @@ from hashlib import blake2b
 from typing import Any, NamedTuple
 
 from mesh.base.errors import BodyInvalid, HandlerFailed, RequestTimeout, ValueRefused
-from mesh.core.extension import Context
+from mesh.core.extension import Context, wait_while
 from mesh.integrations.brokers import bodies, via
 from mesh.integrations.brokers.bodies import Shape
 from mesh.integrations.brokers.broker import Record
 from mesh.integrations.brokers.ends import Ends
 from mesh.integrations.brokers.errors import NotNow, Unusable
 from mesh.integrations.brokers.events import RouteNotDurable
-from mesh.integrations.brokers.table import LOOK_S
 from mesh.messaging.content.received import Encoded, Forwarded
 from mesh.messaging.content.spans import Parent
 from mesh.messaging.topics.pattern import Pattern, check_topic
@@ -103,8 +101,8 @@ class TaskTarget(_Function):
     async def deliver(self, records: Sequence[Record]) -> Sequence[Publication]:
         (record,), end = records, self._end
         # With a retry instead, a later record could stop the route while this one pauses.
-        while (shape := self._shape()) is None and self._context.joining.may_appear(SPACE):  # noqa: ASYNC110
-            await asyncio.sleep(LOOK_S)
+        await wait_while(lambda: self._context.joining.may_appear(SPACE) and self._shape() is None)
+        shape = self._shape()
         (arguments,) = bodies.decode(records, shape)
         if shape is not None:
             shape.check(arguments)

@@ -16,11 +16,11 @@ from typing import Protocol
 from msgspec.structs import replace
 
 from mesh.base.errors import StorageFault
-from mesh.core.extension import Context
+from mesh.core.extension import JOIN_S, Context
 from mesh.state.store import Store
 from mesh.storage.clock_steps import KeeperClock
 from mesh.storage.records.log import extended, refusal, truncated
-from mesh.storage.records.members import UNKNOWN_S, Members
+from mesh.storage.records.members import Members
 from mesh.storage.records.store import RecordStore
 from mesh.storage.records.watches import Watches
 from mesh.storage.records.wire import (
@@ -128,7 +128,7 @@ class Keeper:
     def may_continue(self, key: str) -> bool:
         """Whether a task may continue from this copy, with a majority or after the wait of a minority."""
         # The task may have ended while this node was down. The wait has a limit, since a minority cannot verify a copy.
-        awaits_verification = key in self.unverified and self._context.clock() - self._context.began < UNKNOWN_S
+        awaits_verification = key in self.unverified and self._context.clock() - self._context.began < JOIN_S
         return not awaits_verification and key not in self.doubted
 
     async def ask(self, questions: list[Question], asker: NodeId) -> list[Answer]:

@@ -19,7 +19,6 @@ from mesh.transport.identity import NodeId
 
 COPIES = 3
 MINORITY_S = 30.0  # a minority continues after the other keepers were silent for this long
-UNKNOWN_S = 10.0  # or this long after the start of its node, for keepers that it has not heard of since
 REPLACE_S = 60.0  # a keeper that is silent, or cannot write, is replaced after this long
 RESTART_S = 5.0  # one whose process ended after this long, if another member can take its place
 GROUPS_MAX = 4096  # sets of keepers whose state is cached
@@ -71,6 +70,10 @@ class Members:
         """Return the member, unless this node has not heard of it since it started."""
         return self._context.peers.get(member)  # type: ignore[call-overload, no-any-return]
 
+    def is_expected(self, member: bytes) -> bool:
+        """Whether this node has just started, and may be about to hear of it."""
+        return self.peer(member) is None and self._context.joining.unheard_wait_s > 0
+
     def is_present(self, member: bytes) -> bool:
         """Whether it is alive or only suspected, and so worth asking."""
         return self._context.is_present(member)  # type: ignore[arg-type]
@@ -101,8 +104,7 @@ class Members:
 
     def name(self, member: bytes) -> str:
         """Return its name, or its short id if the name is unknown."""
-        peer = self.peer(member)
-        return NodeId(member).short if peer is None else peer.name
+        return self._context.name_of(NodeId(member))
 
     def names(self, members: Iterable[bytes]) -> str:
         return ", ".join(map(self.name, members))
@@ -172,14 +174,14 @@ class Members:
         return keepers if crashed.issuperset(keepers) else []
 
     async def wait_for_remembered(self) -> bool:
-        """After a start, wait up to ``UNKNOWN_S`` while at least half of the members are known only from the disk.
+        """After a start, wait for a limited time while at least half of the members are known only from the disk.
 
         Return whether it has waited.
         """
         context = self._context
         has_waited = False
         while True:
-            left_s = context.began + UNKNOWN_S - context.clock()
+            left_s = context.joining.unheard_wait_s
             if left_s <= 0 or len(context.unheard()) < len(context.peers):
                 return has_waited
             await self.changed(left_s + 0.001)
@@ -343,7 +345,7 @@ class Members:
         peer = self.peer(keeper)
         now = self._context.clock()
         if peer is None:
-            return max(0.0, self._context.began + UNKNOWN_S - now)
+            return self._context.joining.unheard_wait_s
         # A keeper that is present but cannot write, or whose process has ended, is not at work behind a partition.
         if peer.is_present or peer.cause in ("closed", "left"):
             return 0.0

@@ -24,7 +24,6 @@ from mesh.storage.records.log import (
     rank,
     same_log,
 )
-from mesh.storage.records.members import UNKNOWN_S
 from mesh.storage.records.wire import CREATED, Answer, Code, Fetch, Header, Read, Row
 
 ABANDONED_S = 60.0  # a record whose creator has not sent its last lines is kept for this long
@@ -307,8 +306,7 @@ class Reconciler:
 
         Each call while one of them is present counts towards ``SILENT_TRIES``.
         """
-        has_just_started = self._context.clock() - self._context.began < UNKNOWN_S
-        if has_just_started and any(self._members.peer(keeper) is None for keeper in silent):
+        if any(map(self._members.is_expected, silent)):
             return True
         if not any(map(self._members.is_present, silent)):
             return False

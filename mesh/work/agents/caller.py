@@ -23,7 +23,7 @@ from mesh.base.errors import (
     UnknownMember,
 )
 from mesh.base.values.plain import plain
-from mesh.core.extension import CATCH_UP_S, JOIN_S, Context
+from mesh.core.extension import CATCH_UP_S, JOIN_S, Context, wait_while
 from mesh.messaging.content.part import is_parts
 from mesh.messaging.content.received import Encoded
 from mesh.transport.backoff import pause_after
@@ -44,7 +44,6 @@ ASKED_MAX = 8  # providers that one call asks, refusals included
 SUBSET_ABOVE = 64  # of more providers, a node prefers a subset of its own
 COMPARED_MAX = 16  # providers whose scores one call compares, so that it costs the same however many there are
 WAIT_S, WAIT_MAX_S = 0.05, 1.0  # before providers that were full are retried; doubled each time
-DIRECTORY_LOOK_S = 0.01  # while a new node waits for the list of agents
 RETRIES = 2  # of a call whose answer was lost, when running it twice does no harm
 SAFE = (NotReached, Busy, NoHandler, UnknownMember)  # the function did not run
 
@@ -173,10 +172,7 @@ class Caller:
         def is_offered() -> bool:
             return bool(self._directory.offers(selector.namespace, selector.capability, selector.agent))
 
-        with suppress(TimeoutError):
-            async with asyncio.timeout(timeout):
-                while not is_offered() and self._is_new:  # noqa: ASYNC110 - for seconds, once after a start
-                    await asyncio.sleep(DIRECTORY_LOOK_S)
+        await wait_while(lambda: not is_offered() and self._is_new, timeout)
 
     @property
     def _is_new(self) -> bool:

@@ -283,3 +283,12 @@ def test_another_agent_with_a_task_of_that_name_is_reported(world: World, caplog
     world.run_in(other, add(other.node, Agent(name, namespace=namespace), {}))
     run_to(world, 130.0)
     assert caplog.text.count("offered by agents of several names") == warnings
+
+
+def test_a_schedule_that_is_added_to_a_joined_node_begins_at_once(world: World) -> None:
+    node, _ = start(world, 2, lambda agent: None)
+    run_to(world, 59.0)
+    clock = Clock(world)
+    clock(node.node.add(Agent("clock")))
+    run_to(world, 61.0)
+    assert clock.minutes == [1]

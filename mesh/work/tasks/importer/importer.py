@@ -201,13 +201,13 @@ class Importer:
         """Try each job once."""
         ids = iter([*self._jobs])
         failures = []
-        # Open tasks come first, and wait for the other members until this time. Many finished ones must not delay them.
-        joined_at = self._context.began + JOIN_S
-        until = joined_at if self._context.clock() < joined_at else inf
+        # Open tasks come first, and wait for the other members. Many finished ones must not delay them after that.
+        joining = self._context.joining
+        was_waiting = joining.unheard_wait_s > 0
 
         async def work() -> None:
             for id in ids:
-                if self._context.clock() > until:
+                if was_waiting and not joining.unheard_wait_s:
                     return
                 if id in self._jobs and (failure := await self._try(id)) is not None:
                     failures.append(failure)

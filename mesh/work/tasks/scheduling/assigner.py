@@ -24,7 +24,6 @@ from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
 from mesh.messaging.content.received import Request
-from mesh.storage.records.members import UNKNOWN_S
 from mesh.storage.records.wire import CREATED, Header, Row, encode
 from mesh.transport.identity import NodeId
 from mesh.work.agents.directory import Directory
@@ -435,8 +434,7 @@ class Assigner:
         if not head.owner and now < task.not_before:
             return True
         # A node that has just started has not heard of all members, and would take a healthy owner for dead.
-        has_just_started = now - self._context.began < UNKNOWN_S
-        if head.owner and has_just_started and self._members.peer(node_id(head.owner)) is None:
+        if head.owner and self._members.is_expected(node_id(head.owner)):
             return True
         if not self._records.keeper.may_continue(key):
             return True

@@ -24,7 +24,8 @@ from mesh.work.tasks.journal.errors import KeyTaken, UnknownTask
 from mesh.work.tasks.journal.wire import id_of
 
 SPACE = "mesh.schedules"
-SETTLE_S = 5.0  # a node that starts, or is late, hears from the others before it makes up for anything
+MAKE_UP_AFTER_S = 5.0  # a node that is late hears from the others before it makes up for anything
+AGAIN_S = 5.0  # after a submission has failed
 CHECK_EVERY_S = 30.0  # no sleep is longer, since clocks are set and machines are suspended
 LATE_MS = 10_000  # a time that is further in the past counts as missed
 AHEAD_MS = 5000  # a stored time that is further in the future comes from a wrong clock
@@ -76,7 +77,7 @@ class Schedule:
         began_s = loop.time()
         awaited_ms: int | None = None
         last_warning = ""
-        await asyncio.sleep(SETTLE_S)
+        await self._context.catch_up(SPACE)
         while True:
             try:
                 now_ms = await self._clock.now_ms()
@@ -89,7 +90,7 @@ class Schedule:
                     if now_ms - due_ms > self._late_ms and due_ms != awaited_ms:
                         # This node may have been frozen while others ran the task. Their writes need time to arrive.
                         awaited_ms = due_ms
-                        await asyncio.sleep(SETTLE_S)
+                        await asyncio.sleep(MAKE_UP_AFTER_S)
                     else:
                         await self._submit_or_skip(due_ms, now_ms)
                     continue
@@ -98,7 +99,7 @@ class Schedule:
             except MeshError as failed:
                 if str(failed) != last_warning:
                     log.warning("the scheduled task %s was not submitted, and will be: %s", self._last_key, failed)
-                wait_s = SETTLE_S
+                wait_s = AGAIN_S
                 last_warning = str(failed)
             await asyncio.sleep(min(wait_s + 0.001, CHECK_EVERY_S))
 
