@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Protocol
 
 from msgspec.structs import replace
@@ -19,6 +19,7 @@ from mesh.base.errors import StorageFault
 from mesh.core.extension import JOIN_S, Context
 from mesh.state.store import Store
 from mesh.storage.clock_steps import KeeperClock
+from mesh.storage.records.index import FIRST
 from mesh.storage.records.log import extended, refusal, truncated
 from mesh.storage.records.members import Members
 from mesh.storage.records.store import RecordStore
@@ -103,6 +104,7 @@ class Keeper:
         # either: after a restart the ballot could be granted twice.
         self.grantable: set[str] = set()
         self.fault: StorageFault | None = None  # why the last write to disk failed, until one succeeds
+        self.is_newcomer = False  # it began without records, and the others may still wait for successors
         self.has_handed_over = False  # it takes no more records, since they would stay on this node
         # Reading a line may wait for the disk. No other change may come between a check and the write that it allows.
         self._lock = asyncio.Lock()
@@ -112,6 +114,11 @@ class Keeper:
         """Read the open records, and begin to answer."""
         await self.store.load()
         self.unverified.update(self.store.open)
+        with suppress(StorageFault):
+            # ``was_used`` misses the sealed records until they are counted.
+            has_sealed = bool(self.store.index.page(FIRST).entries)
+            has_history = has_sealed or self.store.was_used or self.store.successors
+            self.is_newcomer = self._members.has_disk(self._members.me) and not has_history
         self.loaded.set()
         for key in list(self.store.open):
             self.on_status(key)
@@ -128,6 +135,7 @@ class Keeper:
     def may_continue(self, key: str) -> bool:
         """Whether a task may continue from this copy, with a majority or after the wait of a minority."""
         # The task may have ended while this node was down. The wait has a limit, since a minority cannot verify a copy.
+        # It does not ask ``Joining``, since the copies of a private namespace may be opened long after the start.
         awaits_verification = key in self.unverified and self._context.clock() - self._context.began < JOIN_S
         return not awaits_verification and key not in self.doubted
 
@@ -267,9 +275,11 @@ class Keeper:
         if self.store.successors:
             # A member that no longer counts, such as a retired one, would be waited for without end.
             voters = self._context.voters()
-            return tuple(member for member in self.store.successors if member in voters)
+            counted = tuple(member for member in self.store.successors if member in voters)
+            # A newcomer may not have heard of them yet.
+            return None if self.is_newcomer and not counted else counted
         # An empty tuple vouches that nothing is missing. A node that never kept a record cannot know that.
-        return () if self.store.was_used else None
+        return () if self.store.was_used and not self.is_newcomer else None
 
     async def _line(self, row: Row, seq: int) -> Line:
         """Return one line. If it is damaged, begin its repair and raise ``StorageFault``."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -47,6 +48,7 @@ from mesh.storage.records.wire import (
     CREATED,
     FIND_NOTHING,
     NOTES_BYTES_MAX,
+    SUCCESSORS_MAX,
     Answer,
     Append,
     Code,
@@ -92,6 +94,7 @@ class Found:
     silent: list[bytes]
     sole_holders: list[bytes]
     heard: Collection[bytes] = ()  # the members that gave a usable answer
+    lacks_only_successors: bool = False  # the ``sole_holders`` stopped last, and nothing shows that the id is in use
 
 
 class Census(NamedTuple):
@@ -99,7 +102,7 @@ class Census(NamedTuple):
 
     copies: int  # of that record, on electors
     rivals: list[Header]  # the best copy of each other record
-    missing: list[bytes]  # the electors without whose answers there may be further rivals
+    missing: list[bytes]  # the members without whose answers there may be further rivals
 
 
 class Created(NamedTuple):
@@ -140,6 +143,7 @@ class Records:
         self.keeper.on_change = self._on_change
         self.keeper.on_status = self.on_change
         self.listing = Listing(context, self._client, self.keeper)
+        self._has_record = asyncio.Event()
         self._tasks = [
             context.spawn(self.keeper.store.buffer.run(), "disk of records"),
             context.spawn(self.repair.run(), "records"),
@@ -156,6 +160,7 @@ class Records:
             task.cancel()
 
     def _on_change(self, key: str) -> None:
+        self._has_record.set()
         self.repair.note_change(key)
         self.on_change(key)
 
@@ -212,6 +217,8 @@ class Records:
         unanswered = [member for member in members.present() if code_of(member, answers) is not Code.DONE]
         successors = self._absent_successors(answers)
         header = _preferred(answers)
+        is_damaged = bool(members_with(Code.DAMAGED, answers))
+        lacks_only_successors = bool(successors) and header is None and not is_damaged
         if header is not None and not header.is_sealed and not any(map(members.is_present, header.config.members)):
             # This is a kept copy. It may be outdated, but it shows that the id is in use, and where the record went.
             successors = list(header.config.voters)
@@ -225,17 +232,28 @@ class Records:
             or members.crashed_keepers(id)
             or self._damaged(id, answers),
             heard=members_with(Code.DONE, answers),
+            lacks_only_successors=lacks_only_successors,
         )
 
-    async def census(self, own: Header, electorate: Collection[bytes]) -> Census:
-        """Ask all members for the records under the id of ``own``. Raises ``Closed``."""
+    async def census(self, own: Header, electorate: Collection[bytes], *, needs_successors: bool) -> Census:
+        """Ask all members for the records under the id of ``own``. Raises ``Closed``.
+
+        If it ``needs_successors``, the members that stopped last must answer, also if they are no longer electors.
+        """
+        members = self.members
 
         def missing(answers: Answers) -> list[bytes]:
             # The last members to stop may have the only copies, however few they are.
-            successors = [member for member in self._absent_successors(answers) if member in electorate]
-            return successors or awaited(electorate, members_with(Code.DONE, answers))
+            successors = self._absent_successors(answers)
+            heard = members_with(Code.DONE, answers)
+            if needs_successors:
+                # They are no longer named once they are present, and may still be loading their records.
+                successors += [member for member in filter(members.has_disk, members.present()) if member not in heard]
+            else:
+                successors = [member for member in successors if member in electorate]
+            return successors or awaited(electorate, heard)
 
-        present = self.members.present()
+        present = members.present()
         answers = await self._client.poll(present, Find(own.id), lambda so_far: not missing(so_far), with_grace=True)
         of_electors = {member: answer for member, answer in answers.items() if member in electorate}
         copies = sum(copy.key == own.key for copy in _complete_copies(of_electors))
@@ -267,19 +285,29 @@ class Records:
         return [member for member in dict.fromkeys(successors) if not self.members.is_present(member)]
 
     async def _wait_for_successors(self) -> None:
-        """Forget this node's successors once the members that are present lack nothing that it has handed over."""
-        await self.keeper.loaded.wait()
+        """Forget this node's successors once the members that are present lack nothing that it has handed over.
+
+        With its first record, a newcomer adopts the successors of the others. It would otherwise vouch that nothing is
+        missing, and they would stop waiting.
+        """
+        keeper = self.keeper
         members = self.members
-        store = self.keeper.store
+        store = keeper.store
+        await keeper.loaded.wait()
+        if keeper.is_newcomer:
+            await self._has_record.wait()
         with suppress(Closed):
-            while store.successors:
-                answers = await self._client.poll(members.present(), FIND_NOTHING)
+            while store.successors or keeper.is_newcomer:
+                answers = await self._client.poll(filter(members.has_disk, members.present()), FIND_NOTHING)
                 # The list may be that of the current stop by now, which the next start needs.
                 if members.is_stopping(members.me):
                     return
-                if self._absent_successors(answers):
+                if absent := self._absent_successors(answers):
+                    if not store.successors:
+                        store.set_successors(absent[:SUCCESSORS_MAX])
                     await members.changed(SUCCESSORS_AGAIN_S)
                 else:
+                    keeper.is_newcomer = False
                     store.set_successors([])
 
     # -- creating ----------------------------------------------------------------------------------------------------

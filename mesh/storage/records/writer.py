@@ -176,8 +176,17 @@ class Writer(Reader):
 
     # -- keepers -----------------------------------------------------------------------------------------------------
 
+    async def replace_keepers(self, keepers: tuple[bytes, ...]) -> None:
+        """Do all steps of a change, unless another node makes one first. Call ``poll`` first. Raises ``NotWritten``."""
+        config = self.header.config
+        await self.prepare(keepers)
+        await self.claim()
+        if self.header.config == config:
+            self.assume_current()
+            await self.change_keepers(keepers)
+
     async def prepare(self, keepers: Sequence[bytes]) -> None:
-        """Return when all of ``keepers`` that are new have a verified copy.
+        """Return when all of ``keepers`` that are new have a verified copy. Call ``poll`` first.
 
         A keeper without one cannot vote, so naming it first could cost the record its majority. Raises ``NotWritten``;
         the new keepers then continue to fetch.

@@ -222,6 +222,7 @@ class Engine(Reasons):
             is_unique=may_exist,
             place=None if plan is None else plan.place,
             is_scheduled=is_due_now or has_unused_id,
+            is_made_up=submission.is_made_up,
             registry=self._registry_for(submission),
             keepers=keepers,
         )

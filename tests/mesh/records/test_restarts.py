@@ -9,7 +9,7 @@ import pytest
 
 from mesh import Agent, KeepersUnreachable, Node, TaskContext
 from sim import World
-from tests.mesh.tasks.support import SECRET, Shop, result_of, start, submit, waiting_order
+from tests.mesh.tasks.support import SECRET, Shop, keepers_of, owner_of, result_of, start, submit, waiting_order
 
 DAY = 86_400.0
 
@@ -47,7 +47,7 @@ def test_a_key_gives_one_task_in_any_order_of_starts(world: World, order: tuple[
         if 2 in order[:count]:
             assert waiting_order(world, node, key="k").id == task.id
         else:
-            with pytest.raises(KeepersUnreachable, match="a task under this key would be on"):
+            with pytest.raises(KeepersUnreachable, match=r"a task under this key would be on n[23]"):
                 waiting_order(world, node, key="k")
             with pytest.raises(KeepersUnreachable):
                 world.run(node.node.task(task.id).refresh())
@@ -148,3 +148,17 @@ def test_a_node_that_is_alone_knows_the_error_of_its_clock(world: World) -> None
     a.stop()
     world.run_for(10.0)
     assert world.run(b.node.task(task.id).refresh()).state == "waiting_input"
+
+
+def test_a_keeper_that_died_with_the_task_is_replaced_before_the_task_runs_again(world: World) -> None:
+    shop = Shop()
+    nodes = start(world, 3, shop)
+    task = submit(world, nodes[0], steps=9)
+    (spare,) = world.spawn(1, secret=SECRET)
+    world.run_for(2.5)
+    owner = owner_of(world, task)
+    owner.kill()
+    nodes.remove(owner)
+    steps = shop.ran.total()
+    world.run_until(lambda: shop.ran.total() > steps)
+    assert set(keepers_of(world, nodes[0], task)) == {*nodes, spare}

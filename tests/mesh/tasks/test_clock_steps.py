@@ -14,6 +14,7 @@ from gossamer import Agent, Node, TaskContext, UnknownBlob, UnknownTask
 from mesh.base.clock_steps import ClockSteps, History
 from mesh.base.uptime import uptime_ms
 from mesh.transport import system
+from mesh.work.tasks.journal.entries import NOTHING, KeySearch, Submitted, decode, encode
 from sim import World
 
 DURATION_S = 120.0
@@ -207,3 +208,10 @@ def test_a_suspend_is_no_step(monkeypatch: pytest.MonkeyPatch, suspended_s: floa
     monkeypatch.setattr(system, "uptime_s", lambda: 10.0 + suspended_s)
     steps.observe(began_ms + 3_600_000, uptime_ms(env))
     assert steps.shift_ms(began_ms) == shift_ms
+
+
+@pytest.mark.parametrize("key_search", KeySearch)
+@pytest.mark.parametrize("delay_ms", [0, 5000])
+def test_the_delay_of_a_task_is_stored(key_search: KeySearch, delay_ms: int) -> None:
+    entry = Submitted("job", "default", NOTHING, 1, "ann", key_search=key_search, start_delay_ms=delay_ms)
+    assert decode(encode(entry)) == entry

@@ -247,3 +247,51 @@ def test_a_healthy_mesh_searches_for_a_key_once(world: World, monkeypatch: pytes
         task = submit(world, nodes[0], key=key)
         assert world.run(task.result()) == "pay"
         assert searches[task.id] == len(nodes)
+
+
+@pytest.mark.parametrize(("end", "has_newcomer"), [("return", False), ("return", True), ("retire", True)])
+def test_keys_are_accepted_before_the_last_member_to_stop_returns(world: World, end: str, has_newcomer: bool) -> None:
+    first, last = start(world, 2, shop := Shop())
+    first.stop()
+    world.run(submit(world, last, key="paid").result())
+    last.stop()
+    first.restart()
+    if has_newcomer:
+        # It makes a majority with the first, and knows nothing of the stops.
+        world.spawn(1, secret=SECRET)
+    world.run_for(3.0)
+    new = submit(world, first, key="new", steps=1)
+    repeated = submit(world, first, key="paid")
+    world.run_for(330.0)
+    assert shop.ran == {"pay": 1, "step 0": 1}
+    world.run(new.refresh())
+    assert f"in use on {last.name}." in new.reason
+
+    if end == "return":
+        last.restart()
+    else:
+        first.node.retire(last.name)
+    assert [world.run(task.result(), 30.0) for task in (repeated, new)] == ["pay", "pay"]
+    assert shop.ran["pay"] == (2 if end == "return" else 3)
+
+
+def test_a_key_waits_for_the_answer_of_the_last_member_to_stop(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+    *others, last = start(world, 3, shop := Shop())
+    for node in others:
+        node.stop()
+    world.run(submit(world, last, key="paid").result())
+    last.stop()
+    for node in others:
+        node.restart()
+    world.run_for(3.0)
+    repeated = submit(world, others[0], key="paid")
+    load = Keeper.load
+
+    async def load_slowly(keeper: Keeper) -> None:
+        await asyncio.sleep(20.0)
+        await load(keeper)
+
+    monkeypatch.setattr(Keeper, "load", load_slowly)
+    last.restart()
+    assert world.run(repeated.result(), 60.0) == "pay"
+    assert shop.ran["pay"] == 1

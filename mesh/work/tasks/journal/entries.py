@@ -87,6 +87,7 @@ class KeySearch(IntEnum):
     NEEDLESS = 0  # the task has no key, consensus has registered its key, or an earlier release has submitted it
     COMPLETE = 1
     PARTIAL = 2
+    WITHOUT_SUCCESSORS = 3  # the members that stopped last were absent, and would have the only copies
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True):
@@ -522,12 +523,15 @@ _decode = msgspec.msgpack.Decoder(AnyEntry).decode
 
 def encode(value: Any) -> bytes:
     """Encode an entry, a part of one, or a head."""
-    is_usual_step = type(value) is StepCompleted and value.reading == "strict"
-    if is_usual_step or (type(value) is Submitted and value.key_search is KeySearch.NEEDLESS):
-        # The default of the last field is left out, so the usual entry has the bytes that 0.3 writes.
-        fields_before_last = msgspec.structs.astuple(value)[:-1]
-        return _encode((value.__struct_config__.tag, *fields_before_last))
-    return _encode(value)
+    # The defaults of the last fields are left out, so the usual entry has the bytes that 0.3 writes.
+    if type(value) is StepCompleted and value.reading == "strict":
+        omitted = 1
+    elif type(value) is Submitted and value.key_search is KeySearch.NEEDLESS and not value.start_delay_ms:
+        omitted = 2
+    else:
+        return _encode(value)
+    fields = msgspec.structs.astuple(value)[:-omitted]
+    return _encode((value.__struct_config__.tag, *fields))
 
 
 def decode(body: bytes) -> AnyEntry | None:

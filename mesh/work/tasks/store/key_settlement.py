@@ -82,16 +82,18 @@ class KeySettlement:
             return self._describe(last_disks, has_limit=False)
         electorate = electors(self._context)
         missing = awaited(electorate, members.present())
-        if missing:
+        # Going on without the only members that can know the key would repeat every ``once`` that is submitted again.
+        needs_successors = self._journal.status.task.key_search is KeySearch.WITHOUT_SUCCESSORS
+        if missing and not needs_successors:
             return self._describe(missing, has_limit=self._context.may_be_alone)
         if self._context.joining.insists():
             return UNREACHED
-        census = await self._records.census(own, electorate)
+        census = await self._records.census(own, electorate, needs_successors=needs_successors)
         for rival in census.rivals:
             if not await self._eliminate(rival):
                 return "another task has the same key, and one of the two is being dropped"
         if census.missing:
-            return self._describe(census.missing, has_limit=self._context.may_be_alone)
+            return self._describe(census.missing, has_limit=self._context.may_be_alone and not needs_successors)
         # Members with a full disk answer searches, but would never take a copy.
         able = sum(map(members.is_able, electorate))
         if census.copies < min(silent_max(electorate) + 1, able):
@@ -110,11 +112,7 @@ class KeySettlement:
             target = tuple(dict.fromkeys(usable + members.place(writer.header.id)))[:COPIES]
             if config.joining or usable == config.keepers or usable == target:
                 return
-            await writer.prepare(target)
-            await writer.claim()
-            if writer.header.config == config:
-                writer.assume_current()
-                await writer.change_keepers(target)
+            await writer.replace_keepers(target)
 
     def _describe(self, missing: list[bytes], *, has_limit: bool) -> str:
         names = self._members.names(sorted(missing)[:NAMES_MAX])

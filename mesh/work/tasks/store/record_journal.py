@@ -389,13 +389,10 @@ class RecordJournal(Journal):
         # A failure must not hold up the task: the repair of records replaces the keepers later.
         with suppress(NotWritten, KeepersUnreachable, UnknownRecord, TimeoutError):
             async with asyncio.timeout(REPLACE_S):
-                await writer.prepare(target)
                 await writer.poll(exact=True)
-                await writer.claim()
                 # ``target`` was chosen for these keepers, and another node may have changed them since.
                 if writer.header.config == header.config:
-                    writer.assume_current()
-                    await writer.change_keepers(target)
+                    await writer.replace_keepers(target)
 
 
 def _is_provisional_start(write: Write) -> bool:

@@ -40,6 +40,7 @@ COMMAND_S = 10.0  # how long a command waits for a majority
 AGAIN_S = 0.01
 AGAIN_MAX_S = 0.5
 ID_CHARS_MAX = 128
+SETTLES_KEYS_SINCE = 3  # the version of the protocol
 KEYED_TASK = "a task under this key"  # in errors
 
 
@@ -245,6 +246,7 @@ class TaskStore:
         *,
         is_unique: bool,
         is_scheduled: bool,
+        is_made_up: bool,
         place: Place | None = None,
         registry: KeyRegistry | None = None,
         keepers: tuple[bytes, ...] = (),
@@ -252,7 +254,8 @@ class TaskStore:
         """Store a new task. If it ``is_unique`` and there is a task with this id, return that one instead.
 
         Raises ``UnfitValue`` and ``KeepersUnreachable``. The latter is also raised if an earlier task with this id
-        would be only on members that are down, unless ``is_scheduled`` promises that they cannot have one.
+        would be only on members that are down, unless ``is_scheduled`` promises that they cannot have one, or its key
+        can be settled when they return. A run that ``is_made_up`` is not worth repeating even ordinary steps.
 
         A ``registry`` chooses the keepers, and overrides ``place`` and ``keepers``.
         """
@@ -261,6 +264,7 @@ class TaskStore:
         if registry is not None:
             place = None
             keepers = ()
+        needs_settling = bool(entry.fingerprint) and registry is None
         records = self.records
         deadline = self._context.clock() + CREATE_S
         backoff = Backoff(AGAIN_S, AGAIN_MAX_S, self._rng)
@@ -272,7 +276,7 @@ class TaskStore:
             await asyncio.sleep(backoff.next_s())
 
         while True:
-            found = await self._search_before_creating(id, is_scheduled=is_scheduled) if is_unique else None
+            found = await self._search_before_creating(id) if is_unique else None
             if found is not None and found.header is not None:
                 copies = await records.copies_of(found.header)
                 # Its creator may still withdraw it, and the caller would be left with a task that never runs.
@@ -283,6 +287,11 @@ class TaskStore:
                 await source.poll()
                 return Stored(source, copies, is_new=False)
 
+            if found is not None and found.sole_holders and not is_scheduled:
+                can_wait = found.lacks_only_successors and needs_settling and self._all_settle_keys()
+                if is_made_up or not can_wait:
+                    raise self._held_elsewhere(id, found)
+
             if found is not None and registry is not None and not keepers:
                 keepers = await registry.register(id, found)
                 if not keepers:
@@ -291,10 +300,8 @@ class TaskStore:
                     await wait_for_next_try()
                     continue
 
-            if found is not None and entry.fingerprint and registry is None:
-                may_be_hidden = found.sole_holders or self._context.joining.insists()
-                is_complete = not may_be_hidden and set(found.heard).issuperset(electors(self._context))
-                write = prepare(replace(entry, key_search=KeySearch.COMPLETE if is_complete else KeySearch.PARTIAL))
+            if found is not None and needs_settling:
+                write = prepare(replace(entry, key_search=self._extent_of(found, is_scheduled=is_scheduled)))
             bodies: Bodies = []
             status = Status(id)
             status.apply(add_lines(bodies, write, 0, CREATED))
@@ -311,22 +318,35 @@ class TaskStore:
             source.begin(bodies)
             return Stored(source, created.copies, is_new=True)
 
-    async def _search_before_creating(self, id: str, *, is_scheduled: bool) -> Found:
-        """Search all members. Raises ``KeepersUnreachable`` if the id is not found, and cannot be taken for unused."""
+    async def _search_before_creating(self, id: str) -> Found:
+        """Search all members."""
         members = self.records.members
         found = await self._search(id, everywhere=True)
         # A node that has just restarted has not reached the others yet, and would take every key for unused.
         while found.header is None and found.silent and await members.wait_for_remembered():
             found = await self._search(id, everywhere=True)
-        if found.header is not None or not found.sole_holders or is_scheduled:
-            return found
+        return found
+
+    def _all_settle_keys(self) -> bool:
+        """Whether no member is present that would run a ``once`` without settling its key."""
+        return all(peer.version >= SETTLES_KEYS_SINCE for peer in self._context.peers.values() if peer.is_present)
+
+    def _extent_of(self, found: Found, *, is_scheduled: bool) -> KeySearch:
+        if found.lacks_only_successors and not is_scheduled:
+            return KeySearch.WITHOUT_SUCCESSORS
+        may_be_hidden = found.sole_holders or self._context.joining.insists()
+        is_complete = not may_be_hidden and set(found.heard).issuperset(electors(self._context))
+        return KeySearch.COMPLETE if is_complete else KeySearch.PARTIAL
+
+    def _held_elsewhere(self, id: str, found: Found) -> KeepersUnreachable:
+        members = self.records.members
         names = [members.name(member) for member in found.sole_holders]
         why = f"{KEYED_TASK} would be on {', '.join(names)}"
         if members.is_present(found.sole_holders[0]):
             why += ", where it is damaged"
         else:
             why += f" (if it is lost for good: `gossamer retire {names[0]}`)"
-        raise KeepersUnreachable(id, [NodeId(member) for member in found.sole_holders], why)
+        return KeepersUnreachable(id, [NodeId(member) for member in found.sole_holders], why)
 
     # -- writing -----------------------------------------------------------------------------------------------------
 
