@@ -12,6 +12,8 @@ AHEAD_MS_MAX = 60_000  # guess: a minute covers any clock somebody still looks a
 DEFAULT_STAMP = 0
 EXPANDED_STAMP = 1  # of the entries of a dict that became a map
 RESTORED_STAMP = 1 << 30  # of a default from an export; a document without a clock never counts this far
+DEFAULT_STAMPS = frozenset({DEFAULT_STAMP, RESTORED_STAMP})
+WEAK_STAMPS = DEFAULT_STAMPS | {EXPANDED_STAMP}
 WEAK_STAMP_MAX = 1 << 32
 CLOCK_SET_S = 1 << 30  # 2004: a clock that shows less was never set
 

@@ -9,7 +9,7 @@ import msgspec
 
 from crdt.core.clock import INDEX_MASK
 from crdt.core.errors import InvalidValue, TypeClash
-from crdt.core.hlc import DEFAULT_STAMP
+from crdt.core.hlc import DEFAULT_STAMP, RESTORED_STAMP
 from crdt.core.marks import RECORDS, TABLE_MARKS
 from crdt.core.path import as_wire
 from crdt.core.value import DEPTH_MAX, Value, check_key, pack
@@ -94,13 +94,20 @@ def reconcile(doc: Writer, mark: Declared) -> None:
     shown = shown_at(doc, path)
     shows_default = shown is not None and shown.is_default()
     is_replaced = mark.is_replaced or not shows_default or _is_overwritten(doc, path)
-    if is_replaced and shows_default:
+    if is_replaced and shows_default and not _is_restored(doc, path):
         delete(doc, path)
     if is_replaced and not mark.is_replaced:
         assign(doc, mark_of(path, "declared"), [list(path), True])
     # Else a register would keep one write for each run of a script. Only the few runs that win leave theirs.
     _withdraw_if_lost(doc, path)
     _withdraw_if_lost(doc, mark_of(path, "declared"))
+
+
+def _is_restored(doc: Writer, path: Keys) -> bool:
+    """Whether a restore has brought the default back on purpose, and no concurrent edit has expanded it."""
+    store = doc.find(path, RegisterStore)
+    has_stamp = store is not None and any(stamp == RESTORED_STAMP for _, stamp, _ in store.writes)
+    return has_stamp and shown_at(doc, mark_of(path, "copies")) is None
 
 
 def _withdraw_if_lost(doc: Writer, path: Keys) -> None:

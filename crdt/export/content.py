@@ -11,7 +11,7 @@ from crdt.core.causal import Store
 from crdt.sequence.nested import ListStore
 from crdt.types.add_wins_set import SetStore
 from crdt.types.map import MapStore
-from crdt.types.placeholders import holds_default, stands_for
+from crdt.types.placeholders import stands_for
 from crdt.types.register import RegisterStore
 
 PLAIN = "value"  # the kind of a list's element that is no object
@@ -75,7 +75,7 @@ def content_of(store: Store, names: ActorTable) -> Content:
 def _is_default(store: RegisterStore, names: ActorTable) -> bool:
     """The empty dicts and lists of ``from_value`` count too."""
     kind = EMPTY_CONTAINERS.get(store.mark(names))
-    return holds_default(store) or (kind is not None and stands_for(store, kind, (), names))
+    return store.is_default() or (kind is not None and stands_for(store, kind, (), names))
 
 
 def fingerprint(content: Content | None) -> str:

@@ -55,7 +55,7 @@ def read_record(doc: Writer, key: str, id: str) -> Record:
             fields = _fields(stored, store, ())
             return Record(None if fields.is_empty else fields, marks)
     elif is_weak(store):
-        store = None  # the table hides it, but would show a restored one
+        store = None  # a default that has come back after the delete
     return Record(None if store is None else content_of(store, doc.actors), marks)
 
 

@@ -21,7 +21,7 @@ from typing import Any, Literal, NamedTuple, TypeAlias
 import msgspec
 
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
-from crdt.core.hlc import EXPANDED_STAMP
+from crdt.core.hlc import WEAK_STAMPS
 from crdt.core.marks import DEFAULT_MARKS, RECORDS, TABLE_MARKS
 from crdt.core.value import Value, pack, unpack
 from crdt.defaults.copies import excess
@@ -118,7 +118,9 @@ class Stored:
     def _fields(self, store: MapStore, above: Keys) -> dict[str, Value]:
         fields = {}
         for key, slot in sorted(store.children.items()):
-            if type(slot) is RegisterStore and slot.last and not slot.more and slot.last[1] > EXPANDED_STAMP:  # mostly
+            if (
+                type(slot) is RegisterStore and slot.last and not slot.more and slot.last[1] not in WEAK_STAMPS
+            ):  # mostly
                 fields[key] = unpack(slot.last[2])
                 continue
             path = (*above, key)

@@ -4,17 +4,11 @@ from __future__ import annotations
 
 from crdt.core.actors import ActorTable, is_genesis
 from crdt.core.causal import Store
-from crdt.core.hlc import DEFAULT_STAMP, RESTORED_STAMP
 from crdt.core.path import Step
 from crdt.core.value import Value, pack
 from crdt.types.register import RegisterStore
 
 EMPTY: dict[str, Value] = {"map": {}, "list": [], "set": [], "text": "", "counter": 0}  # by kind
-
-
-def holds_default(store: RegisterStore) -> bool:
-    """Whether it shows a default that was declared, or restored from an export."""
-    return store.is_live() and all(stamp in (DEFAULT_STAMP, RESTORED_STAMP) for _, stamp, _ in store.writes)
 
 
 def stands_for(store: Store | None, kind: str, path: tuple[Step, ...], names: ActorTable) -> bool:
@@ -24,7 +18,7 @@ def stands_for(store: Store | None, kind: str, path: tuple[Step, ...], names: Ac
     is_empty = store.mark(names) == pack(EMPTY[kind])
     if is_genesis(store.author(names)):
         return is_empty and kind in ("map", "list")
-    if not holds_default(store):
+    if not store.is_default():
         return False
     is_under_keys = all(type(step) is str for step in path)
     return is_empty or (kind == "list" and is_under_keys and type(store.value(names)) is list)

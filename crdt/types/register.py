@@ -11,7 +11,7 @@ from crdt.core.actors import ActorTable
 from crdt.core.causal import Clock, Names, Needs, Op, Rows, Seen, Store, Thaw, is_seen, join_dots, register, resolve
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from crdt.core.errors import InvalidBytes
-from crdt.core.hlc import DEFAULT_STAMP, EXPANDED_STAMP, HLC_MAX
+from crdt.core.hlc import DEFAULT_STAMPS, HLC_MAX, WEAK_STAMPS
 from crdt.core.owner import Owner
 from crdt.core.path import SHORT_KEY, Path, check_path
 from crdt.core.value import Value, check_packed, pack, unpack
@@ -80,7 +80,7 @@ class RegisterStore(Store, msgspec.Struct, gc=False, eq=False):
         return self.last is not None
 
     def is_default(self) -> bool:
-        return self.last is not None and all(stamp == DEFAULT_STAMP for _, stamp, _ in self.writes)
+        return self.last is not None and all(stamp in DEFAULT_STAMPS for _, stamp, _ in self.writes)
 
     def ordered(self, names: ActorTable) -> list[Written]:
         """The winner last."""
@@ -104,7 +104,7 @@ class RegisterStore(Store, msgspec.Struct, gc=False, eq=False):
         return None if self.last is None else self.ranked(names)[0]
 
     def others(self, names: ActorTable) -> list[Value]:
-        written = {raw for _, stamp, raw in self.writes if stamp != DEFAULT_STAMP}
+        written = {raw for _, stamp, raw in self.writes if stamp not in DEFAULT_STAMPS}
         return [unpack(raw) for raw in self.ranked(names)[1:] if raw in written]
 
     def dots(self) -> Iterator[Dot]:
@@ -211,7 +211,7 @@ class Multi(Register):
 
 def is_weak(store: Any) -> bool:
     """Whether it is a register that holds a default, or an entry of a dict that was expanded."""
-    return type(store) is RegisterStore and all(stamp <= EXPANDED_STAMP for _, stamp, _ in store.writes)
+    return type(store) is RegisterStore and all(stamp in WEAK_STAMPS for _, stamp, _ in store.writes)
 
 
 def assign(doc: Owner, path: Path, value: Value, write: type[Write] = Write) -> None:

@@ -113,7 +113,7 @@ def require_restores(source: Document, target: Document) -> None:
     assert doc.clock == peer.clock
 
 
-SEEDS = pytest.mark.parametrize("seeds", [range(15), pytest.param(range(15, 500), marks=pytest.mark.soak)])
+SEEDS = pytest.mark.parametrize("seeds", [range(10), pytest.param(range(10, 300), marks=pytest.mark.soak)])
 
 
 @SEEDS

@@ -166,9 +166,14 @@ def test_a_restored_default_loses_to_a_write() -> None:
     ann, bob = (Document(name, lambda: 1_000_000) for name in ("ann", "bob"))
     restorer = Document("restorer", lambda: 2_000_000)
     declare(ann)
+    declare(bob)
     bob.map("settings")["tax"] = 7
+    with bob.table("cards", Card).edit("a") as card:
+        card.note += "!"
+        card.tags.add("b")
     restorer.restore(ann.export())
-    meet(restorer, bob)
+    restorer.join(bob.snapshot())
+    assert restorer.table("cards", Card)["a"] == card
     assert restorer.get("settings") == {"tax": 7}
 
 
