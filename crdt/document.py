@@ -27,6 +27,7 @@ from crdt.export.encoder import encode
 from crdt.export.restore import Restore, Restored
 from crdt.tables.model import stored_form
 from crdt.tables.table import Record, Table
+from crdt.typed.fields import has_fields
 from crdt.types.bounded import Bounded, bounded_paths
 from crdt.types.objects import Objects
 from gossamer.moved import Renamed
@@ -116,10 +117,11 @@ class Document(Intake, Objects):
         and stays deleted once it is deleted. For that, ``apply`` and ``join`` may write a change. Raises
         ``InvalidValue``, and ``TransactionOpen`` inside a transaction.
         """
-        plain = stored_form(dict(values) if isinstance(values, Mapping) else values)
-        if type(plain) is not dict:
+        if not isinstance(values, Mapping):
             raise InvalidValue(f"defaults are a dict by key, got {type(values).__name__}")
-        declared.declare(self, plain)
+        tables = {key: table for key, table in values.items() if isinstance(table, dict)}
+        records = {(key, id) for key, table in tables.items() for id in table if has_fields(type(table[id]))}
+        declared.declare(self, stored_form(dict(values)), records)
 
     def expand(self, path: tuple[Step, ...], kind: str, value: Value) -> None:
         copies.expand(self, path, kind, value)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextlib import suppress
 
 import msgspec
@@ -27,17 +27,20 @@ class Declared(msgspec.Struct, array_like=True):
     is_replaced: bool
 
 
-def declare(doc: Writer, values: dict[str, Value]) -> None:
-    """Write the defaults that this replica has not heard of. Raises ``InvalidValue`` before anything changes."""
+def declare(doc: Writer, values: dict[str, Value], records: Container[Keys]) -> None:
+    """Write the defaults that this replica has not heard of. Raises ``InvalidValue`` before anything changes.
+
+    Each field of one of ``records`` is one default, since a dict in it may get new random keys at each start.
+    """
     doc._settled()  # a transaction has one timestamp, which is not that of a default
-    leaves = [(path, value) for path, value in _leaves(values, ()) if not _is_declared(doc, path)]
+    leaves = [(path, value) for path, value in _leaves(values, (), records) if not _is_declared(doc, path)]
     if not leaves:
         return
-    records: dict[Keys, list[tuple[Keys, Value]]] = {}
+    groups: dict[Keys, list[tuple[Keys, Value]]] = {}
     for path, value in leaves:
-        records.setdefault(path[:2], []).append((path, value))
+        groups.setdefault(path[:2], []).append((path, value))
     with doc.bulk():
-        for fields in records.values():  # one change for each, so that the record of a table arrives whole
+        for fields in groups.values():  # one change for each, so that the record of a table arrives whole
             with doc.weakly(DEFAULT_STAMP):
                 for path, value in fields:
                     _declare_leaf(doc, path, value)
@@ -54,12 +57,12 @@ def _is_declared(doc: Writer, path: Keys) -> bool:
     return shown_at(doc, mark_of(path, "declared")) is not None
 
 
-def _leaves(values: dict[str, Value], above: Keys) -> Iterator[tuple[Keys, Value]]:
+def _leaves(values: dict[str, Value], above: Keys, records: Container[Keys]) -> Iterator[tuple[Keys, Value]]:
     for key, value in values.items():
         path = (*above, check_key(key))
         try:
-            if type(value) is dict and value and len(path) < DEPTH_MAX:
-                yield from _leaves(value, path)
+            if type(value) is dict and value and len(path) < DEPTH_MAX and above not in records:
+                yield from _leaves(value, path, records)
             else:
                 pack(value)
                 yield path, value

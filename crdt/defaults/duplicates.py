@@ -23,6 +23,7 @@ from crdt.core.value import Value, canonical
 from crdt.defaults.copies import Copy
 from crdt.defaults.marks import mark_of, withdraw
 from crdt.engine.writer import Writer
+from crdt.sequence.difference import difference
 from crdt.types.add_wins_set import Set, SetStore
 from crdt.types.counter import Counter, CounterStore
 from crdt.types.elements import names_in, remove_at
@@ -46,7 +47,7 @@ def merge(doc: Writer, copies: list[Copy]) -> None:
         _merge_sets(doc, copies)
         return
     _Sequence(doc, copies).merge()
-    if own is not None and own.value in [copy.value for copy in copies[: copies.index(own)]]:
+    if own is not None and (own.kind == "text" or own.value in [copy.value for copy in copies[: copies.index(own)]]):
         withdraw(doc, mark_of(own.path, "copies"))
 
 
@@ -58,9 +59,9 @@ def _subtract(doc: Writer, copy: Copy) -> None:
     withdraw(doc, mark_of(copy.path, "copies"))
 
 
-def _tokens(copy: Copy) -> list[Token]:
-    if copy.kind == "text":  # letters mean nothing alone, so different texts share none
-        return [(copy.value, index) for index in range(len(copy.elements))]
+def _tokens(copy: Copy, oldest: Copy) -> list[Token]:
+    if isinstance(copy.value, str):
+        return _letter_tokens(copy.value, str(oldest.value))
     seen: Tally[bytes] = Tally()
     tokens: list[Token] = []
     for raw in map(canonical, copy.elements):
@@ -69,11 +70,19 @@ def _tokens(copy: Copy) -> list[Token]:
     return tokens
 
 
+def _letter_tokens(text: str, oldest: str) -> list[Token]:
+    """A letter means nothing alone, so two texts share those that an edit from one to the other would keep."""
+    kept: list[Token] = [(oldest, index) for index in range(len(oldest))]
+    for begin, end, inserted in reversed(difference(oldest, text)):
+        kept[begin:end] = [None] * len(inserted)
+    return [token or (text, index) for index, token in enumerate(kept)]
+
+
 def _removed(doc: Writer, copies: list[Copy], missing: Iterable[Token]) -> set[Token]:
     """Record the ``missing`` elements as removed, and return all that are. Each value has a mask of bits for that."""
     path = mark_of(copies[0].path, "removed")
     mark = doc.find(path, RegisterStore)
-    tokens_of = {key_for(copy.value): _tokens(copy) for copy in copies}
+    tokens_of = {key_for(copy.value): _tokens(copy, copies[0]) for copy in copies}
     recorded: set[Token] = set()
     for _, _, raw in () if mark is None else mark.writes:
         for key, mask in _decode_masks(raw).items():
@@ -92,7 +101,11 @@ def _mask(tokens: list[Token], removed: set[Token]) -> bytes:
 
 def _merge_sets(doc: Writer, copies: list[Copy]) -> None:
     handle = Set(doc, copies[0].path)
-    elements = {token: element for copy in copies for token, element in zip(_tokens(copy), copy.elements, strict=True)}
+    elements = {
+        token: element
+        for copy in copies
+        for token, element in zip(_tokens(copy, copies[0]), copy.elements, strict=True)
+    }
     removed = _removed(doc, copies, [token for token, element in elements.items() if element not in handle])
     copied = {seq << INDEX_BITS | doc.actors.indices[actor] for copy in copies for actor, seq, _ in copy.names()}
     for token, element in elements.items():
@@ -112,13 +125,13 @@ class _Sequence:
         self._store = doc.find(self._handle._path, self._handle._store)
         self._originals: dict[Token, Name] = {}
         for copy in reversed(copies):
-            self._originals.update(zip(_tokens(copy), copy.names(), strict=True))
+            self._originals.update(zip(_tokens(copy, copies[0]), copy.names(), strict=True))
 
     def merge(self) -> None:
         shown = self._shown()
         removed = _removed(self._doc, self._copies, [it for it, name in self._originals.items() if name not in shown])
         for copy in self._copies[1:]:
-            pairs = zip(copy.names(), _tokens(copy), strict=True)
+            pairs = zip(copy.names(), _tokens(copy, self._copies[0]), strict=True)
             twins = {name: self._originals[token] for name, token in pairs if self._originals[token] != name}
             if copy.kind == "list" and not shown.keys().isdisjoint(twins):
                 self._move_elements(copy, twins)
@@ -173,11 +186,10 @@ class _Sequence:
         for name, initial in zip(copy.names(), copy.elements, strict=True):
             if type(initial) is not dict or name not in shown or twins.get(name) not in shown:
                 continue
-            edited = self._handle[shown[name]]
             try:
                 with self._doc.together():
-                    _carry(self._handle.map(shown[twins[name]]), initial, edited)
-            except TypeClash:  # a list inside it was edited, which cannot be repeated
+                    _carry(self._handle.map(shown[twins[name]]), initial, self._handle.map(shown[name]))
+            except TypeClash:  # an edit of anything but a register cannot be repeated
                 del spare[name]
         return spare
 
@@ -196,14 +208,14 @@ class _Sequence:
             remove_at(self._handle, [shown[name] for name in names if name in shown])
 
 
-def _carry(original: Map, initial: dict[str, Value], edited: dict[str, Value]) -> None:
+def _carry(original: Map, initial: dict[str, Value], edited: Map) -> None:
     for key, value in edited.items():
         if key in initial and value == initial[key]:
             continue
         if type(value) is dict and type(initial.get(key)) is dict:
-            _carry(original.map(key), initial[key], value)
+            _carry(original.map(key), initial[key], edited.map(key))
         else:
-            original[key] = value
+            original[key] = edited.register(key).value
 
 
 _decode_masks = msgspec.msgpack.Decoder(dict[str, bytes]).decode

@@ -1,49 +1,35 @@
-"""Converts records to plain values and back, and chooses the shared type of each field."""
+"""Converts records to plain values and back."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable
+from dataclasses import is_dataclass
 from functools import lru_cache
 from types import NoneType
-from typing import Annotated, Any, get_args, get_origin
+from typing import Any, TypeAlias
+
+import msgspec
 
 from crdt.core.errors import InvalidValue
 from crdt.core.value import Value
+from crdt.tables.shape import REGISTER, Shape, Shapes, fields_by_key, without_none
 from crdt.typed.conversion import Mismatch, build
 from crdt.typed.converter import Converter, converter_of
-from crdt.typed.fields import TYPES_CACHED, keys_of, model_fields
-from crdt.typed.forms import Field, Form
+from crdt.typed.differences import Difference
+from crdt.typed.fields import TYPES_CACHED, has_fields, keys_of
+from crdt.typed.forms import Form
 from crdt.typed.hints import type_name
 from crdt.typed.packing import describe, pack
 from crdt.typed.plain import SCALARS, unchecked_plain
 from crdt.typed.round_trip import changes, refuse_losses
-from crdt.types.counter import Counter
-from crdt.types.handle import Handle
 from crdt.types.placeholders import EMPTY
-from crdt.types.text import Text
 
 _STEP = re.compile(r"\[(\d+)\]|\['?([^\]']*)'?\]|\.([^.\[]+)")
 _INTEGER = re.compile(r"-?\d{1,20}")
 
 
-class Shape:
-    """The shared type of a value. A map has the shapes of its ``fields``, or one for all its ``entries``."""
-
-    def __init__(self) -> None:
-        self.kind = "register"
-        self.fields: dict[str, Shape] = {}
-        self.entries: Shape | None = None
-
-    def at(self, key: str) -> Shape:
-        return self.fields.get(key) or self.entries or REGISTER
-
-    def kind_for(self, value: Value) -> str:
-        """The kind of object that holds ``value``. The None of an optional field is a register."""
-        return self.kind if self.kind in EMPTY and type(value) is type(EMPTY[self.kind]) else "register"
-
-
-REGISTER = Shape()
+Sources: TypeAlias = dict[int, tuple[Any, Value]]  # an object of the program and its plain dict, by the `id` of that
 
 
 class Model:
@@ -54,32 +40,50 @@ class Model:
         root = converter.root
         self.cls = root.cls
         self.name = type_name(root.annotation)
-        if not _has_named_fields(root) or root.cls is dict:
-            raise InvalidValue(f"a record is a dataclass, a pydantic model or a msgspec struct, got {self.name}")
-        self._shapes: dict[Form, Shape] = {}
-        self.shape = self._shape(root, ())
+        shapes = Shapes(root)
+        self.shape = shapes.root
+        if self.shape.kind != "map" or not has_fields(root.cls):
+            raise InvalidValue(
+                f"a record is a dataclass, a pydantic model or a msgspec struct with named fields, got {self.name}"
+            )
         self._forms = {field.name: field.form for field in root.fields if field.name}
-        self._needs_fitting = any(_has_int_keys(form) or _forbids_unknown(form) for form in converter.forms)
+        self._needs_fitting = shapes.has_items or any(
+            _has_int_keys(it) or _forbids_unknown(it) for it in converter.forms
+        )
+        self._needs_walk = shapes.has_items or any(
+            part.fields for form in self._forms.values() for part in form.below()
+        )
 
-    def checked(self, record: Any) -> Value:
-        """The plain form of a record from the program. Raises ``InvalidValue`` unless it can be read back."""
+    def plain(self, record: Any, sources: Sources) -> Value:
+        """The plain form of a record, with all its fields. Adds to ``sources``."""
+        plain = stored_form(record)
+        if self._needs_walk or len(plain) < len(self.shape.fields):
+            _walk(record, plain, sources)
+        return plain
+
+    def checked(self, record: Any, sources: Sources) -> Value:
+        """Like ``plain``, after the validators of the model. Raises ``InvalidValue`` unless it can be read back."""
         if not isinstance(record, self.cls):
             raise InvalidValue(f"expected a {self.name}, got {type(record).__name__}")
-        plain = stored_form(record)
+        plain = self.plain(record, sources)
         back = self.record(plain)
         if _is_equal(back, record):
             return plain
+        normalised = self.plain(back, sources)
+        is_stable = _is_equal(self.record(normalised), back)
         try:
             pack(record)
-            refuse_losses(changes(record, back, self._converter.root.annotation))
+            found = changes(record, back, self._converter.root.annotation)
+            refuse_losses(change for change in found if not (is_stable and _is_normalised(change, plain)))
         except Mismatch as wrong:
             raise _invalid_value(wrong) from None
-        return stored_form(back)
+        # Fields that are unchanged keep their sources.
+        return {key: plain[key] if repr(plain.get(key, ...)) == repr(it) else it for key, it in normalised.items()}
 
     def record(self, plain: Value) -> Any:
         """Raises ``InvalidValue``."""
         if self._needs_fitting:
-            plain = _fitted(self._converter.root, plain)
+            plain = _fitted(self._converter.root, self.shape, plain)
         try:
             return self._converter.convert(plain)
         except Exception as error:
@@ -96,40 +100,9 @@ class Model:
         if type(value) is form.cls or any(part.kind in ("any", "unknown") for part in form.below()):
             return value
         try:
-            return build(form, _fitted(form, stored_form(value)), {}, f".{name}")
+            return build(form, _fitted(form, REGISTER, stored_form(value)), {}, f".{name}")
         except Mismatch as wrong:
             raise _invalid_value(wrong) from None
-
-    def _shape(self, form: Form, markers: tuple[Any, ...]) -> Shape:
-        if get_origin(form.annotation) is Annotated:
-            markers = (*markers, *get_args(form.annotation)[1:])
-        if (present := _without_none(form)) is not form:
-            return self._shape(present, markers)
-        shape = Shape()
-        if chosen := [marker for marker in markers if isinstance(marker, type) and issubclass(marker, Handle)]:
-            shape.kind = _marked_kind(form, chosen[0])
-            return shape
-        if form in self._shapes:
-            return self._shapes[form]
-        self._shapes[form] = shape  # before its fields, which may refer to it
-        if form.kind == "list" and form.cls is not tuple:
-            shape.kind = "list" if form.cls is list else "set"
-        elif form.kind == "dict":
-            shape.kind = "map"
-            shape.entries = self._shape(form.parts[1], ())
-        elif _has_named_fields(form):
-            shape.kind = "map"
-            shape.fields = dict(self._field_shapes(form))
-        return shape
-
-    def _field_shapes(self, form: Form) -> Iterator[tuple[str, Shape]]:
-        pydantic_fields = model_fields(form.cls)  # which hold the markers apart from the annotation
-        for key, field in _fields_by_key(form).items():
-            try:
-                yield key, self._shape(field.form, tuple(getattr(pydantic_fields.get(field.key), "metadata", ())))
-            except InvalidValue as wrong:
-                wrong.below(key)
-                raise
 
 
 def model_of(cls: Any) -> Model:
@@ -171,48 +144,61 @@ def _forbids_unknown(form: Form) -> bool:
     return bool(form.config("forbid_unknown_fields") or getattr(form.cls, "model_config", {}).get("extra") == "forbid")
 
 
-def _fitted(form: Form, plain: Value) -> Value:
-    """``plain`` with numbers as keys where the model has them, and without fields that it would refuse as unknown."""
-    form = _without_none(form)
+def _fitted(form: Form, shape: Shape, plain: Value, is_in_item: bool = False) -> Value:
+    """``plain`` as the model takes it: with numbers as keys, with the empty fields of items, without refused fields."""
+    form = without_none(form)
     if type(plain) is list and form.kind == "list":
-        return [_fitted(form.parts[0], item) for item in plain]
+        return [_fitted(form.parts[0], shape.entries or REGISTER, item, is_in_item=True) for item in plain]
     if type(plain) is not dict:
         return plain
     if form.kind == "dict":
         keys = [int(key) if _has_int_keys(form) and _INTEGER.fullmatch(str(key)) else key for key in plain]
-        return {key: _fitted(form.parts[1], entry) for key, entry in zip(keys, plain.values(), strict=True)}
-    fields = _fields_by_key(form)
-    if _forbids_unknown(form):  # a later version of the model has written them
-        plain = {key: entry for key, entry in plain.items() if key in fields}
-    return {key: _fitted(fields[key].form, entry) if key in fields else entry for key, entry in plain.items()}
+        entries = [_fitted(form.parts[1], shape.entries or REGISTER, entry) for entry in plain.values()]
+        return dict(zip(keys, entries, strict=True))
+    fields = fields_by_key(form)
+    if is_in_item:
+        stored = {fields[key].key for key in plain if key in fields}
+        kinds = {field.key: shape.at(field.key).kind for field in form.fields if field.key not in stored}
+        plain = plain | {key: type(EMPTY[kind])() for key, kind in kinds.items() if kind in EMPTY}
+    return {
+        key: _fitted(fields[key].form, shape.at(key), entry, is_in_item) if key in fields else entry
+        for key, entry in plain.items()
+        if key in fields or not _forbids_unknown(form)  # else a later version of the model has written it
+    }
 
 
-def _fields_by_key(form: Form) -> dict[str, Field]:
-    """The fields by each key under which they may be stored."""
-    fields = {field.key: field for field in form.fields}
-    if form.kind == "model":
-        return {key: fields[name] for key, name in keys_of(form.cls).items() if name is not None}
-    return fields
+def _walk(value: Any, plain: Value, sources: Sources) -> None:
+    """Note the source of each dict in ``plain``, and add the fields that msgspec has omitted as defaults."""
+    pairs: Iterable[tuple[Any, Value]] = ()
+    if type(plain) is list and isinstance(value, list):
+        pairs = zip(value, plain, strict=False)
+    elif type(plain) is dict:
+        sources[id(plain)] = (value, plain)  # which keeps the id from being used again
+        if isinstance(value, dict):
+            pairs = zip(value.values(), plain.values(), strict=False)
+        else:
+            fields = {key: getattr(value, name, msgspec.UNSET) for key, name in keys_of(type(value)).items() if name}
+            if isinstance(value, msgspec.Struct) or is_dataclass(value):
+                plain |= {
+                    key: stored_form(it) for key, it in fields.items() if key not in plain and it is not msgspec.UNSET
+                }
+            pairs = [(field, plain[key]) for key, field in fields.items() if key in plain]
+    for part, plain_part in pairs:
+        _walk(part, plain_part, sources)
 
 
-def _has_named_fields(form: Form) -> bool:
-    if form.kind == "model":
-        return not getattr(form.cls, "__pydantic_root_model__", False)
-    return form.kind == "structure" and not form.is_positional
+def _is_normalised(change: Difference, plain: Value) -> bool:
+    """Whether the value was stored, and a validator has made another of its type from it."""
+    for step in _steps(change.path):
+        try:
+            plain = plain[str(step) if type(plain) is dict else step]
+        except (LookupError, TypeError):
+            return False
+    return not change.dropped and (type(change.given) is change.cls or change.given is None or change.cls is NoneType)
 
 
-def _without_none(form: Form) -> Form:
-    options = [option for option in form.parts if option.cls is not NoneType]
-    return options[0] if form.kind == "union" and len(options) == 1 else form
-
-
-def _marked_kind(form: Form, marker: type[Handle]) -> str:
-    if (form.cls, marker) not in ((int, Counter), (str, Text)):
-        raise InvalidValue(
-            f"a field cannot be a {marker.__name__} of {type_name(form.cls)}: "
-            "use `Annotated[int, Counter]` or `Annotated[str, Text]`"
-        )
-    return marker._store.kind
+def _steps(path: str) -> tuple[str | int, ...]:
+    return tuple(int(index) if index else key or name for index, key, name in _STEP.findall(path))
 
 
 def _is_equal(back: Any, record: Any) -> bool:
@@ -226,5 +212,5 @@ def _invalid_value(error: Exception) -> InvalidValue:
     if not isinstance(error, Mismatch):  # a validator of the application raises anything
         return InvalidValue(describe(error))
     wrong = InvalidValue(error.rule)
-    wrong.path = tuple(int(index) if index else key or name for index, key, name in _STEP.findall(error.path))
+    wrong.path = _steps(error.path)
     return wrong

@@ -6,7 +6,7 @@ A map cannot say that it was deleted, nor that a list in it is empty. Marks do:
   sets, texts and counters, each as a path and a kind. A creation wins over a concurrent delete, since it is whole.
   Of two concurrent creations, the later one *replaces* what the earlier one put into a list, a text or a counter.
 - ``parts/ID/…`` has a path and a kind for each part that an edit has added, and None as the kind if one has removed it.
-  A removal wins.
+  A removal wins. An entry of a dict that one edit has added and another has removed leaves no mark.
 
 An edit that is concurrent with a delete leaves remnants in the map, which the marks hide. A record without marks is a
 default, or was written through a plain map.
@@ -23,6 +23,7 @@ import msgspec
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from crdt.core.hlc import WEAK_STAMPS
 from crdt.core.marks import DEFAULT_MARKS, RECORDS, TABLE_MARKS
+from crdt.core.path import Name
 from crdt.core.value import Value, pack, unpack
 from crdt.defaults.copies import excess
 from crdt.defaults.marks import Keys
@@ -65,14 +66,15 @@ def ids_in(doc: Writer, key: str) -> set[str]:
 class Stored:
     """One record in the document: its plain ``value`` or ``ABSENT``, and the kinds of its ``parts`` by path."""
 
-    __slots__ = ("_is_created", "_replaced", "doc", "parts", "path", "store", "value")
+    __slots__ = ("_replaced", "created_with", "doc", "item_names", "parts", "path", "store", "value")
 
     def __init__(self, doc: Writer, key: str, id: str) -> None:
         self.doc = doc
         self.path = (key, id)
         self.parts: Parts = {}
         self.value: Value = ABSENT
-        self._is_created = False
+        self.item_names: dict[Keys, list[Name]] = {}  # of each list with items
+        self.created_with: frozenset[Keys] | None = None  # the first parts, if a table has created the record
         self._replaced: dict[Keys, dict[Dot, int]] = {}  # the last operation and the amount of each earlier creation
         table = doc.find((key,), MapStore)
         store = self.store = None if table is None else table.shown(id)
@@ -107,21 +109,19 @@ class Stored:
         for dot, _, raw in reversed(mark.ordered(self.doc.actors)) if mark.more else mark.writes:
             if raw == _DELETED:
                 continue
-            self._is_created = True
             for path, kind, amount in _created_parts(raw):
                 if path in self.parts:
                     self._replaced.setdefault(path, {})[dot] = amount
                 else:
                     self.parts[path] = kind
-        return self._is_created
+            self.created_with = frozenset(self.parts)
+        return self.created_with is not None
 
     def _fields(self, store: MapStore, above: Keys) -> dict[str, Value]:
         fields = {}
         for key, slot in sorted(store.children.items()):
-            if (
-                type(slot) is RegisterStore and slot.last and not slot.more and slot.last[1] not in WEAK_STAMPS
-            ):  # mostly
-                fields[key] = unpack(slot.last[2])
+            if type(slot) is RegisterStore and slot.last and not slot.more and slot.last[1] not in WEAK_STAMPS:
+                fields[key] = unpack(slot.last[2])  # the usual case, which has to be fast
                 continue
             path = (*above, key)
             shown = self.shown(store, path)
@@ -129,6 +129,8 @@ class Stored:
                 fields[key] = self._fields(shown, path)
             elif shown is not None:
                 fields[key] = self.without_remnants(shown, path, shown.value(self.doc.actors))
+                if type(shown) is ListStore and shown.objects is not None:
+                    self.item_names[path] = self.without_remnants(shown, path, names_in(shown))
         return fields
 
     def without_remnants(self, store: Any, path: Keys, content: Any) -> Any:
@@ -162,7 +164,7 @@ class Stored:
         kind = self.parts.get(path)
         if shown is None or shown.kind == kind:
             return shown
-        if path not in self.parts and not (self._is_created and type(shown) is MapStore):
+        if path not in self.parts and (self.created_with is None or type(shown) is not MapStore):
             return shown
         if kind is None:  # removed, or a piece of a nested record that an earlier record with this id had
             shown = parent.child(path[-1], RegisterStore)

@@ -15,7 +15,7 @@ from crdt.core.value import Value, canonical, check_key
 from crdt.defaults.declared import declare
 from crdt.engine.writer import Writer
 from crdt.tables.index import Index, index_of
-from crdt.tables.model import model_of, stored_form
+from crdt.tables.model import Sources, model_of
 from crdt.tables.reading import ABSENT, Stored
 from crdt.tables.writing import RecordWriter, delete_record
 from crdt.types.map import MapStore
@@ -108,7 +108,7 @@ class Table(Mapping[str, Record], Generic[Record]):
         """Store ``record`` under a new id, and return that. Such ids are unique in the mesh, and sort by time."""
         author = hashlib.blake2b(self._doc.actor.encode(), digest_size=4).digest()
         id = base64.b32hexencode(self._doc.hlc.tick().to_bytes(8) + author).decode().rstrip("=").lower()
-        self._save(id, self._model.checked(record))
+        self._save(id, self._model.checked(record, {}))
         return id
 
     def edit(self, id: str) -> AbstractContextManager[Record]:
@@ -131,7 +131,8 @@ class Table(Mapping[str, Record], Generic[Record]):
     def defaults(self, records: Mapping[str, Record]) -> None:
         """Declare initial records. Each is there once, loses to every write, and stays deleted once it is deleted."""
         if records:
-            declare(self._doc, {self._key: {id: self._checked(id, record) for id, record in records.items()}})
+            checked = {id: self._checked(id, record) for id, record in records.items()}
+            declare(self._doc, {self._key: checked}, {(self._key, id) for id in checked})
 
     def __delitem__(self, id: str) -> None:
         self._existing(id)
@@ -176,10 +177,10 @@ class Table(Mapping[str, Record], Generic[Record]):
             raise
         return record
 
-    def _checked(self, id: str, record: Record) -> Value:
+    def _checked(self, id: str, record: Record, sources: Sources | None = None) -> Value:
         check_key(id)
         try:
-            return self._model.checked(record)
+            return self._model.checked(record, {} if sources is None else sources)
         except InvalidValue as wrong:
             wrong.below(id)
             raise
@@ -191,7 +192,7 @@ class Table(Mapping[str, Record], Generic[Record]):
             writer.create(plain)
             return
         try:
-            old = stored_form(self._model.record(stored.value))
+            old = self._model.plain(self._model.record(stored.value), {})
         except InvalidValue:  # it is being repaired, and keeps the fields of other versions
             old = {key: value for key, value in stored.value.items() if key in self._model.shape.fields}
         writer.edit(old, plain)
@@ -215,7 +216,8 @@ class _Edit(AbstractContextManager[Record]):
     def __enter__(self) -> Record:
         self._read = self._table._existing(self._id)
         self._record = self._table._record(self._read)
-        self._old = stored_form(self._record)
+        self._sources: Sources = {}
+        self._old = self._table._model.plain(self._record, self._sources)
         self._version = self._table._doc.version()
         return self._record
 
@@ -225,7 +227,7 @@ class _Edit(AbstractContextManager[Record]):
         if kind is not None:
             return
         table = self._table
-        new = table._checked(self._id, self._record)
+        new = table._checked(self._id, self._record, self._sources)
         is_current = self._version is not None and self._version == table._doc.version()
         stored = self._read if is_current else table._existing(self._id)
-        RecordWriter(stored, table._model.shape, self._read).edit(self._old, new)
+        RecordWriter(stored, table._model.shape, self._read, self._sources).edit(self._old, new)

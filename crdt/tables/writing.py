@@ -6,12 +6,13 @@ from typing import Any
 
 from crdt.core.errors import InvalidValue
 from crdt.core.marks import RECORDS, TABLE_MARKS, key_for
-from crdt.core.value import Value, canonical
+from crdt.core.value import Value
 from crdt.defaults.marks import Keys, group_of, mark_of, shown_at
 from crdt.engine.writer import Writer
-from crdt.tables.lists import edit_list, is_same
-from crdt.tables.model import Shape
+from crdt.tables.edits import Read, edit_list, edit_object, is_same
+from crdt.tables.model import Sources
 from crdt.tables.reading import ABSENT, PARTS, Stored
+from crdt.tables.shape import Shape
 from crdt.types.counter import Counter
 from crdt.types.elements import remove_at
 from crdt.types.handle import HANDLES
@@ -43,10 +44,15 @@ def created_part(doc: Writer, record: Keys, path: Keys, kind: str | None) -> lis
 class RecordWriter:
     """Writes to the record that ``stored`` has just read, as one change. Paths begin at the record."""
 
-    def __init__(self, stored: Stored, shape: Shape, read: Stored | None = None) -> None:
+    def __init__(
+        self, stored: Stored, shape: Shape, read: Stored | None = None, sources: Sources | None = None
+    ) -> None:
         """``read`` is the state on which the program has based its edit, if that is an earlier one."""
-        earlier = (read or stored).parts
+        self._read = read or stored
+        self._sources = sources or {}
+        earlier = self._read.parts
         self._removed_since = {path for path, kind in stored.parts.items() if kind is None and earlier.get(path, True)}
+        self._removed_since |= {path for path, kind in earlier.items() if kind and path not in stored.parts}
         self._doc = stored.doc
         self._stored = stored
         self._shape = shape
@@ -105,7 +111,7 @@ class RecordWriter:
         handle = Map(self._doc, (*self._stored.path, *path))
         for key in old:
             if key not in new:
-                self._remove((*path, key))
+                self._remove_entry((*path, key))
         for key, value in new.items():
             if key in old and is_same(old[key], value):
                 continue
@@ -137,13 +143,15 @@ class RecordWriter:
         if kind == "map":
             self._edit_map(path, shape, old, new, now)
         elif kind == "list":
-            edit_list(handle, old, new)
-        elif kind == "set":
-            _edit_set(handle, old, new)
-        elif kind == "text" and new != old:
-            handle.edit(new, old)
-        elif new != old:
-            handle += new - old
+            edit_list(handle, shape, old, new, self._list_as_read(path, old), self._sources)
+        else:
+            edit_object(handle, shape, old, new)
+
+    def _list_as_read(self, path: Keys, default: list[Value]) -> Read:
+        values = self._read.value
+        for key in path:
+            values = values.get(key) if type(values) is dict else None
+        return Read(values, self._read.item_names.get(path)) if type(values) is list else Read(default)
 
     def _open(self, path: Keys, kind: str, value: Value) -> Any:
         """The field as an object of that kind, without remnants. If it is none yet, it begins with ``value``."""
@@ -153,10 +161,23 @@ class RecordWriter:
         handle: Any = HANDLES[kind](self._doc, place)
         if store is None or [other.kind for other in parent.live(path[-1]) if not is_weak(other)] != [kind]:
             self._doc.expand(place, kind, value)
+            self._read.item_names.pop(path, None)
             self._mark(path, kind)
         else:
             remove_at(handle, self._stored.remnants(store, path))
         return handle
+
+    def _remove_entry(self, path: Keys) -> None:
+        """A map without a mark counts as a remnant anyway, so a dict does not grow with the keys that it once had."""
+        is_marked = path in self._stored.parts
+        self._remove(path)
+        created_with = self._stored.created_with
+        if not is_marked or created_with is None or path[:1] not in created_with or path in created_with:
+            return
+        key, id = self._stored.path
+        for part in sorted(part for part in self._stored.parts if part[: len(path)] == path):
+            self._marked.pop(part, None)
+            delete(self._doc, (TABLE_MARKS + key, PARTS, id, key_for(list(part))))
 
     def _remove(self, path: Keys) -> None:
         place = (*self._stored.path, *path)
@@ -172,12 +193,3 @@ class RecordWriter:
 def _can_vanish(shape: Shape, fields: dict[str, Value]) -> bool:
     """Whether the map has no register, so that it disappears when its parts are empty."""
     return all(shape.at(key).kind_for(value) != "register" for key, value in fields.items())
-
-
-def _edit_set(handle: Any, old: list[Value], new: list[Value]) -> None:
-    before = {canonical(element): element for element in old}
-    after = {canonical(element): element for element in new}
-    for raw in sorted(before.keys() - after.keys()):
-        handle.discard(before[raw])
-    for raw in sorted(after.keys() - before.keys()):
-        handle.add(after[raw])

@@ -2,7 +2,7 @@
 
 import dataclasses
 import enum
-from collections.abc import Callable
+from collections.abc import Callable, Hashable
 from copy import deepcopy
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
@@ -80,13 +80,20 @@ LIBRARIES = ["dataclasses", "msgspec", "pydantic"]
 
 @cache
 def model_with(library, names):
-    factories = {name: partial(deepcopy, FIELDS[name].default) for name in names}
     if library == "pydantic":
         pydantic = pytest.importorskip("pydantic")
         fields = {name: (FIELDS[name].annotation, FIELDS[name].default) for name in names}
         return pydantic.create_model("Record", __config__={"extra": "forbid"}, **fields)
-    module, define = (msgspec, msgspec.defstruct) if library == "msgspec" else (dataclasses, dataclasses.make_dataclass)
-    return define("Record", [(it, FIELDS[it].annotation, module.field(default_factory=factories[it])) for it in names])
+    if library == "msgspec":
+        return msgspec.defstruct("Record", [declared(msgspec, name) for name in names], omit_defaults=True)
+    return dataclasses.make_dataclass("Record", [declared(dataclasses, name) for name in names])
+
+
+def declared(library, name):
+    annotation, default, _ = FIELDS[name]
+    if isinstance(default, Hashable):
+        return name, annotation, default
+    return name, annotation, library.field(default_factory=partial(deepcopy, default))
 
 
 def send(source, target, by_snapshot=False):

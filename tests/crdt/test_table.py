@@ -1,9 +1,12 @@
 """One table at a time: what it refuses, what it writes, and what it makes of data that others wrote."""
 
-from dataclasses import dataclass, field, make_dataclass
+from collections import Counter as Tally
+from dataclasses import asdict, dataclass, field, make_dataclass
 from decimal import Decimal
+from random import Random
 from typing import Annotated
 
+import msgspec
 import pytest
 
 from gossamer.crdt import ChangeTooLarge, Counter, Document, InvalidValue, Text, TypeClash
@@ -21,9 +24,9 @@ class Card:
     stock: dict[str, Item] = field(default_factory=dict)
 
 
-def table_of(actor, model=Card):
+def table_of(actor, model=Card, index="title"):
     doc = Document(actor)
-    return doc, doc.table("cards", model, index="title")
+    return doc, doc.table("cards", model, index=index)
 
 
 def test_a_table_is_a_sorted_mapping_and_a_plain_map():
@@ -89,7 +92,9 @@ def test_wrong_uses_are_refused():
     for call, error, text in [
         (lambda: doc.table("n", Card), TypeClash, "counter"),
         (lambda: doc.table("t", dict), InvalidValue, "a record is a dataclass"),
-        (lambda: doc.table("t", money), InvalidValue, "sum: a field cannot be a Counter of Decimal"),
+        (lambda: doc.table("t", money), InvalidValue, "sum: a field of Decimal cannot have the marker"),
+        (lambda: doc.table("t", make_dataclass("A", [("n", Annotated[int, Tally])])), InvalidValue, "collections"),
+        (lambda: doc.table("t", make_dataclass("A", [("it", Card | Item)])), InvalidValue, "it.votes: .* as a whole"),
         (lambda: doc.table("t", Card, index=["titel"]), InvalidValue, "no field 'titel'"),
         (lambda: cards.where(weight="heavy"), InvalidValue, "weight"),
         (lambda: cards.add({"title": "tea"}), InvalidValue, "expected a Card"),
@@ -139,7 +144,11 @@ def test_an_edit_keeps_what_arrives_during_its_block():
 def test_an_edit_of_a_deleted_record_leaves_no_piece_in_its_successor(is_default):
     ann, ours = table_of("a")
     bob, theirs = table_of("b")
-    (ours.defaults if is_default else ours.update)({"c": Card("old", stock={"k": Item("k", 1, "k")})})
+    old = Card("old", stock={"k": Item("k", 1, "k")})
+    if is_default:
+        ann.defaults({"cards": {"c": asdict(old)}})
+    else:
+        ours["c"] = old
     sync(ann, bob)
     del ours["c"]
     ours["c"] = Card("new")
@@ -164,18 +173,21 @@ def test_queries_follow_a_transaction_and_its_rollback():
     assert len(cards.where(title="tea")) == 8
 
 
-def test_two_replicas_change_the_type_of_a_field_once():
+@pytest.mark.parametrize("is_behind", [False, True])
+def test_two_replicas_change_the_type_of_a_field_once(is_behind):
     older = make_dataclass("Card", [("title", str), ("votes", int), ("note", str)])
     ann, old = table_of("a", older)
     bob, _ = table_of("b")
     old["c"] = older("tea", 3, "Buy milk")
     sync(ann, bob)
-    for doc, note in ((ann, "Buy oat milk"), (bob, "Buy milk now")):
+    if is_behind:
+        old["c"] = older("tea", 3, "Buy oat milk")
+    for doc, note in ((ann, "Buy good oat milk"), (bob, "Buy milk now")):
         with doc.table("cards", Card).edit("c") as card:
             card.votes += 1
             card.note = note
     sync(ann, bob)
-    assert old["c"] == older("tea", 5, "Buy oat milk now")
+    assert old["c"] == older("tea", 5, "Buy good oat milk now")
     old["c"] = older("tea", 1, "Done")
     sync(ann, bob)
     assert bob.table("cards", Card)["c"] == Card("tea", votes=1, note="Done")
@@ -188,3 +200,83 @@ def test_a_default_record_adds_nothing_to_one_that_was_written():
     bob.defaults({"cards": {"c": Card("default", votes=3, stock={"k": Item("k", 1, "k")})}})
     sync(ann, bob)
     assert ours == theirs == {"c": Card("mine")}
+
+
+class Option(msgspec.Struct, omit_defaults=True):
+    label: str
+    number: int = 0
+    votes: Annotated[int, Counter] = 0
+    voters: set[str] = set()
+
+
+class Poll(msgspec.Struct, omit_defaults=True):
+    options: list[Option] = []
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_the_items_of_a_list_keep_their_identity(seed):
+    """The oracle knows each option by its number, which the table does not use for that."""
+    rng = Random(seed)
+    (ann, ours), (bob, theirs) = table_of("a", Poll, ()), table_of("b", Poll, ())
+    expected = {number: Option(str(number), number, votes=1) for number in range(3)}
+    ours["p"] = Poll(list(expected.values()))
+    sync(ann, bob)
+    for step, table in enumerate([ours, theirs] * 2, 3):
+        with table.edit("p") as poll:
+            removed = poll.options.pop(rng.randrange(3))
+            expected.pop(removed.number, None)
+            chosen = rng.choice(poll.options)
+            amount = rng.choice([-1, 5])
+            for option in (chosen, expected.get(chosen.number, removed)):
+                option.votes += amount
+                option.voters.add(str(step))
+                if table is ours:
+                    option.label += "!"
+            poll.options.append(Option(str(step), step))
+            expected[step] = Option(str(step), step)
+            rng.shuffle(poll.options)
+            if table is theirs and rng.random() < 0.5:
+                sync(ann, bob)
+        if len(table["p"].options) < 3:
+            break
+    sync(ann, bob)
+    assert sorted(ours["p"].options, key=lambda option: option.number) == list(expected.values())
+
+
+def test_a_model_may_normalise_its_fields_but_not_drop_them():
+    pydantic = pytest.importorskip("pydantic")
+
+    class Note(pydantic.BaseModel, str_strip_whitespace=True):
+        title: str
+        tags: Annotated[list[str], pydantic.AfterValidator(lambda tags: sorted(set(tags)))]
+        draft: str = pydantic.Field("", exclude=True)
+
+    (ann, ours), (bob, theirs) = table_of("a", Note), table_of("b", Note)
+    ours["n"] = Note(title="tea", tags=["c"])
+    sync(ann, bob)
+    for table in (ours, theirs):
+        with table.edit("n") as note:
+            note.title = "milk "
+            note.tags.append("b")
+    sync(ann, bob)
+    with ours.edit("n") as note:
+        note.tags.remove("b")
+    assert ann.map("cards")["n"] == {"title": "milk", "tags": ["c"]}
+    with pytest.raises(InvalidValue, match="draft"), ours.edit("n") as note:
+        note.draft = "unsaved"
+
+
+def test_a_default_record_with_new_keys_at_each_start_does_not_grow():
+    doc, cards = table_of("a")
+    for key in "abc":
+        doc.defaults({"cards": {"c": Card("tea", stock={key: Item("k", 1, "k")})}})
+    assert list(cards["c"].stock) == ["a"]
+
+
+def test_a_dict_does_not_grow_with_its_former_keys():
+    doc, cards = table_of("a")
+    sizes = []
+    for number in range(100, 160):
+        cards["c"] = Card("tea", stock={str(number): Item("k", 1, "k")})
+        sizes.append(len(doc.snapshot()))
+    assert sizes[-1] < sizes[2] + 20

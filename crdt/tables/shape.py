@@ -1,0 +1,132 @@
+"""Chooses the shared type of each field of a model."""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+from types import NoneType
+from typing import Annotated, Any, get_args, get_origin
+
+from crdt.core.errors import InvalidValue
+from crdt.core.value import Value
+from crdt.typed.fields import keys_of, model_fields
+from crdt.typed.forms import Field, Form
+from crdt.typed.hints import type_name
+from crdt.types.counter import Counter
+from crdt.types.handle import Handle
+from crdt.types.placeholders import EMPTY
+from crdt.types.text import Text
+
+
+class Shape:
+    """The shared type of a value. A model has the shapes of its ``fields``; a dict or list one for its ``entries``."""
+
+    def __init__(self) -> None:
+        self.kind = "register"
+        self.fields: dict[str, Shape] = {}
+        self.entries: Shape | None = None
+        self.identity = "id"  # the field by which an item of a list is recognised
+
+    def at(self, key: str) -> Shape:
+        return self.fields.get(key) or self.entries or REGISTER
+
+    def kind_for(self, value: Value) -> str:
+        """The kind of object that holds ``value``. The None of an optional field is a register."""
+        return self.kind if self.kind in EMPTY and type(value) is type(EMPTY[self.kind]) else "register"
+
+
+REGISTER = Shape()
+
+
+class _Inside(Enum):
+    RECORD = auto()
+    ITEM = auto()  # of a list. It has no marks, so what can be removed from it is stored as one value
+    VALUE = auto()  # which is replaced as a whole
+
+
+class Shapes:
+    """``root`` is the shape of a model. Raises ``InvalidValue`` for a marker that would have no effect."""
+
+    def __init__(self, model: Form) -> None:
+        self._known: dict[tuple[Form, _Inside], Shape] = {}
+        self.root = self._shape(model, _Inside.RECORD)
+        self.has_items = any(inside is _Inside.ITEM for _, inside in self._known)
+
+    def _shape(self, form: Form, inside: _Inside, markers: tuple[Any, ...] = ()) -> Shape:
+        removable = _Inside.RECORD if inside is _Inside.RECORD else _Inside.VALUE
+        if get_origin(form.annotation) is Annotated:
+            markers = (*markers, *get_args(form.annotation)[1:])
+        if (present := without_none(form)) is not form:
+            return self._shape(present, removable, markers)
+        shape = Shape()
+        if chosen := [marker for marker in markers if _is_marker(marker)]:
+            shape.kind = _marked_kind(form, chosen[0], inside)
+            return shape
+        if (form, inside) in self._known:
+            return self._known[form, inside]
+        self._known[form, inside] = shape  # before its fields, which may refer to it
+        if inside is not _Inside.VALUE:
+            shape.kind = _kind_of(form)
+        if form.fields:
+            self._add_fields(shape, form, inside if shape.kind == "map" else _Inside.VALUE)
+        elif form.kind == "dict":
+            shape.entries = self._shape(form.parts[1], removable)
+        elif shape.kind == "list" and inside is _Inside.RECORD and _kind_of(form.parts[0]) == "map":
+            shape.entries = self._shape(form.parts[0], _Inside.ITEM)
+        else:
+            for part in form.parts:
+                self._shape(part, _Inside.VALUE)
+        return shape
+
+    def _add_fields(self, shape: Shape, form: Form, inside: _Inside) -> None:
+        keys = [field.key for field in form.fields if field.name]
+        if keys and shape.identity not in keys:
+            shape.identity = keys[0]
+        pydantic_fields = model_fields(form.cls)  # which hold the markers apart from the annotation
+        for key, field in fields_by_key(form).items():
+            markers = tuple(getattr(pydantic_fields.get(field.key), "metadata", ()))
+            try:
+                shape.fields[key] = self._shape(field.form, inside, markers)
+            except InvalidValue as wrong:
+                wrong.below(key)
+                raise
+
+
+def fields_by_key(form: Form) -> dict[str, Field]:
+    """The fields by each key under which they may be stored."""
+    fields = {field.key: field for field in form.fields}
+    if form.kind == "model":
+        return {key: fields[name] for key, name in keys_of(form.cls).items() if name is not None}
+    return fields
+
+
+def without_none(form: Form) -> Form:
+    options = [option for option in form.parts if option.cls is not NoneType]
+    return options[0] if form.kind == "union" and len(options) == 1 else form
+
+
+def _kind_of(form: Form) -> str:
+    if form.kind == "list" and form.cls is not tuple:
+        return "list" if form.cls is list else "set"
+    if form.kind == "model":
+        return "register" if getattr(form.cls, "__pydantic_root_model__", False) else "map"
+    return "map" if form.kind == "dict" or (form.kind == "structure" and not form.is_positional) else "register"
+
+
+def _is_marker(marker: Any) -> bool:
+    """Also the ``Counter`` and ``Text`` of ``collections`` and ``typing``, which an editor may import by mistake."""
+    is_ours = isinstance(marker, type) and issubclass(marker, Handle)
+    return is_ours or marker is str or getattr(marker, "__name__", None) in ("Counter", "Text")
+
+
+def _marked_kind(form: Form, marker: Any, inside: _Inside) -> str:
+    if (form.cls, marker) not in ((int, Counter), (str, Text)):
+        raise InvalidValue(
+            f"a field of {type_name(form.cls)} cannot have the marker {marker.__module__}.{marker.__name__}: use "
+            "`Annotated[int, Counter]` or `Annotated[str, Text]`, with the classes of `gossamer.crdt`"
+        )
+    if inside is _Inside.VALUE:
+        raise InvalidValue(
+            f"a {marker.__name__} cannot merge here, since the value around it is replaced as a whole: make it a field "
+            "of the record, of a nested model, or of the model in a list or dict"
+        )
+    return str(marker._store.kind)
