@@ -30,7 +30,8 @@ class ProgramCopy:
         if self.end is not None:
             raise self.end
         client = self.document.doc.client_id
-        clock = decode_state_vector(event.after_state).get(client, 0)
+        state_vector = event.after_state  # type: ignore[attr-defined,unused-ignore]  # the stubs of pycrdt lack it
+        clock = decode_state_vector(state_vector).get(client, 0)
         with suppress(InvalidMessage):
             self._original.apply(event.update)
         if self._original.clocks().get(client, 0) < clock:

@@ -74,7 +74,7 @@ def test_every_edit_survives_cuts_crashes_failed_writes_and_compaction(seed: int
         for _ in range(3):
             move(Editor(next(clients)))
         faults = rng.sample(["cut", "heal", "move", "crash", "fail", "leave"] * 3, k=18)
-        for fault in (*faults, "fail"):  # after a crash, clients would resend what a failed write has lost
+        for fault in faults:
             editor = rng.choice(list(homes))
             home = homes[editor]
             for typist in (*rng.choices(list(homes), k=3), editor):
@@ -97,8 +97,10 @@ def test_every_edit_survives_cuts_crashes_failed_writes_and_compaction(seed: int
                     for orphan in [orphan for orphan in homes if homes[orphan] is home]:
                         move(orphan)
                 case "fail":
+                    visitor = Editor(next(clients)).connect(world, home, rooms[home])  # it will not resend
+                    world.run_for(12.0)
                     with home.failing_disk():
-                        edit(editor)
+                        edit(visitor if visitor.channel.code is None else editor)
                         world.run_for(0.1)
                         with suppress(SpaceReadOnly):
                             home.node.counter("the fault bites").increment()
