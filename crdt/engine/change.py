@@ -47,7 +47,7 @@ class Item(msgspec.Struct, array_like=True, gc=False):
     step: Annotated[int, Meta(ge=0, le=HLC_MAX)]  # the HLC's difference from the actor's previous change
     ops: Sequence[Op]
     names: tuple[Annotated[str, Meta(max_length=ACTOR_BYTES_MAX)], ...] = ()
-    is_absolute: bool = False
+    is_absolute: Any = False  # only True counts, since 0.3 has carried any value here
 
 
 class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
@@ -181,7 +181,7 @@ class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):
         changes: list[Change] = []
         seq, hlc = first, hlc - decoded[0].step  # the frame says the first one's stamp, its step is from before
         for at, item in enumerate(decoded):
-            hlc = item.step if item.is_absolute else hlc + item.step
+            hlc = item.step if item.is_absolute is True else hlc + item.step
             ops = item.ops
             if len(ops) == 1 and not item.names and not item.deps and type(op := ops[0]) is not Additions:
                 try:  # as above

@@ -9,6 +9,7 @@ import sys
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, nullcontext
+from dataclasses import dataclass
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -81,6 +82,18 @@ def reading(node: Any, opened: ExitStack, reader: Any, topic: str) -> Any:
 
 
 # How to get an object of each class, with something in it.
+@dataclass
+class Card:
+    title: str = "tea"
+
+
+def watching_table(node: Any) -> Any:
+    cards = node.table(fresh(), Card)
+    watch = cards.watch()
+    cards.add(Card())
+    return watch
+
+
 OBJECTS: dict[str, Callable[[Any, ExitStack], Any]] = {
     "Node": lambda node, _: node,
     "Client": lambda node, opened: opened.enter_context(gossamer.Client(node.addresses)),
@@ -95,6 +108,8 @@ OBJECTS: dict[str, Callable[[Any, ExitStack], Any]] = {
     "Multi": lambda node, _: node.multi_value(fresh()),
     "Flag": lambda node, _: node.flag(fresh()),
     "Set": lambda node, _: filled(node.set(fresh()), "add", "a"),
+    "Table": lambda node, _: filled(node.table(fresh(), Card), "update", {"a": Card()}),
+    "TableWatch": lambda node, _: watching_table(node),
     "Map": lambda node, _: filled(node.map(fresh()), "update", {"a": 1}),
     "List": lambda node, _: filled(node.list(fresh()), "extend", "aa"),
     "Text": lambda node, _: filled(node.text(fresh()), "append", "aa"),
@@ -119,6 +134,10 @@ OBJECTS: dict[str, Callable[[Any, ExitStack], Any]] = {
 
 # A value for each required parameter, by its name.
 ARGUMENTS: dict[str, Any] = {
+    "model": Card,
+    "id": "a",
+    "record": Card(),
+    "records": {"b": Card()},
     **dict.fromkeys(["body", "value", "element", "text", "new", "message", "topic", "pattern", "url", "server"], "a"),
     **dict.fromkeys(["amount", "units", "count"], 1),
     **dict.fromkeys(["index", "source"], 0),
@@ -152,6 +171,9 @@ CALLS: dict[str, Callable[[Any, Any], Any]] = {
     "Node.task": lambda it, _: it.task(it.submit("ask").id),
     "Client.submit": lambda it, _: it.submit("ask"),
     "Client.task": lambda it, _: it.task(it.submit("ask").id),
+    "Space.defaults": lambda it, _: it.defaults({fresh(): 1}),
+    "Table.get": lambda it, _: it.get("a"),
+    "Table.pop": lambda it, _: it.pop("a"),
     "Space.close": lambda it, _: it.close(),
     "Space.ready": lambda it, _: it.ready(),
     "Space.confirm": lambda it, _: it.confirm("all"),
@@ -194,7 +216,15 @@ REFUSED: dict[str, type[Exception]] = {
     **dict.fromkeys(["Voters.remove", "Voters.replace", "Voters.choose", "Voters.recover"], ConsensusRefused),
 }  # fmt: skip
 # Called by the node, not by programs.
-INTERNAL = {"Subscription.put", "Watch.feed", "Quota.share", "Quota.release", "TaskHandle.stored_result", "Store.page"}
+INTERNAL = {
+    "Subscription.put",
+    "Watch.feed",
+    "TableWatch.feed",
+    "Quota.share",
+    "Quota.release",
+    "TaskHandle.stored_result",
+    "Store.page",
+}
 ELSEWHERE = {"Node.stop"}  # the fixture
 
 
