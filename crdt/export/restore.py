@@ -80,7 +80,8 @@ class Restore:
         for id in ids:
             write_record(doc, key, id, Record(contents.get(id), marks.get(id, UNMARKED)))
             yield
-        if not contents:
+        has_only_remnants = value is None and kinds == ["map"]
+        if not contents and not has_only_remnants:
             yield from write_key(self._root, key, value)
 
     def _note_change(self, key: str, was_present: bool) -> None:
