@@ -174,6 +174,7 @@ CALLS: dict[str, Callable[[Any, Any], Any]] = {
     "Space.defaults": lambda it, _: it.defaults({fresh(): 1}),
     "Table.get": lambda it, _: it.get("a"),
     "Table.pop": lambda it, _: it.pop("a"),
+    "Space.restore": lambda it, _: it.restore(it.export()),
     "Space.close": lambda it, _: it.close(),
     "Space.ready": lambda it, _: it.ready(),
     "Space.confirm": lambda it, _: it.confirm("all"),
