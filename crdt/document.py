@@ -126,7 +126,7 @@ class Document(Intake, Objects):
     def expand(self, path: tuple[Step, ...], kind: str, value: Value) -> None:
         copies.expand(self, path, kind, value)
 
-    def reconcile(self) -> None:
+    def reconcile(self, *, is_local: bool = False) -> None:
         if not self.stale.defaults or self._is_reconciling or self._transaction is not None:
             return
         unread = self._unread
@@ -134,7 +134,7 @@ class Document(Intake, Objects):
         self._is_reconciling = True
         try:
             with suppress(MeshError):  # this replica cannot write now; another one can, or a later call
-                reconciliation.reconcile(self)
+                reconciliation.reconcile(self, is_local)
         finally:
             self._is_reconciling = False
             self._unread = unread

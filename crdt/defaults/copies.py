@@ -1,6 +1,7 @@
 """Expands a plain value into a list, set, text or counter, and records which operations made that copy.
 
-Two replicas that do this at the same time make two copies, which ``duplicates`` merges.
+Two replicas that do this at the same time make two copies, which ``duplicates`` merges. If a default was deleted or
+replaced instead, the mark is ``VOID``: of a concurrent copy, only the edits count.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ import msgspec
 from crdt.core.clock import INDEX_MASK
 from crdt.core.hlc import DEFAULT_STAMP, EXPANDED_STAMP
 from crdt.core.path import Name
-from crdt.core.value import DEPTH_MAX, Value
+from crdt.core.value import DEPTH_MAX, Value, pack
 from crdt.defaults.marks import Keys, mark_of
 from crdt.engine.writer import Writer
 from crdt.types.elements import names_in
@@ -23,6 +24,8 @@ from crdt.types.list import List
 from crdt.types.map import delete
 from crdt.types.objects import Map
 from crdt.types.register import RegisterStore, assign
+
+VOID = None
 
 
 class Copy(msgspec.Struct, array_like=True):
@@ -60,13 +63,18 @@ def expand(doc: Writer, path: Keys, kind: str, value: Value) -> None:
                 for key, entry in value.items():
                     Map(doc, path)[key] = entry
             return
-        runs = _fill(doc, HANDLES[kind](doc, path), value)
-        delete(doc, mark_of(path, "removed"))
-        assign(doc, mark_of(path, "copies"), [list(path), kind, value, runs])
+        add_copy(doc, path, kind, value)
+
+
+def add_copy(doc: Writer, path: Keys, kind: str, value: Value) -> None:
+    """Add ``value`` to the object at ``path``, before what it has."""
+    runs = _fill(doc, HANDLES[kind](doc, path), value)
+    delete(doc, mark_of(path, "removed"))
+    assign(doc, mark_of(path, "copies"), [list(path), kind, value, runs])
 
 
 def _fill(doc: Writer, handle: Any, value: Value) -> list[list[int]]:
-    """Write ``value`` into an empty object, and return the runs."""
+    """Write ``value`` into the object, and return the runs."""
     first = doc.upcoming
     match handle._store.kind:
         case "counter":
@@ -77,16 +85,16 @@ def _fill(doc: Writer, handle: Any, value: Value) -> list[list[int]]:
                 handle.add(element)
             return [[seq, 1] for seq in range(first, doc.upcoming)]
         case "text":
-            handle.append(value)
+            handle.insert(0, value)
         case _:
             _fill_list(handle, value)
-    seqs = [seq for _, seq, _ in names_in(doc.find(handle._path, handle._store))]
+    seqs = [seq for _, seq, _ in names_in(doc.find(handle._path, handle._store))[: len(value)]]
     return [[seq, len(list(run))] for seq, run in groupby(seqs)]
 
 
 def _fill_list(handle: List, values: list[Value]) -> None:
     has_room = len(handle._path) + 2 < DEPTH_MAX
-    handle.extend([Map if has_room and type(value) is dict else value for value in values])
+    handle[:0] = [Map if has_room and type(value) is dict else value for value in values]
     for index, value in enumerate(values):
         if has_room and type(value) is dict:
             _fill_map(handle.map(index), value)
@@ -118,12 +126,17 @@ def copies_in(doc: Writer, mark: RegisterStore) -> list[Copy]:
     return [copy for copy in copies if (copy.path, copy.kind) == (copies[0].path, copies[0].kind)]
 
 
+def is_void(mark: RegisterStore) -> bool:
+    return any(raw == pack(VOID) for _, _, raw in mark.writes)
+
+
 def excess(doc: Writer, path: Keys) -> int:
     """What later copies have added to the counter at ``path``. Only their authors can subtract it."""
     mark = doc.find(mark_of(path, "copies"), RegisterStore)
     if mark is None or not mark.more:
         return 0
-    return sum(copy.value for copy in copies_in(doc, mark)[1:] if isinstance(copy.value, int))
+    counted = 0 if is_void(mark) else 1
+    return sum(copy.value for copy in copies_in(doc, mark)[counted:] if isinstance(copy.value, int))
 
 
 _decode = msgspec.msgpack.Decoder(Copy).decode

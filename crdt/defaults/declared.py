@@ -13,10 +13,11 @@ from crdt.core.hlc import DEFAULT_STAMP, RESTORED_STAMP
 from crdt.core.marks import RECORDS, TABLE_MARKS
 from crdt.core.path import as_wire
 from crdt.core.value import DEPTH_MAX, Value, check_key, pack
+from crdt.defaults.copies import VOID, add_copy
 from crdt.defaults.marks import Keys, mark_of, shown_at, withdraw
 from crdt.engine.writer import Writer
 from crdt.types.map import MapStore, delete
-from crdt.types.placeholders import stands_for
+from crdt.types.placeholders import EMPTY, stands_for
 from crdt.types.register import RegisterStore, assign
 
 
@@ -91,7 +92,7 @@ def _is_overwritten(doc: Writer, path: Keys) -> bool:
     return False
 
 
-def reconcile(doc: Writer, mark: Declared) -> None:
+def reconcile(doc: Writer, mark: Declared, is_local: bool) -> None:
     """Record that the default was replaced, and remove a declaration that did not know this."""
     path = mark.path
     shown = shown_at(doc, path)
@@ -101,9 +102,26 @@ def reconcile(doc: Writer, mark: Declared) -> None:
         delete(doc, path)
     if is_replaced and not mark.is_replaced:
         assign(doc, mark_of(path, "declared"), [list(path), True])
+    if is_replaced and shown_at(doc, mark_of(path, "copies")) is None:
+        _settle_without_copy(doc, path, is_local)
     # Else a register would keep one write for each run of a script. Only the few runs that win leave theirs.
     _withdraw_if_lost(doc, path)
     _withdraw_if_lost(doc, mark_of(path, "declared"))
+
+
+def _settle_without_copy(doc: Writer, path: Keys, is_local: bool) -> None:
+    """Say what a late copy of the default is to be merged with, since nothing at ``path`` descends from one."""
+    shown = shown_at(doc, path)
+    register = doc.find(path, RegisterStore)
+    if register is not None and register.is_live() and (register is shown or not register.is_default()):
+        return
+    if shown is not None and shown.kind != "map" and _is_restored(doc, path):  # it has only concurrent edits
+        value = register.value(doc.actors)
+        if value and type(value) is type(EMPTY.get(shown.kind)):
+            add_copy(doc, path, shown.kind, value)
+            return
+    if is_local:  # a replica that is catching up would void the copies that it has yet to receive
+        assign(doc, mark_of(path, "copies"), VOID)
 
 
 def _is_restored(doc: Writer, path: Keys) -> bool:

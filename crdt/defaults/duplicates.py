@@ -41,18 +41,31 @@ def merge(doc: Writer, copies: list[Copy]) -> None:
     own = next((copy for copy in copies[1:] if copy.actor == doc.actor), None)
     if oldest.kind == "counter":
         if own is not None:
-            _subtract(doc, own)
+            _withdraw(doc, own)
         return
     if oldest.kind == "set":
         _merge_sets(doc, copies)
         return
     _Sequence(doc, copies).merge()
     if own is not None and (own.kind == "text" or own.value in [copy.value for copy in copies[: copies.index(own)]]):
-        withdraw(doc, mark_of(own.path, "copies"))
+        _withdraw(doc, own)
 
 
-def _subtract(doc: Writer, copy: Copy) -> None:
-    store = doc.find(copy.path, CounterStore)
+def discard(doc: Writer, copies: list[Copy]) -> None:
+    """Remove the elements of all copies, and leave what was added to them."""
+    kind = copies[0].kind
+    if kind == "set":
+        _discard_elements(doc, copies, [element for copy in copies for element in copy.elements])
+    elif kind != "counter":
+        _Sequence(doc, copies).erase([name for copy in copies for name in copy.names()])
+    for copy in copies:
+        if copy.actor == doc.actor:
+            _withdraw(doc, copy)
+
+
+def _withdraw(doc: Writer, copy: Copy) -> None:
+    """Remove the mark of this actor's own copy, and what that has added to a counter."""
+    store = doc.find(copy.path, CounterStore) if copy.kind == "counter" else None
     if store is not None and doc.index in store.table and not store.is_spent(doc.index):
         counter: Any = Counter(doc, copy.path)
         counter -= copy.value
@@ -107,9 +120,14 @@ def _merge_sets(doc: Writer, copies: list[Copy]) -> None:
         for token, element in zip(_tokens(copy, copies[0]), copy.elements, strict=True)
     }
     removed = _removed(doc, copies, [token for token, element in elements.items() if element not in handle])
+    _discard_elements(doc, copies, [element for token, element in elements.items() if token in removed])
+
+
+def _discard_elements(doc: Writer, copies: list[Copy], elements: list[Value]) -> None:
+    handle = Set(doc, copies[0].path)
     copied = {seq << INDEX_BITS | doc.actors.indices[actor] for copy in copies for actor, seq, _ in copy.names()}
-    for token, element in elements.items():
-        if token in removed and element in handle:
+    for element in elements:
+        if element in handle:
             additions = doc.find(handle._path, SetStore).at(canonical(element))
             if copied.issuperset(additions):  # else the program has added it again
                 handle.discard(element)
@@ -138,8 +156,8 @@ class _Sequence:
                 twins = self._carry_edits(copy, twins)
             elif copy.kind == "text" and copy.actor == self._doc.actor and twins and shown:
                 self._move_letters(copy, twins)
-            self._erase(twins)
-        self._erase([name for token, name in self._originals.items() if token in removed and name in shown])
+            self.erase(twins)
+        self.erase([name for token, name in self._originals.items() if token in removed and name in shown])
 
     def _shown(self) -> dict[Name, int]:
         """The index of each element that shows."""
@@ -202,7 +220,7 @@ class _Sequence:
             index = len(text) if original is None else self._index(original)
             text.insert(index, "".join(letters[at] for at in indices))
 
-    def _erase(self, names: Collection[Name]) -> None:
+    def erase(self, names: Collection[Name]) -> None:
         if names:
             shown = self._shown()
             remove_at(self._handle, [shown[name] for name in names if name in shown])

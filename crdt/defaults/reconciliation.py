@@ -11,7 +11,7 @@ from crdt.core.errors import CrdtError
 from crdt.core.marks import DEFAULT_MARKS
 from crdt.core.value import DEPTH_MAX, sorted_keys
 from crdt.defaults import declared, duplicates
-from crdt.defaults.copies import copies_in
+from crdt.defaults.copies import copies_in, is_void
 from crdt.defaults.marks import Keys, Section, mark_of
 from crdt.engine.writer import Writer
 from crdt.types.map import MapStore
@@ -19,7 +19,7 @@ from crdt.types.objects import Map
 from crdt.types.register import RegisterStore
 
 
-def reconcile(doc: Writer) -> None:
+def reconcile(doc: Writer, is_local: bool) -> None:
     """Raises what the document's guard raises. The remaining defaults are then looked at by the next call."""
     for group in sorted(doc.stale.defaults):
         with doc.together():
@@ -28,12 +28,13 @@ def reconcile(doc: Writer) -> None:
                 with suppress(msgspec.DecodeError, CrdtError), doc.together():
                     copies = copies_in(doc, mark)
                     if copies and _belongs_at(place, copies[0].path):
-                        duplicates.merge(doc, copies)
+                        settle = duplicates.discard if is_void(mark) else duplicates.merge
+                        settle(doc, copies)
             for place, mark in _marks(doc, group, "declared"):
                 with suppress(msgspec.DecodeError, CrdtError):
                     default = _decode(mark.mark(doc.actors))
                     if _belongs_at(place, default.path):
-                        declared.reconcile(doc, default)
+                        declared.reconcile(doc, default, is_local)
         del doc.stale.defaults[group]
 
 

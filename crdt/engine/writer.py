@@ -215,8 +215,8 @@ class Writer(Tree):
         finally:
             self.guard = guard
 
-    def reconcile(self) -> None:
-        """Write what keeps the defaults right after the latest changes."""
+    def reconcile(self, *, is_local: bool = False) -> None:
+        """Write what keeps the defaults right after the latest changes. ``is_local``: this document made them."""
         raise NotImplementedError
 
     def spelled(self, path: Iterable[Step]) -> tuple[WireStep, ...]:
@@ -347,7 +347,7 @@ class Writer(Tree):
         if self.on_change is not None:
             self.on_change(change)
         if has_defaults:
-            self.reconcile()
+            self.reconcile(is_local=True)
 
     def _change(self, ops: Sequence[Op], seq: int, stamp: int, step: int) -> Change:
         """The change of these operations, as it would be now."""

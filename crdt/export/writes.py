@@ -40,6 +40,15 @@ def finish(steps: Iterable[None]) -> None:
 
 def write_key(parent: Objects, key: str, wanted: Content | None) -> Steps:
     """Make ``key`` show ``wanted``, or nothing."""
+    if wanted is not None and wanted.kind == DEFAULT:
+        with parent._doc.together():  # in between, the default would count as deleted
+            finish(_replace_key(parent, key, wanted))
+        yield
+    else:
+        yield from _replace_key(parent, key, wanted)
+
+
+def _replace_key(parent: Objects, key: str, wanted: Content | None) -> Steps:
     stores = _live(parent, key)
     if len(stores) > 1 and content_of(stores[0], parent._doc.actors) == wanted:
         return

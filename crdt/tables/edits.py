@@ -118,9 +118,10 @@ def edit_list(handle: List, shape: Shape, old: list[Value], new: list[Value], re
 
 
 def _matches(values: list[Value], others: list[Value], *traits: Trait) -> Matches:
-    """Pair the values that share the first trait, in their order. Then pair the rest by the next trait."""
+    """Pair the values that share the first trait, and then the rest by the next trait."""
     matches: Matches = {}
     for trait in traits:
+        _match_in_place(values, others, trait, matches)
         free: dict[Hashable, deque[int]] = {}
         for index in sorted(set(range(len(others))) - set(matches.values())):
             free.setdefault(trait(others[index]), deque()).append(index)
@@ -129,6 +130,22 @@ def _matches(values: list[Value], others: list[Value], *traits: Trait) -> Matche
             if free and index not in matches and (candidates := free.get(trait(value))):
                 matches[index] = candidates.popleft()
     return matches
+
+
+def _match_in_place(values: list[Value], others: list[Value], trait: Trait, matches: Matches) -> None:
+    """Pair the values that have kept their place, so that it is clear which of several equal ones was changed."""
+    taken = set(matches.values())
+    from_start = zip(range(len(values)), range(len(others)), strict=False)
+    from_end = zip(reversed(range(len(values))), reversed(range(len(others))), strict=False)
+    for pairs in (from_start, from_end):
+        for index, other in pairs:
+            if index in matches or other in taken:
+                continue
+            if (own := trait(values[index])) is not None and own == trait(others[other]):
+                matches[index] = other
+                taken.add(other)
+            elif len(values) != len(others):
+                break  # from here on they are shifted
 
 
 def _edit_element(handle: List, index: int, item: Shape, old: Value, new: Value) -> None:

@@ -3,6 +3,7 @@
 from collections import Counter as Tally
 from dataclasses import asdict, dataclass, field, make_dataclass
 from decimal import Decimal
+from itertools import permutations
 from random import Random
 from typing import Annotated
 
@@ -280,3 +281,17 @@ def test_a_dict_does_not_grow_with_its_former_keys():
         cards["c"] = Card("tea", stock={str(number): Item("k", 1, "k")})
         sizes.append(len(doc.snapshot()))
     assert sizes[-1] < sizes[2] + 20
+
+
+@pytest.mark.parametrize(("first", "second"), list(permutations(range(4), 2)))
+def test_edits_of_equal_values_in_a_list_keep_their_places(first, second):
+    week = make_dataclass("Week", [("hours", list[int])])
+    (ann, ours), (bob, theirs) = table_of("a", week, ()), table_of("b", week, ())
+    expected = [0] * 4
+    ours["w"] = week(expected)
+    sync(ann, bob)
+    for table, index, hours in ((ours, first, 8), (theirs, second, 4)):
+        with table.edit("w") as record:
+            record.hours[index] = expected[index] = hours
+    sync(ann, bob)
+    assert ours["w"].hours == expected

@@ -163,3 +163,39 @@ def test_the_later_of_two_creations_replaces_the_earlier(rng, by_snapshot):
     copy.doc.restore(server.doc.export())
     assert copy.read() == server.read()
     server.write(rng, "x", names, 9)
+
+
+@some
+@given(st.randoms(use_true_random=True), st.booleans())
+def test_a_newcomer_adds_only_its_edit_to_whatever_a_default_has_become(rng, by_snapshot):
+    names = ("title", "votes", "note", "tags", "steps")
+    server = Replica("m", "msgspec", names)
+    exports = [server.doc.export()]
+    for number in range(1, 5):
+        match rng.choice(["edit", "restore", "move", "create"]):
+            case "edit":
+                server.write(rng, "default", names, number)
+            case "restore":
+                server.doc.restore(rng.choice(exports))
+            case "move":
+                server = Replica(f"m{number}", "msgspec", names)
+                server.doc.restore(exports[-1])
+            case "create":
+                del server.table["default"]
+                server.write(rng, "default", names, number)
+        exports.append(server.doc.export())
+    before = server.table["default"]
+    newcomer = Replica(rng.choice("az"), "msgspec", names)
+    with newcomer.table.edit("default") as record:
+        record.votes += 100
+        record.note += "#"
+        record.tags.add(100)
+        record.steps.append(100)
+    if rng.random() < 0.5:
+        send(newcomer.doc, server.doc, by_snapshot)
+    if not by_snapshot:  # at once: between a removal and its restore, the newcomer would repeat the removal
+        newcomer.doc.apply(server.doc.changes_since({}))
+    sync(server.doc, newcomer.doc, by_snapshot=by_snapshot)
+    after = server.table["default"]
+    assert (after.votes, after.tags) == (before.votes + 100, before.tags | {100})
+    assert (sorted(after.note), sorted(after.steps)) == (sorted(before.note + "#"), sorted([*before.steps, 100]))

@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Callable
+from dataclasses import make_dataclass
 from typing import Any
 
 import pytest
 
+from gossamer.crdt import Document
 from mesh import Agent, AnotherThread, Node, Space
 from mesh.messaging.topics.group import Group
 
@@ -20,17 +22,25 @@ ARGUMENTS: dict[str, tuple[Any, ...]] = {
     "subscribe": ("orders",), "wait_for_members": (1,), "import_a2a": ("http://127.0.0.1:9",),
     "import_mcp": ("http://127.0.0.1:9",), "remote": ("x",), "sign_token": ("x",), "submit": ("x",), "task": ("x",),
     "call_each": ("x", [1]), "kv": ("x",), "leader": ("x",), "lock": ("x",),
+    "table": ("cards", make_dataclass("Card", [])),
 }  # fmt: skip
 HANDLES = {
     "bounded", "bounded_counter", "counter", "flag", "list", "map", "multi", "multi_value", "register", "set", "text",
 }  # fmt: skip
 ANY_THREAD = {  # of a node: what registers a function, and what only says who it is or what it counted
     "off", "on", "on_message", "instrument", "observe", "addresses", "dropped", "id", "is_loopback_only", "mesh_name",
-    "name", "start", "stop",
+    "name", "running", "start", "stop",
 }  # fmt: skip
 READS = HANDLES | {  # of a space: they look at what is there
     "actor", "clock", "conflicts", "digest", "get", "live_keys", "lost", "name", "object", "retired", "stats", "value",
+    "table", "export",
 }  # fmt: skip
+SPACE_ARGUMENTS = {
+    "delete": ("key",),
+    "defaults": ({"a": 1},),
+    "on_change": (print,),
+    "restore": (Document("a").export(),),
+}
 
 
 def public(thing: type) -> set[str]:
@@ -61,7 +71,7 @@ async def test_every_call_from_another_thread_is_refused() -> None:
         space, group = node.space(), node.group("cooks")
         space.register("key").set(1)
         for name in sorted(public(Space) - READS):
-            given = ("key",) if name == "delete" else ()
+            given = SPACE_ARGUMENTS.get(name, ())
 
             def use(name: str = name, given: tuple[Any, ...] = given) -> Any:
                 made = getattr(space, name)(*given)

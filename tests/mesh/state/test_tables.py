@@ -109,6 +109,33 @@ def test_an_app_with_defaults_through_cuts_restarts_and_new_nodes(seed):
             assert sorted(host.node.list("columns"), key=str) == sorted(["todo", *range(12)], key=str)
 
 
+@pytest.mark.parametrize("seed", range(3))
+def test_a_new_node_does_not_repeat_a_delete_that_a_restore_has_undone(seed):
+    def vote(host):
+        with cards_of(host).edit("0") as card:
+            card.votes += 10
+
+    with World(seed=seed) as world:
+        (server,) = world.spawn(1)
+        declare(server)
+        space = server.node.space()
+        text = space.export()
+        for step in (
+            cards_of(server).clear,
+            space.list("columns").clear,
+            lambda: space.restore(text),
+            lambda: vote(server),
+        ):
+            step()
+            world.run_for(1.0)
+        (script,) = world.spawn(1)
+        declare(script)
+        vote(script)
+        script.node.list("columns").append("later")
+        world.run_until(converged, within=30.0)
+        assert (cards_of(server)["0"].votes, space.get("columns")) == (21, ["todo", "done", "later"])
+
+
 def test_a_bulk_load_is_larger_than_the_backlog():
     with World(seed=1) as world:
         (host,) = world.spawn(1, config=NodeConfig(state=StateConfig(backlog_bytes_max=2 << 20)))

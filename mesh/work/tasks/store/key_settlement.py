@@ -116,7 +116,10 @@ class KeySettlement:
 
     def _describe(self, missing: list[bytes], *, has_limit: bool) -> str:
         names = self._members.names(sorted(missing)[:NAMES_MAX])
-        text = f"the same key may be in use on {names}. Start them, or run `gossamer retire NAME` for one that is lost"
+        text = (
+            f"the same key may be in use on {names}. Start them, or run `gossamer retire NAME` for one that is lost "
+            "or has got a new disk"
+        )
         if has_limit:
             text += f". A member is no longer waited for after an absence of {ABSENT_S / 60:g} minutes"
         return text
