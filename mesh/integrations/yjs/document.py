@@ -10,6 +10,7 @@ from typing import Any
 from pycrdt import Doc, Text, TransactionEvent, XmlText, get_update, merge_updates
 
 from mesh.base.loggers import escaping_logger
+from mesh.integrations.yjs.outline import PAIR, Id, Outline, deletion_of, safe_to_split
 from mesh.integrations.yjs.wire import Decoder, InvalidMessage, decode_state_vector
 
 log = escaping_logger("gossamer.yjs")
@@ -34,6 +35,7 @@ class Document:
     def _begin(self) -> None:
         self.doc: Doc[Any] = Doc()
         self._pending = EMPTY
+        self._pairs: set[Id] = set()  # the second halves of the surrogate pairs that were applied
         self._subscription = self.doc.observe(self._on_transaction)
 
     def clear(self) -> None:
@@ -44,6 +46,10 @@ class Document:
     def close(self) -> None:
         """Stop observing. pycrdt never frees a document that has an observer."""
         self.doc.unobserve(self._subscription)
+
+    @property
+    def has_pending_insertions(self) -> bool:
+        return has_insertions(self._pending)
 
     def clocks(self) -> dict[int, int]:
         """Return the next clock of each client that has inserted something."""
@@ -57,13 +63,23 @@ class Document:
 
     def unknown_part(self, update: bytes) -> bytes:
         """Return ``update`` without the insertions that the document has. Raises ``InvalidMessage``."""
+        [update] = safe_to_split([update], self.clocks().items())
         with _decoding():
             return get_update(update, self.doc.get_state())
+
+    def deletion_before(self, update: bytes) -> bytes:
+        """Return the deletion of the characters that ``update`` would split. pycrdt splits deleted ones correctly."""
+        if not self._pairs:
+            return EMPTY
+        split_pairs = self._pairs & Outline(update).splits
+        return merge(*map(deletion_of, sorted(split_pairs)))
 
     def apply(self, update: bytes) -> bool:
         """Return whether ``update`` had anything new. Raises ``InvalidMessage``, perhaps after applying a part."""
         was_pending = self._pending
         update = merge(was_pending, update)
+        if PAIR.search(update):
+            self._pairs.update(Outline(update).pairs)
         self._has_changed = False
         self._is_applying = True
         try:
@@ -89,7 +105,7 @@ class Document:
 
 def merge(*updates: bytes) -> bytes:
     """Return one update with the effect of all. It keeps deleted content. Raises ``InvalidMessage``."""
-    filled = [update for update in updates if update != EMPTY]
+    filled = safe_to_split([update for update in updates if update != EMPTY])
     with _decoding():
         return filled[0] if len(filled) == 1 else merge_updates(*filled)
 

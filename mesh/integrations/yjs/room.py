@@ -14,6 +14,7 @@ from mesh.base.loggers import escaping_logger
 from mesh.integrations.yjs import wire
 from mesh.integrations.yjs.connection import Connection
 from mesh.integrations.yjs.document import EMPTY, Document, has_insertions, merge
+from mesh.integrations.yjs.outline import Outline
 from mesh.integrations.yjs.presence import Presence
 from mesh.integrations.yjs.program_copy import ProgramCopy
 from mesh.integrations.yjs.update_log import CHUNK_BYTES, UpdateLog
@@ -35,7 +36,14 @@ class Room:
     the Python program stays valid.
     """
 
-    def __init__(self, name: str, space: Space, bytes_max: int, publish: Callable[[int | None, bytes], None]) -> None:
+    def __init__(
+        self,
+        name: str,
+        space: Space,
+        bytes_max: int,
+        publish: Callable[[int | None, bytes], None],
+        may_write: Callable[[], bool],
+    ) -> None:
         self.name = name
         self.connections: list[Connection] = []
         self.open_count = 0  # calls of `Rooms.open` without a `release`
@@ -43,6 +51,7 @@ class Room:
         self._space = space
         self._bytes_max = bytes_max
         self._publish = publish
+        self._may_write = may_write
         self._log = UpdateLog(space, name)
         self._presence = Presence()
         self._unsaved: list[tuple[bytes, dict[str, str]]] = []  # updates, each with its new authors
@@ -50,6 +59,12 @@ class Room:
         self._copy: ProgramCopy | None = None
         self._document = Document()
         self.pull()
+        if self._document.has_pending_insertions:
+            log.warning(
+                "room %r hides edits that build on missing ones. If a restore or a revocation has removed those, "
+                "connect a client that still has them",
+                name,
+            )
         publish(None, Kind.QUERY_AWARENESS.value)  # topics keep nothing for a late subscriber
 
     @property
@@ -68,9 +83,10 @@ class Room:
         return self._copy.document.doc
 
     def fill(self, update: bytes) -> None:
-        """Add the initial content."""
-        if self._document.apply(update):
-            self._store(update, {})
+        """Add an edit of the room itself, such as the initial content."""
+        if update != EMPTY and self._document.apply(update):
+            if self._may_write():
+                self._store(update, {})
             self._share(update)
 
     def close(self, cause: MeshError) -> None:
@@ -120,10 +136,12 @@ class Room:
             connection.close(CloseCode.INVALID, str(error))
 
     def _on_update(self, update: bytes, connection: Connection) -> None:
+        Outline(update)  # refuses what pycrdt would accept and damage
         update = self._document.unknown_part(update)
         if not self._fits(update):
             connection.close(CloseCode.TOO_LARGE, f"the edit was not saved: a room has at most {self._bytes_max} bytes")
             return
+        self.fill(self._document.deletion_before(update))
         known_clients = self._document.clocks()
         try:
             is_new = self._document.apply(update)
@@ -191,6 +209,11 @@ class Room:
 
     def pull(self) -> None:
         """Apply the updates that are new in the space, and send them to the clients."""
+        if self._may_write():
+            self._store_lost()
+        elif self._log.take_lost():
+            self._document.clear()
+            self._log.rewind()
         stored = self._log.read_new()
         try:
             self._apply_stored(merge(*stored.values()))
@@ -204,11 +227,13 @@ class Room:
 
     def _apply_stored(self, update: bytes) -> None:
         update = self._document.unknown_part(update)
+        self.fill(self._document.deletion_before(update))
         if update != EMPTY and self._document.apply(update):
             self._share(update)
 
     def _reload(self) -> None:
         """Remove from the document what pycrdt has kept of an invalid update."""
+        self._store_lost()
         self._document.clear()
         self._log.rewind()
         self.pull()
@@ -218,7 +243,24 @@ class Room:
         self._store(update, {})
         self._broadcast(wire.encode(Kind.UPDATE, update))
 
+    def _store_lost(self) -> None:
+        """Store again what a restore or a revocation has removed. Clients keep it, and their next edits need it."""
+        lost = self._log.take_lost()
+        if not lost:
+            return
+        unsaved = {update for update, _ in self._unsaved}
+        if not unsaved.issuperset(lost):
+            log.warning("room %r is in use, so it keeps edits that a restore or a revocation has removed", self.name)
+        for update in lost:
+            if self.failure is None or update not in unsaved:
+                self._append(update, {})
+
     def _store(self, update: bytes, authors: dict[str, str]) -> None:
+        with suppress(MeshError):  # the write reports it
+            self._store_lost()
+        self._append(update, authors)
+
+    def _append(self, update: bytes, authors: dict[str, str]) -> None:
         self._unsaved.append((update, authors))
         if self.failure is None:
             try:

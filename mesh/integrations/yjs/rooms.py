@@ -250,7 +250,7 @@ class Rooms:
         if name not in self._loaded:
             self._free_slot()
             publish = partial(self._queue_presence, name)
-            self._loaded[name] = Room(name, self._space, self._limits.room_bytes_max, publish)
+            self._loaded[name] = Room(name, self._space, self._limits.room_bytes_max, publish, lambda: self._may_write)
         room = self._loaded[name]
         if may_create and room.is_empty and self._initial is not None:
             room.fill(initial_update(partial(self._initial, name)))

@@ -11,8 +11,11 @@ from __future__ import annotations
 
 import hashlib
 from collections import defaultdict
+from contextlib import suppress
 
 from mesh.integrations.yjs.document import merge, without_deleted
+from mesh.integrations.yjs.outline import Outline, contain
+from mesh.integrations.yjs.wire import InvalidMessage
 from mesh.state.space import Space
 
 PREFIX = "updates/"  # of the key in the space
@@ -27,14 +30,14 @@ class UpdateLog:
     def __init__(self, space: Space, room: str) -> None:
         self._space = space
         self._map = space.map(PREFIX + room)
-        self._sizes: dict[str, int] = {}  # of the updates that were read or written, by id
+        self._known: dict[str, bytes] = {}  # the updates that were read or written, by id
         self._ignored: set[str] = set()
         self._unconfirmed: set[str] = set()  # written since the last sweep
         self._appended_bytes = 0  # since the last compaction
 
     @property
     def size(self) -> int:
-        return sum(self._sizes.values())
+        return sum(map(len, self._known.values()))
 
     def read_new(self) -> dict[str, bytes]:
         """Return the complete updates that were neither read nor written before, by id.
@@ -42,17 +45,38 @@ class UpdateLog:
         It compares keys, since after a snapshot one event stands for the whole map.
         """
         stored = self._complete()
-        new = {id: self._read(keys) for id, keys in stored.items() if id not in self._sizes}
-        self._sizes = {id: len(new[id]) if id in new else self._sizes[id] for id in stored}
+        new = {id: self._read(keys) for id, keys in stored.items() if id not in self._known}
+        self._known.update(new)
         return new
+
+    def take_lost(self) -> list[bytes]:
+        """Forget the updates that have left the space. Return them, unless a compaction has kept their content."""
+        stored = self._complete()
+        gone = [self._known.pop(id) for id in list(self._known) if id not in stored]
+        if not gone:
+            return []
+        try:
+            wanted = Outline(merge(*gone))
+        except InvalidMessage:
+            return gone
+        unread = [id for id in stored if id not in self._known]
+        outlines = []
+        for ids in (unread, self._known):  # the result of a compaction is mostly unread, and small
+            for id in ids:
+                with suppress(InvalidMessage):
+                    outlines.append(Outline(self._read(stored[id])))
+            if contain(outlines, wanted):
+                return []
+        return gone
 
     def rewind(self) -> None:
         """Make all updates new again."""
-        self._sizes = {}
+        self._known = {}
 
     def ignore(self, id: str) -> None:
         """Leave an update as it is. A node with a later pycrdt may be able to read it."""
         self._ignored.add(id)
+        self._known.pop(id, None)
 
     def append(self, update: bytes) -> str:
         """Store ``update``, and return its id."""
@@ -65,13 +89,13 @@ class UpdateLog:
             self._unconfirmed.add(id)
             for index, start in enumerate(starts):
                 self._map[f"{id}#{index:06}"] = update[start : start + CHUNK_BYTES]
-        self._sizes[id] = len(update)
+        self._known[id] = update
         self._appended_bytes += len(update)
         return id
 
     @property
     def needs_compaction(self) -> bool:
-        return len(self._sizes) > UPDATES_MAX or self._appended_bytes > CHUNK_BYTES
+        return len(self._known) > UPDATES_MAX or self._appended_bytes > CHUNK_BYTES
 
     def compact(self, document_bytes: int) -> None:
         """Merge the small updates, or all of them if that frees enough. Call ``read_new`` first."""
@@ -84,7 +108,7 @@ class UpdateLog:
             for id in parts:
                 if id != merged_id:
                     self._delete(stored[id])
-                    del self._sizes[id]
+                    del self._known[id]
         self._appended_bytes = 0
 
     def _smallest(self, ids: list[str]) -> list[str]:
@@ -93,11 +117,11 @@ class UpdateLog:
             return []
         chosen: list[str] = []
         chosen_bytes = 0
-        for id in sorted(ids, key=self._sizes.__getitem__):
-            if len(chosen) > UPDATES_MAX // 2 and self._sizes[id] > chosen_bytes:
+        for id in sorted(ids, key=lambda id: len(self._known[id])):
+            if len(chosen) > UPDATES_MAX // 2 and len(self._known[id]) > chosen_bytes:
                 break
             chosen.append(id)
-            chosen_bytes += self._sizes[id]
+            chosen_bytes += len(self._known[id])
         return chosen
 
     def sweep(self) -> None:

@@ -39,6 +39,7 @@ class Channel:
         self.editor = editor
         self.to_server: asyncio.Queue[bytes | None] = asyncio.Queue()
         self.code: int | None = None
+        self.reason = ""
         self.is_stalled = False
 
     async def receive(self) -> bytes | None:
@@ -51,6 +52,7 @@ class Channel:
 
     async def close(self, code: int, reason: str) -> None:
         self.code = code
+        self.reason = reason
 
 
 class Editor:

@@ -458,3 +458,86 @@ def test_1000_letters_in_3_mb_send_under_1_mb() -> None:
         assert str(text_of(doc)) == str(editor.text)
         assert len(sizes) > 1000 and sum(sizes) < 1_000_000
         assert len(stored(reader)) < 100
+
+
+@pytest.mark.parametrize("is_remote", [False, True])
+@pytest.mark.parametrize("inserted", ["", "new"])
+def test_a_restore_takes_no_edit_from_a_room_in_use(is_remote: bool, inserted: str) -> None:
+    with World(0) as world:
+        members, [rooms, _] = serving(world, 2)
+        doc = world.run_in(members[0], rooms.open("note"))
+        space = members[is_remote].node.space("yjs")
+
+        async def edit(start: int, end: int, text: str) -> None:
+            splice(doc, start, end, text)
+            await rooms.flush()
+
+        world.run_in(members[0], edit(0, 0, "an old"))
+        world.run_for(2.0)
+        backup = space.export()
+        world.run_in(members[0], edit(3, 6, inserted))
+        world.run_for(2.0)
+        space.restore(backup)
+        world.run_in(members[0], edit(0, 2, "later"))
+        world.run_for(2.0)
+        assert {stored_text(world, member) for member in members} == {f"later {inserted}"}
+
+
+# Recorded from Yjs: the second half of the emoji is replaced, and then 100 by 250.
+SPLIT_EMOJI = [
+    b"\1\1\t\0\4\1\4text\x13" + "Hi 😀 pay 100 now\0".encode(),
+    b"\0\1\t\1\4\1",
+    b"\1\1\t\x11\xc4\t\4\t\5\3\xef\xbf\xbd\0",
+    b"\0\1\t\1\n\3",
+    b"\1\1\t\x12\xc4\t\x0c\t\r\x03250\0",
+]
+
+
+@pytest.mark.parametrize("seed", seeds(4, 60))
+def test_a_clients_edit_inside_an_emoji_spares_the_other_text(seed: int, small_logs: None) -> None:
+    rng = Random(seed)
+    with World(seed) as world:
+        members, all_rooms = serving(world, 2)
+        servers = list(zip(members, all_rooms, strict=True))
+        docs = [world.run_in(member, rooms.open("note")) for member, rooms in servers]
+        senders = [Editor(1).connect(world, *server) for server in servers]
+        for sender in senders:
+            sender.channel.is_stalled = True  # its own pycrdt would split the emoji
+        for update in rng.sample(SPLIT_EMOJI, k=5) if seed else SPLIT_EMOJI:
+            rng.choice(senders).send(create_update_message(update))
+            world.run_for(rng.choice([0.0005, 0.5]))
+        world.run_for(2.0)
+        texts = {str(text_of(doc)) for doc in docs}
+        texts |= {Editor(2).connect(world, *server).text_at_sync for server in servers}
+        texts |= {stored_text(world, member) for member in members}
+        [text] = texts
+        assert text.replace("\ufffd", "") == "Hi  pay 250 now"
+
+
+def test_an_xml_hook_is_refused_by_name() -> None:
+    with World(0) as world:
+        [member], [rooms] = serving(world, 1)
+        editor = Editor(1).connect(world, member, rooms)
+        editor.edit(0, 0, "before")
+        editor.send(create_update_message(b"\1\1\t\0\7\1\1h\5\5chart\0"))
+        world.run_for(15.0)
+        assert editor.channel.code == 4400 and "Y.XmlHook" in editor.channel.reason
+        assert Editor(2).connect(world, member, rooms).text_at_sync == "before"
+
+
+def test_edits_that_build_on_those_of_a_revoked_member_stay() -> None:
+    with World(0) as world:
+        members = [world.spawn(names=[name], invite=world.invite(name, "writer"))[0] for name in ("ann", "ben", "cal")]
+        ann, ben, cal = members
+        world.run_for(15.0)
+        honest = Editor(1).connect(world, ben, Rooms(ben.node))
+        revoked = Editor(2).connect(world, cal, Rooms(cal.node))
+        with world.partition([ann], [ben, cal]):
+            world.run_for(20.0)
+            revoked.edit(0, 0, "cal")
+            world.run_for(2.0)
+            honest.edit(3, 3, " ben")
+            world.revoke("cal", at=ann)
+            world.run_for(3.0)
+        world.run_for(60.0)
+        assert stored_text(world, ann) == stored_text(world, ben) == "cal ben"
