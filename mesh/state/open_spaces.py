@@ -49,6 +49,7 @@ class OpenSpaces:
         self._holders, self._audience, self._holdings = holders, holders.audience, holders.holdings
         self._decisions, self._quorum, self._confirmations = decisions, quorum, confirmations
         self._spaces: dict[str, Space] = {}
+        self._has_logged_early_export = False
         self._has_logged_offline = False
         self._closing: set[str] = set()  # names whose ``close`` waits to learn whether they are partial
         self._asked: dict[str, int] = {}  # the ``replicas`` with which the program has opened a name
@@ -151,6 +152,21 @@ class OpenSpaces:
         if network.joining.state == "unreached" and not self._has_logged_offline:
             self._has_logged_offline = True
             logger.warning("space %r has only what this node knows, since %s", space.name, UNREACHED)
+
+    def check_fetched(self, replica: Replica) -> None:
+        """An early export lacks values, and an early restore doubles the counts and elements that arrive later."""
+        remedy = "wait for `space.ready()` before an export or a restore"
+        joining = self._services.network.joining
+        holding = self._holdings.get(replica.name)
+        if holding is not None and not holding.is_ready:
+            error = SpaceNotReady(replica.title, holding.awaited())
+            error.args = (f"space {replica.title!r} is not fetched yet: {remedy}",)
+            raise joining.explained(error)
+        has_mesh = bool(self._services.network.table.others) or joining.is_dialing()
+        is_early = joining.misses_mesh() or (has_mesh and joining.is_new(replica.name))
+        if is_early and not self._has_logged_early_export:
+            self._has_logged_early_export = True
+            logger.warning("space %r may lack values, as this node has not joined its mesh: %s", replica.title, remedy)
 
     async def release(self, space: Space, replica: Replica, timeout_s: float | None) -> None:
         if replica.writer.is_closed:

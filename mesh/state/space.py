@@ -22,7 +22,7 @@ from mesh.state.members.quorum import Level
 from mesh.state.replica.rejected_writes import LostWrite, forget, writes
 from mesh.state.replica.replica import Replica
 from mesh.state.replica.watch import Watch
-from mesh.state.table import Table
+from mesh.state.table import Table, skipped_if_denied
 from mesh.transport.base import Timer
 
 
@@ -31,6 +31,7 @@ class Replication(Protocol):
 
     async def confirm(self, replica: Replica, level: str, timeout_s: float | None) -> None: ...
     async def ready(self, space: Space, timeout_s: float | None) -> None: ...
+    def check_fetched(self, replica: Replica) -> None: ...
     async def release(self, space: Space, replica: Replica, timeout_s: float | None) -> None: ...
 
 
@@ -188,12 +189,17 @@ class Space(Objects):
 
         Call it at each start, also offline. A default is identified by its path. It is there once however many nodes
         declare it, loses to every write, and stays deleted once it is deleted. Raises ``InvalidValue``, and
-        ``TransactionOpen`` inside a transaction.
+        ``TransactionOpen`` inside a transaction. A node that may not write skips them, and gets those of a writer.
         """
-        self._doc.defaults(values)
+        with skipped_if_denied():
+            self._doc.defaults(values)
 
     def export(self) -> str:
-        """Return this node's copy of all values, with their types, as readable JSON for ``restore``."""
+        """Return this node's copy of all values, with their types, as readable JSON for ``restore``.
+
+        Call it after ``ready``. Before that, a space with ``replicas`` raises ``SpaceNotReady``, also in ``restore``.
+        """
+        self._replication.check_fetched(self._replica)
         return self._doc.export()
 
     def restore(self, text: str | bytes) -> Restored:
@@ -203,6 +209,7 @@ class Space(Objects):
         If a write fails, the earlier ones stay, and a second call writes the rest.
         """
         self._replica.writer.check_home()
+        self._replication.check_fetched(self._replica)
         restored = self._doc.restore(text)
         for path in restored.conflicts:
             logger.warning("space %r: only the first of the concurrent values at %r was restored", self.name, path)

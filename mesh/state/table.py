@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import marshal
 from collections import OrderedDict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass
 from itertools import count
 from typing import Any, Generic, NamedTuple
@@ -14,6 +15,8 @@ from crdt import Event, InvalidValue
 from crdt.tables.model import Model
 from crdt.tables.reading import ABSENT, Stored, ids_in
 from crdt.tables.table import Record
+from mesh.base.callbacks import log as logger
+from mesh.base.errors import AccessDenied
 from mesh.base.reader import Reader
 from mesh.state.replica.replica import Replica
 from mesh.transport.identity import Origin
@@ -50,9 +53,23 @@ class Table(crdt.Table[Record], Generic[Record]):
         super().__init__(doc, key, model, index)
         self._watchable = watchable
 
+    def defaults(self, records: Mapping[str, Record]) -> None:
+        """Declare initial records, as ``Space.defaults`` does for values."""
+        with skipped_if_denied():
+            super().defaults(records)
+
     def watch(self) -> TableWatch[Record]:
         """Return an async iterator of the changes from now on. It keeps a packed copy of the table for ``old``."""
         return TableWatch(self._watchable(), self._key, self._model)
+
+
+@contextmanager
+def skipped_if_denied() -> Iterator[None]:
+    """A program declares its defaults at each start, also where it runs as a reader."""
+    try:
+        yield
+    except AccessDenied as denial:
+        logger.info("defaults are skipped, and appear once a writer declares them: %s", denial)
 
 
 class _Unread(NamedTuple):
