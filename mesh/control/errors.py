@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 COMMANDS = {  # replacements for the Python calls that a node's errors name: the reader here has a shell
@@ -52,6 +53,10 @@ class Refused(ControlError):
         _, kind, text, _ = value
         if kind == "NoSuchRequest":
             return UnknownRequest(text)
+        if unknown := re.search(r"Invalid value ('[^']*') - at `\$\.do`", text):  # 0.3 has no class for it
+            refused = UnknownRequest(f"the member runs an earlier release, and does not know the request {unknown[1]}")
+            refused.remedy = "upgrade that member, or give --join the address of one that is upgraded"
+            return refused
         return Refused(kind, " ".join(text.split()) or kind)
 
 

@@ -98,3 +98,9 @@ async def test_this_command_uses_an_earlier_node(tmp_path: Path) -> None:
     async with await asyncio.start_unix_server(node, tmp_path / SOCKET):
         await asyncio.to_thread(command)
     assert not answers
+
+
+def test_a_member_that_does_not_know_a_request_is_to_be_upgraded() -> None:
+    refused = Refused.of(["", "ValidationError", "Invalid value 'export' - at `$.do`", None])
+    assert isinstance(refused, UnknownRequest)
+    assert "'export'" in refused.text and "upgrade that member" in refused.remedy
