@@ -77,7 +77,8 @@ def _as_typed(options: dict[str, Any]) -> list[str]:
         is_given = context.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE
         if isinstance(each, click.Option) and is_given and name in options:
             values = options[name] if isinstance(options[name], tuple) else [options[name]]
-            typed += [each.opts[0] if each.is_flag else f"{each.opts[0]}={one}" for one in values]
+            flags = each.secondary_opts if options[name] is False and each.secondary_opts else each.opts
+            typed += [flags[0] if each.is_flag else f"{each.opts[0]}={one}" for one in values]
     try:
         return [without_passwords(each, os.environ) for each in typed]
     except InvalidUrl as wrong:
