@@ -1,4 +1,4 @@
-"""Reads which clocks a Yjs update (encoding 1) inserts, deletes and splits. pycrdt does not tell.
+"""Reads which clocks a Yjs update (encoding 1) inserts, deletes and splits. pycrdt does not report them.
 
 Yjs counts UTF-16 units, so an edit can split a surrogate pair, such as an emoji. Yjs then replaces both halves with
 U+FFFD. pycrdt shifts the text behind them instead, so it must never get to split one.
