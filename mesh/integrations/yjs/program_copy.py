@@ -7,6 +7,7 @@ from contextlib import suppress
 
 from pycrdt import TransactionEvent
 
+from gossamer.root import MeshError
 from mesh.integrations.yjs.document import Document
 from mesh.integrations.yjs.wire import InvalidMessage, decode_state_vector
 
@@ -16,19 +17,33 @@ class ProgramCopy:
 
     After an insertion inside a character, pycrdt emits an update that can never be applied, and that makes Yjs raise.
     It must not be stored. So ``reload`` removes it from ``original``, and each further edit raises ``end``.
+    An edit that ``guard`` refuses ends the copy too, since pycrdt cannot undo it.
     """
 
-    def __init__(self, original: Document, on_edit: Callable[[bytes], None], reload: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        original: Document,
+        on_edit: Callable[[bytes], None],
+        reload: Callable[[], None],
+        guard: Callable[[], None],
+    ) -> None:
         self.end: Exception | None = None
         self._original = original
         self._on_edit = on_edit
         self._reload = reload
+        self._guard = guard
         self.document = Document(self._check)
         self.document.apply(original.update_since())
 
     def _check(self, event: TransactionEvent) -> None:
         if self.end is not None:
             raise self.end
+        try:
+            self._guard()
+        except MeshError as refusal:
+            refusal.add_note("This edit is not saved. Open the room again.")
+            self.end = refusal
+            raise
         client = self.document.doc.client_id
         state_vector = event.after_state  # type: ignore[attr-defined,unused-ignore]  # the stubs of pycrdt lack it
         clock = decode_state_vector(state_vector).get(client, 0)

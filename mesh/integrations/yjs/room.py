@@ -75,10 +75,10 @@ class Room:
     def is_empty(self) -> bool:
         return not (self._log.size or self._unsaved)
 
-    def open(self) -> Doc[Any]:
-        """Return the document for the program."""
+    def open(self, guard: Callable[[], None]) -> Doc[Any]:
+        """Return the document for the program. ``guard`` refuses an edit by raising."""
         if self._copy is None or self._copy.end is not None:
-            self._copy = ProgramCopy(self._document, self._on_edit, self._reload)
+            self._copy = ProgramCopy(self._document, self._on_edit, self._reload, guard)
         self.open_count += 1
         return self._copy.document.doc
 

@@ -28,6 +28,7 @@ from mesh.integrations.yjs.update_log import PREFIX
 from mesh.integrations.yjs.wire import CloseCode, InvalidMessage
 from mesh.messaging.topics.pattern import check_topic
 from mesh.state.space import Space
+from mesh.transport.errors import Misuse
 from mesh.transport.tasks import start_later
 
 log = escaping_logger("gossamer.yjs")
@@ -83,6 +84,10 @@ class Rooms:
     ) -> None:
         if inspect.iscoroutinefunction(initial):
             raise TypeError("`initial` is not awaited: write it with `def`")
+        if not isinstance(node, CoreNode):
+            raise TypeError(f"`Rooms` needs a `Node` that runs on your event loop, not a {type(node).__name__}")
+        if not isinstance(space, str):
+            raise TypeError('`space` is the name of a space, such as "notes" or "namespace/notes"')
         self._node = node
         self._authorize = authorize
         self._origins = read_origins(origins)
@@ -114,7 +119,14 @@ class Rooms:
         """
         _check_name(name)
         room = await self._load(name, may_create=self._may_write)
-        return room.open()
+        return room.open(self._check_edit)
+
+    def _check_edit(self) -> None:
+        RoomRights.of(self._node).require_write(self._space.name)  # also raises on another thread
+        try:
+            asyncio.get_running_loop()
+        except RuntimeError:
+            raise Misuse("a room is edited on its node's event loop: in the simulator, use `world.run_in`") from None
 
     def release(self, name: str) -> None:
         """Undo one ``open``, so that the room can leave memory. Do not use its document afterwards."""
@@ -172,7 +184,7 @@ class Rooms:
             await receive()  # websocket.connect
             socket = AsgiSocket(scope, receive, send)
             if self._allows_page(socket.request):
-                await self._admit(socket, scope["path"].removeprefix(scope.get("root_path", "")).removeprefix("/"))
+                await self._admit(socket, _below_mount(scope))
             else:
                 await send({"type": "websocket.close"})  # status 403
 
@@ -333,6 +345,14 @@ class Rooms:
             self._unload_idle()
             for room in self._loaded.values():
                 room.on_tick()
+
+
+def _below_mount(scope: Scope) -> str:
+    path: str = scope["path"]
+    mount = scope.get("root_path", "")
+    if not path.startswith(mount + "/"):  # a proxy has removed the prefix that `FastAPI(root_path=…)` names
+        mount = mount.removeprefix(scope.get("app_root_path", ""))
+    return path.removeprefix(mount).removeprefix("/")
 
 
 def _check_name(name: str) -> None:

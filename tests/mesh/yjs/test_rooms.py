@@ -11,7 +11,7 @@ from random import Random
 import pytest
 from pycrdt import Doc, Map, create_update_message
 
-from gossamer import Closed, NodeConfig, SpaceReadOnly, StateConfig, TryAgain
+from gossamer import AccessDenied, Closed, NodeConfig, SpaceReadOnly, StateConfig, TryAgain, UsageError
 from gossamer.yjs import RoomLimits, Rooms, text_offset
 from mesh.integrations.yjs import update_log
 from sim import SimNode, World
@@ -541,3 +541,17 @@ def test_edits_that_build_on_those_of_a_revoked_member_stay() -> None:
             world.run_for(3.0)
         world.run_for(60.0)
         assert stored_text(world, ann) == stored_text(world, ben) == "cal ben"
+
+
+@pytest.mark.parametrize(("role", "error"), [("reader", AccessDenied), ("writer", UsageError)])
+def test_a_refused_edit_of_the_program_reaches_neither_the_room_nor_its_clients(role: str, error: type) -> None:
+    with World(0) as world:
+        [member] = world.spawn(names=["ann"], invite=world.invite("ann", role))
+        rooms = Rooms(member.node)
+        editor = Editor(1).connect(world, member, rooms)
+        text = text_of(world.run_in(member, rooms.open("note")))
+        with pytest.raises(ExceptionGroup) as raised:
+            text.insert(0, "no")
+        world.run_for(2.0)
+        assert raised.group_contains(error)
+        assert (rooms.names(), str(text_of(editor.doc)), editor.channel.code) == ([], "", None)

@@ -10,6 +10,7 @@ import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import aiohttp
 import pytest
@@ -191,3 +192,13 @@ def test_the_option_names_its_missing_extra(monkeypatch: pytest.MonkeyPatch) -> 
     with pytest.raises(ControlError) as raised:
         prepare_rooms(YjsOptions(address="127.0.0.1:0"))
     assert "gossamer[yjs]" in raised.value.remedy
+
+
+@pytest.mark.parametrize(("root", "prefix"), [("", ""), ("/api", ""), ("/api", "/api")])
+async def test_a_room_has_one_name_behind_any_proxy(root: str, prefix: str) -> None:
+    names = []
+    app = pytest.importorskip("starlette.applications").Starlette()
+    app.mount("/yjs", Rooms(Node(), authorize=lambda request, room: names.append(room)).asgi)
+    scope = {"type": "websocket", "path": f"{prefix}/yjs/old/a", "root_path": root, "headers": [], "query_string": b""}
+    await app(scope, AsyncMock(), AsyncMock())
+    assert names == ["old/a"]
