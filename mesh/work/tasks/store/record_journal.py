@@ -138,7 +138,9 @@ class RecordJournal(Journal):
     @property
     def is_committed(self) -> bool:
         """Whether all that was read is known to be final."""
-        return self._writer.header.committed >= self._writer.header.seq
+        header = self._writer.header
+        # A line that races with the seal stays above ``committed`` for good. It follows the end, so it has no effect.
+        return header.is_sealed or header.committed >= header.seq
 
     @property
     def header(self) -> Header:
