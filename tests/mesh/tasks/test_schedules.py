@@ -83,6 +83,24 @@ def test_a_run_whose_once_waits_for_a_majority_holds_up_no_later_one(world: Worl
     assert sorted(mailed) == sorted({id for _, id in begun})
 
 
+def test_a_run_that_loses_its_majority_as_its_once_starts_holds_up_no_later_one(world: World) -> None:
+    minutes = list[int]()
+
+    def define(agent: Agent) -> None:
+        @agent.task("tick", cron="* * * * *")
+        async def tick(ctx: TaskContext) -> None:
+            minutes.append(int(world.now // 60))
+            await ctx.once("settle the key", asyncio.sleep, 0)
+            await asyncio.sleep(max(0.0, 62.0 - world.now))
+            await ctx.once("mail", asyncio.sleep, 0)
+
+    _, keeper = start(world, 2, define, workers=["n1"])
+    run_to(world, 61.99)
+    keeper.crash()
+    run_to(world, 130.0)
+    assert minutes == [1, 2]
+
+
 def test_runs_do_not_overlap_when_one_takes_several_periods(world: World) -> None:
     start(world, 3, clock := Clock(world, 130.0))
     run_to(world, 150.0)

@@ -106,6 +106,7 @@ class Attempt:
         self.reuse = NameReuse(self.names)
         self.forgotten = ForgottenCalls()
         self.backoffs = 0  # steps that pause before their next try, or as a ``once`` until there is a majority
+        self._decisions = 0  # open writes that only a majority can finish
         self._branches: dict[Operation, asyncio.Task[Any]] = {}  # the open operations, each with its caller
         self._cancel_write: asyncio.Future[int] | None = None  # the write of the last ``Cancelled``
 
@@ -489,7 +490,9 @@ class Attempt:
         if is_busy != self._is_busy:
             self._is_busy = is_busy
             self.add(Busy(is_busy))
-        is_backing_off = self.backoffs > 0 and is_suspended
+        # The majority can also be lost after a ``once`` has checked for it.
+        awaits_majority = self._decisions > 0 and self.journal.lacks_majority()
+        is_backing_off = (self.backoffs > 0 or awaits_majority) and is_suspended
         if is_backing_off != self._is_backing_off:
             self._is_backing_off = is_backing_off
             self.add(BackingOff(is_backing_off))
@@ -717,7 +720,11 @@ class Attempt:
         """Write an entry, and return its number of copies. See ``Journal.write``."""
         self.own.flush_reports()
         write = self.journal.write(entry, decision=decision, with_grace=with_grace)
-        copies = await self.written(operation, write)
+        self._decisions += decision
+        try:
+            copies = await self.written(operation, write)
+        finally:
+            self._decisions -= decision
         self.limits.heartbeat()
         return copies
 
