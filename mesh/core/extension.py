@@ -493,6 +493,10 @@ class Context:
         """The other members that count for ``space.confirm``, also those that this node knows only from its disk."""
         return self._runtime.spaces.counted()
 
+    def may_return(self, member: NodeId) -> bool:
+        """Whether ``member`` is one of the ``voters``, or has a disk and would be one if it had not left."""
+        return self._runtime.spaces.may_return(member)
+
     def unheard(self) -> list[NodeId]:
         """The ``voters`` with a disk that are not in ``peers``: this node has not heard of them since it started."""
         return self._runtime.spaces.unheard()

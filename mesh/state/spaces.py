@@ -78,6 +78,7 @@ class Spaces:
         self.leads, self.shown_as, self.counted = self._quorum.leads, self._quorum.shown_as, self._quorum.counted
         self.unheard, self.counts = self._quorum.unheard, self._quorum.counts
         self.remembered_name = self._quorum.remembered_name
+        self.may_return = self._quorum.may_return
         self.absences = self._quorum.absences
         self.on_stopping = self._quorum.on_stopping
         self.holders = Holders(services, self._replicas, self, Directory(self._directory), self._quorum)

@@ -21,6 +21,7 @@ KEPT_EVERY_NS = 60 * SECOND  # how often it is written down for how long members
 TOLD_MAX = 32  # members that others know to be away as well: of these, who has been away longest
 DURABLE, MET = 1, 2  # bits of the first byte on disk
 WAS_PARTED = 4
+LEFT_UNSEEN = 8
 PRESENT = ("alive", "suspect")
 # The state of a member with a disk that left while this node was stopping too. It does not count. But it could hand
 # nothing over to this node, so it is remembered: see ``absences``.
@@ -36,6 +37,12 @@ class Standing(Struct, frozen=True, gc=False):
     durable: bool
     since_ns: int
     met: bool = False
+    # It has a disk, and left while this node was off or cut off. It is remembered, since it may have the only copies.
+    has_left_unseen: bool = False
+
+    @property
+    def is_remembered(self) -> bool:
+        return self.state != "left" or self.has_left_unseen
 
 
 class Quorum:
@@ -73,8 +80,10 @@ class Quorum:
             bits = value[0]  # 0.1 kept these alone, and 0.3 no name
             away_s = int.from_bytes(value[1:6], "big")
             self._kept[node] = bits, away_s, value[6:].decode(errors="replace")
-            state = PARTED if bits & WAS_PARTED else "down"
-            self._members[node] = Standing(node, state, bool(bits & DURABLE), now - away_s * SECOND, bool(bits & MET))
+            has_left_unseen = bool(bits & LEFT_UNSEEN)
+            state = "left" if has_left_unseen else PARTED if bits & WAS_PARTED else "down"
+            since = now - away_s * SECOND
+            self._members[node] = Standing(node, state, bool(bits & DURABLE), since, bool(bits & MET), has_left_unseen)
             self._unheard.add(node)
         self._look_later()
 
@@ -93,7 +102,10 @@ class Quorum:
                 is_present = state in PRESENT
                 if is_present and (held is None or held.state not in PRESENT):
                     came.append(node)
-                members[node] = Standing(node, state, durable, since, is_present or (held is not None and held.met))
+                was_met = is_present or (held is not None and held.met)
+                was_unseen = held is not None and (held.state == "down" or held.has_left_unseen)
+                has_left_unseen = durable and state == "left" and was_unseen
+                members[node] = Standing(node, state, durable, since, was_met, has_left_unseen)
         self._keep()
         self._look_later()
         return came
@@ -125,9 +137,10 @@ class Quorum:
                 self._unheard.remove(each.node)
         puts: list[Put] = []
         for node, each in self._members.items():
-            if each.state == "left":
+            if not each.is_remembered:
                 continue
             bits = DURABLE * each.durable | MET * each.met | WAS_PARTED * (each.state == PARTED)
+            bits |= LEFT_UNSEEN * each.has_left_unseen
             away_s = 0 if each.state in PRESENT else min(self._away_ns(each), self._lease_ns(each) + SECOND) // SECOND
             held = self._kept.get(node)
             member = self._services.network.table.get(node) if each.durable else None
@@ -135,7 +148,7 @@ class Quorum:
             if held is None or held[0] != bits or held[2] != name or not held[1] <= away_s < held[1] + least_s:
                 self._kept[node], put = _record(node, bits, away_s, name)
                 puts.append(put)
-        gone = [node for node in self._kept if node not in self._members or self._members[node].state == "left"]
+        gone = [node for node in self._kept if node not in self._members or not self._members[node].is_remembered]
         for node in gone:
             del self._kept[node]
         if puts or gone:
@@ -147,7 +160,7 @@ class Quorum:
         if may_hold_keys and not self._services.network.joining.may_be_alone:
             return False
         forget_ns = self._lease_ns(each) + int(self._services.config.lease_s * SECOND)
-        return each.state == "left" or self._away_ns(each) > forget_ns
+        return not each.is_remembered or self._away_ns(each) > forget_ns
 
     def _look_later(self) -> None:
         """Ring when the next lease ends, and now and then to write down how long they have run."""
@@ -201,7 +214,8 @@ class Quorum:
         for key, durable, away_s in absent:
             node, since = NodeId(key), self._services.env.mono() - away_s * SECOND
             held = self._members.get(node)
-            if held is not None and held.state != PARTED:
+            may_have_returned = held is not None and held.has_left_unseen and node in self._unheard
+            if held is not None and held.state != PARTED and not may_have_returned:
                 if held.state == "down" and not held.met and since < held.since_ns:
                     self._members[node], is_news = structs.replace(held, since_ns=since), True
             elif node != self._services.identity.id and len(self._members) < REMEMBERED_MAX:
@@ -232,6 +246,18 @@ class Quorum:
         left = (member.node for member in self._members.values() if member.durable and member.state == "left")
         return [node for node in left if not self._is_retired(node)]
 
+    def may_return(self, node: NodeId) -> bool:
+        """Whether ``node`` counts, or is one of the ``stopped_disks`` and has left less than a lease ago."""
+        if node not in self.stopped_disks():
+            return self.counts(node)
+        member = self._members[node]
+        return self._away_ns(member) <= self._lease_ns(member)
+
+    def missed_disks(self) -> list[NodeId]:
+        """The other members with a disk that ``may_return``, unless one of them is present."""
+        disks = [member.node for member in self._members.values() if member.durable]
+        return [] if any(map(self.is_present, disks)) else list(filter(self.may_return, disks))
+
     def has_majority(self) -> bool:
         """Whether more than half of them and this node are present."""
         counted = self.counted()
@@ -250,6 +276,11 @@ class Quorum:
         """The name that a member with a disk had when this node last heard of it, or else its short id."""
         _, _, name = self._kept.get(node, (0, 0, ""))
         return name or node.short
+
+    def name_of(self, node: NodeId) -> str:
+        """How to show a member to people, also one that is known from disk alone."""
+        table = self._services.network.table
+        return self.remembered_name(node) if table.get(node) is None else table.name_of(node)
 
     def shown_as(self, name: str) -> list[NodeId]:
         """The members with this name or ``NodeId.short``, also those that are known from disk alone."""

@@ -184,7 +184,7 @@ class Writers:
             {
                 "kind": "cleanup",
                 "id": str(node),
-                "name": self._services.network.table.name_of(node),
+                "name": self._quorum.name_of(node),
                 "reason": reason,
                 "spaces": sorted(titles),
                 "left_s": self._left_s(node) if reason == "absent" else None,

@@ -268,14 +268,13 @@ class Keeper:
         # If a damaged record passed for none, its task could be submitted again.
         is_damaged = not found and any(key.startswith(f"{id}/") for key in self.store.unreadable)
         code = Code.DAMAGED if is_damaged else Code.DONE
-        return Answer(code, found=found[-FOUND_MAX:], has_old=self._has_old(), successors=self._successors())
+        return Answer(code, found=found[-FOUND_MAX:], has_old=self._has_old(), successors=self.successors())
 
-    def _successors(self) -> tuple[bytes, ...] | None:
+    def successors(self) -> tuple[bytes, ...] | None:
         """Return the members that may have the only copies of what this node handed over when it stopped."""
         if self.store.successors:
-            # A member that no longer counts, such as a retired one, would be waited for without end.
-            voters = self._context.voters()
-            counted = tuple(member for member in self.store.successors if member in voters)
+            # A retired member would be waited for without end. But one that has left may have found no successor.
+            counted = tuple(member for member in self.store.successors if self._context.may_return(NodeId(member)))
             # A newcomer may not have heard of them yet.
             return None if self.is_newcomer and not counted else counted
         # An empty tuple vouches that nothing is missing. A node that never kept a record cannot know that.

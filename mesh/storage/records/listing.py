@@ -117,7 +117,8 @@ class Listing:
             header.key for header in headers if not is_committed(header, received.copies.get(header.key, {}))
         }
         unheard = [member for member in present if member not in received.heard]
-        silent = [NodeId(member) for member in dict.fromkeys(unheard + self._members.away())]
+        successors = [member for member in self._keeper.successors() or () if member not in present]
+        silent = [NodeId(member) for member in dict.fromkeys(unheard + successors + self._members.away())]
         return Listed(headers, provisional, silent, received.has_old)
 
     async def _ask(self, member: bytes, query: Query, received: _Received) -> None:

@@ -293,7 +293,7 @@ class Answer(Struct, array_like=True, frozen=True, gc=False):
     ms: int = 0  # for ``Read``: how long a sealed record is still kept; for ``Time``: the time
     found: list[Header] = []  # for ``Find``
     has_old: bool = False  # for ``Find``: whether this node stores records of format 2
-    successors: Members | None = None  # for ``Find``: see ``Keeper._successors``
+    successors: Members | None = None  # for ``Find``: see ``Keeper.successors``
     lacking: list[Number] = []  # for ``Lacks``: positions in its names
 
 

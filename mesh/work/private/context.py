@@ -117,6 +117,9 @@ class PrivateContext(Context):
     def voters(self) -> list[NodeId]:
         return [*filter(self._is_inside, super().voters())]
 
+    def may_return(self, member: NodeId) -> bool:
+        return self._is_inside(member) and super().may_return(member)
+
     def unheard(self) -> list[NodeId]:
         return [*filter(self._is_inside, super().unheard())]
 

@@ -295,3 +295,56 @@ def test_a_key_waits_for_the_answer_of_the_last_member_to_stop(world: World, mon
     last.restart()
     assert world.run(repeated.result(), 60.0) == "pay"
     assert shop.ran["pay"] == 1
+
+
+@pytest.mark.parametrize("restarts_again", [False, True])
+@pytest.mark.parametrize("is_private", [False, True])
+def test_a_key_waits_for_the_last_keeper_although_a_bystander_saw_it_leave(
+    is_private: bool, restarts_again: bool
+) -> None:
+    paid = list[str]()
+
+    async def charge() -> None:
+        paid.append("x")
+
+    async def add_agent(node: Node) -> None:
+        agent = Agent("till", namespace="hr", private=is_private)
+
+        @agent.task("pay")
+        async def pay(ctx: TaskContext) -> None:
+            await ctx.once("charge", charge)
+
+        node.add(agent)
+
+    async def order(node: Node) -> Any:
+        await add_agent(node)
+        return await node.submit("pay", key="x", namespace="hr")
+
+    with World(seed=1, invited=is_private) as world:
+        first, last = world.spawn(2)
+        (bystander,) = world.spawn(1) if is_private else world.spawn(1, data=None)
+        world.run_for(3)
+        if is_private:
+            for insider in (first, last):
+                world.grant(insider.name, "namespace", "hr", at=bystander)
+            world.make_private("hr", at=bystander)
+            world.run_for(3)
+        world.run_in(first, add_agent(first.node))
+        world.run_for(3)
+        first.stop()
+        task = world.run_in(last, order(last.node))
+        world.run_in(last, task.result())
+        last.stop()
+        first.restart()
+        world.run_for(12)
+        if restarts_again:
+            bystander.stop()
+            first.stop()
+            first.restart()
+        task = world.run_in(first, order(first.node))
+        world.run_for(20)
+        assert paid == ["x"]
+        assert not world.run_in(first, first.node.tasks(namespace="hr")).is_complete
+        last.restart()
+        world.run_in(first, task.result())
+        assert paid == ["x"]
