@@ -147,20 +147,25 @@ class NotConfirmed(MayHaveHappened, TimeoutError):
     def __init__(
         self, space: str, level: str, needed: int, having: Sequence[NodeId], missing: Sequence[NodeId],
         name_of: NameOf | None = None, *, is_revoked: bool = False, is_alone: bool = True, is_syncing: bool = False,
+        has_disk: bool = True,
     ) -> None:  # fmt: skip
         no_others = "there is no other member yet" if is_alone else "no other holder is online with a disk that works"
         others = f"no answer from {names_of(missing, name_of)}" if missing else no_others
         if is_syncing:
             others = "this node has just joined, and is still learning the members"
+        place = "on disk" if has_disk else "so far"
+        fate = "The writes stay on this node and are still being sent"
+        if not has_disk:
+            fate = "The writes are still being sent, but this node has no disk, so they may be lost when it stops"
         remedy = (
             "Members refuse this node as revoked, so its writes do not reach them. "
             "Ask for a new invitation, and use a new data directory"
             if is_revoked
-            else "The writes stay on this node and are still being sent. Call confirm() again, or use a lower level"
+            else f"{fate}. Call confirm() again, or use a lower level"
         )
         super().__init__(
             f"space {space!r} was not confirmed at level {level!r}: {len(having)} of {needed} required members have "
-            f"it on disk ({names_of(having, name_of)}); {others}. {remedy}"
+            f"it {place} ({names_of(having, name_of)}); {others}. {remedy}"
         )
         self.space, self.level, self.needed = space, level, needed
         self.having, self.missing = tuple(having), tuple(missing)

@@ -28,6 +28,21 @@ class Drain:
         self._published_at = self._written_at = never
         self._is_cut = False  # the neighbour that was lost last fell silent, so it may still run
         self._has_reported = False
+        self._expects_disk = False  # it has met a member with a disk, or a script that relies on the mesh
+        self._sees_disk = False
+        self._stored: dict[Slot, int] = {}  # the heads of the logs when the last member with a disk went away
+
+    def on_members(self) -> None:
+        """Note from when on writes reach no disk. Only a node without one calls this."""
+        table = self._runtime.stack.swim.table
+        sees_disk = any(member.record.durable and member.state.is_present for member in table)
+        if self._sees_disk and not sees_disk:
+            replicas = self._runtime.spaces.of_program()
+            self._stored = {log.slot: log.head.seq for replica in replicas for log in replica.logs.values()}
+        self._sees_disk = sees_disk
+        if not self._expects_disk:
+            others = (member.record for member in table if member.record.node != table.me)
+            self._expects_disk = any(record.durable or record.is_guest for record in others)
 
     def on_unlinked(self, cause: str, heard_at: int) -> None:
         self._is_cut = cause == "timeout"
@@ -90,6 +105,24 @@ class Drain:
             )
         elif not runtime.neighbours and not self._has_reported and (lost := self._unheard()):
             runtime.left_behind.append(f"it reaches no member: {' and '.join(lost)} may be lost")
+        elif not runtime.neighbours and (titles := self._only_in_memory()):
+            runtime.left_behind.append(
+                f"it has no disk and reaches no member: writes to {', '.join(map(repr, titles))} have reached no "
+                "disk, and may be lost. Keep a member with a data directory running"
+            )
+
+    def _only_in_memory(self) -> list[str]:
+        """The spaces that any member has written to while none with a disk was present."""
+        if self._sees_disk or not self._expects_disk:
+            return []
+        spaces = self._runtime.spaces
+        # Partial spaces have a hand-over and a warning of their own.
+        ordinary = [replica for replica in spaces.of_program() if replica.name not in spaces.holders.holdings]
+        return [
+            replica.title
+            for replica in ordinary
+            if any(log.head.seq > self._stored.get(log.slot, 0) for log in replica.logs.values())
+        ]
 
     def _do_others_stay(self) -> bool:
         table = self._runtime.stack.swim.table

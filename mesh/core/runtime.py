@@ -240,6 +240,8 @@ class Runtime:
         )  # fmt: skip
         self.left_behind: list[str] = []  # what its stop could not hand over: see ``hand_over.py``
         self._drain = Drain(self, self._timers, config.messaging.drain_s)
+        if not durable:
+            self.on_members.add(self._drain.on_members)
         seen_by_others: Handled = {
             IHave: self._on_ihave,
             Vector: self._on_vector,

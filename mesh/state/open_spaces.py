@@ -213,20 +213,21 @@ class OpenSpaces:
                 was_new = False
                 is_sure = await self._holders.until(lambda: not is_in_doubt(), deadline)
                 if not is_sure and (joining.is_dialing() or self._is_stranded(replica, logs)):
-                    raise NotConfirmed(replica.title, level, 2, [own], [], network.table.name_of)
+                    raise self._confirmations.failure_alone(replica.title, level)
                 if not is_sure and network.table.others:
-                    raise NotConfirmed(replica.title, level, 2, [own], [], network.table.name_of, is_syncing=True)
+                    raise self._confirmations.failure_alone(replica.title, level, is_syncing=True)
                 await ask_members()
         except NotConfirmed as error:
             raise joining.explained(error) from None
 
     def _is_stranded(self, replica: Replica, logs: list[Log]) -> bool:
-        """Whether this node would count itself as the whole mesh, although that is forbidden or it has no disk."""
+        """Whether this node would take itself or mere memory for the whole mesh, and may not."""
         network = self._services.network
         if not may_be_partial(replica.name) or (self._services.has_disk and network.joining.may_be_alone):
             return False
         misses_mesh = network.joining.misses_mesh() or self._holders.misses_insiders(replica.name)
-        return misses_mesh and not self._confirmations.has_left_with(logs)
+        misses_disks = bool(self._confirmations.awaited_disks())
+        return (misses_mesh or misses_disks) and not self._confirmations.has_left_with(logs)
 
     # -- dropping ------------------------------------------------------------------------------------------------------
 

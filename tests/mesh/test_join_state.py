@@ -267,3 +267,32 @@ def test_a_single_node_waits_for_an_unknown_name_only_while_it_searches(world, n
         with pytest.raises(error):
             world.run_in(single, call(single.node, None, None))
     assert world.now - began == pytest.approx(search_s, abs=0.1)
+
+
+@pytest.mark.parametrize("how", ["stop", "crash"])
+def test_a_script_waits_for_the_disk_that_a_member_without_one_knows_of(world, how):
+    (server,) = world.spawn(names=["server"])
+    world.spawn(1, data=None)
+    world.run_for(3)
+    getattr(server, how)()
+    world.run_for(20)
+    (script,) = world.spawn(1, data=None, alone=False)
+    script.node.counter("runs").increment()
+    with pytest.raises(NotConfirmed, match=r"no answer from server.*this node has no disk"):
+        world.run_in(script, script.node.space().confirm("quorum", timeout=5))
+    server.restart()
+    world.run_in(script, script.node.space().confirm("all"))
+    assert server.node.counter("runs").value == 1
+
+
+@pytest.mark.parametrize("disks", [0, 1])
+def test_the_last_member_warns_of_writes_that_no_disk_has(world, caplog, disks):
+    servers = world.spawn(1) if disks else []
+    (last,) = world.spawn(1, data=None)
+    (script,) = world.spawn(1, data=None, alone=False)
+    script.node.counter("runs").increment()
+    world.run_in(script, script.node.space().confirm("all"))
+    for machine in (script, *servers, last):
+        machine.stop()
+        world.run_for(1)
+    assert caplog.text.count("writes to 'main' have reached no disk") == 1 - disks

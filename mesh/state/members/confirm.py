@@ -143,8 +143,26 @@ class Confirmations:
         disks = self._quorum.stopped_disks()
         return any(all(self._reports.has(node, log.slot, log.saved.seq) for log in logs) for node in disks)
 
+    def awaited_disks(self) -> list[NodeId]:
+        """The absent members of which a script with ``alone=False`` needs one, since no present member has a disk."""
+        is_guest = not (self._services.has_disk or self._services.network.joining.may_be_alone)
+        return self._quorum.missed_disks() if is_guest else []
+
+    def failure_alone(self, space: str, level: str, *, is_syncing: bool = False) -> NotConfirmed:
+        """The error of a node that cannot take the members that it reaches for the mesh."""
+        return NotConfirmed(
+            space,
+            level,
+            needed=2,
+            having=[self._services.identity.id],
+            missing=self.awaited_disks(),
+            name_of=self._quorum.name_of,
+            is_syncing=is_syncing,
+            has_disk=self._services.has_disk,
+        )
+
     def _failure(self, confirm: _Confirm) -> NotConfirmed:
-        stream, name_of = confirm.slot.stream, self._services.network.table.name_of
+        stream = confirm.slot.stream
         counted, (having, required) = self._disks(stream), self._on_disks(confirm)
         if len(having) >= required:
             counted, having = self._counted(stream), [self._services.identity.id, *self._having(confirm)]
@@ -153,7 +171,15 @@ class Confirmations:
         is_revoked = self._services.is_revoked or self._services.is_shut_out()
         is_alone = not self._services.network.table.others
         return NotConfirmed(
-            stream, confirm.level, required, having, missing, name_of, is_revoked=is_revoked, is_alone=is_alone
+            stream,
+            confirm.level,
+            required,
+            having,
+            missing,
+            self._quorum.name_of,
+            is_revoked=is_revoked,
+            is_alone=is_alone,
+            has_disk=self._services.has_disk,
         )
 
     def _ask_first(self, number: int, confirm: _Confirm) -> None:
