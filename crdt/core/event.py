@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from crdt.core.value import Value
 
@@ -19,9 +19,11 @@ class Event:
 
     The value of a collection with more than 256 elements is computed when you first read it. It may therefore be newer
     than the event, but never older.
+
+    Internal: ``seqs``.
     """
 
-    __slots__ = ("_later", "_value", "key", "local", "origin", "path", "present", "skipped", "type")
+    __slots__ = ("_later", "_value", "key", "local", "origin", "path", "present", "seqs", "type")
 
     def __init__(
         self, key: str, path: tuple[str | int, ...], type: str, value: Value, origin: str, local: bool,
@@ -30,7 +32,7 @@ class Event:
         self.key, self.path, self.type, self.origin = key, path, type, origin
         self.local, self.present = local, present
         self._value, self._later = value, later
-        self.skipped = 0
+        self.seqs: Sequence[int] = ()  # of the changes that it stands for, if it was made together with others
 
     @property
     def value(self) -> Value:
@@ -38,6 +40,11 @@ class Event:
         if self._later is not None:
             self._value, self._later = self._later(), None
         return self._value
+
+    @property
+    def skipped(self) -> int:
+        """How many earlier changes of this place it passes over."""
+        return max(0, len(self.seqs) - 1)
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Event) and self._fields() == other._fields()

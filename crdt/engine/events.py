@@ -70,16 +70,16 @@ def events_at(root: MapStore, touched: Iterable[Touch], names: ActorTable, own: 
     """Events for paths that were touched, by whom: each place and origin once, with the values as they are now."""
     by_path: dict[tuple[Path | Route, str], Event] = {}
     events: dict[tuple[str, tuple[str | int, ...], str], Event] = {}
-    latest_seqs: dict[int, int] = {}  # by the id of an event
+    seqs_of: dict[int, list[int]] = {}  # by the id of an event
     for path, origin, seq in touched:
         event = by_path.get((path, origin))
         if event is None:
             steps: tuple[Step, ...] = (path,) if type(path) is str else path  # type: ignore[assignment]
             event = event_at(root, steps, names, origin, origin == own)
             event = by_path[path, origin] = events.setdefault((event.key, event.path, origin), event)
-        if latest_seqs.get(id(event), seq) != seq:  # the values inside one transaction were never visible
-            event.skipped += 1
-        latest_seqs[id(event)] = seq
+        event.seqs = seqs = seqs_of.setdefault(id(event), [seq])
+        if seqs[-1] != seq:  # the values inside one transaction were never visible
+            seqs.append(seq)
     return list(events.values())
 
 

@@ -93,7 +93,7 @@ class MapStore(Slots, Store):
         return sorted_keys(key for key in self.children if self.shown(key) is not None)
 
     def is_live(self) -> bool:
-        return any(self.shown(key) is not None for key in self.children)
+        return any(self.shown(key) is not None for key in reversed(self.children))  # old keys are deleted first
 
     def is_bottom(self) -> bool:
         return not self.children

@@ -107,10 +107,12 @@ class TableWatch(Reader[RecordChange[Record]], Generic[Record]):
     def feed(self, events: list[Event]) -> None:
         """What changed just now."""
         origins: dict[str, str] = {}
+        changes: dict[object, set[tuple[str, int]]] = {}  # by id
         for event in events:
             if event.key != self.key or self._is_ended:
                 continue
-            self.coalesced += event.skipped
+            if event.path:
+                changes.setdefault(event.path[0], set()).update((event.origin, seq) for seq in event.seqs)
             ids = [str(event.path[0])] if event.path else sorted({*self._records, *ids_in(self._replica.doc, self.key)})
             for id in ids:
                 origins[id] = event.origin if origins.get(id, event.origin) == event.origin else ""
@@ -119,6 +121,7 @@ class TableWatch(Reader[RecordChange[Record]], Generic[Record]):
             new = self._read(id)
             if new is not None:
                 self._records[id] = new
+            self.coalesced += max(0, len(changes.get(id, ())) - 1)
             if new != old:
                 self._enqueue(_Unread(id, old, new, origin))
 

@@ -34,8 +34,8 @@ def test_a_watch_has_the_old_record_the_new_one_and_the_member():
         watch = cards_of(ann).watch()
         cards_of(ann)["c"] = Card("new")
         world.run_for(1.0)
-        for title in ("paid", "packed", "sent"):
-            cards_of(bob)["c"] = Card(title)
+        for card in (Card("new", 1), Card("packed", 2), Card("sent")):
+            cards_of(bob)["c"] = card
         world.run_for(1.0)
         del cards_of(bob)["c"]
         world.run_for(1.0)
