@@ -47,12 +47,10 @@ class Model:
                 f"a record is a dataclass, a pydantic model or a msgspec struct with named fields, got {self.name}"
             )
         self._forms = {field.name: field.form for field in root.fields if field.name}
-        self._needs_fitting = shapes.has_items or any(
-            _has_int_keys(it) or _forbids_unknown(it) for it in converter.forms
-        )
-        self._needs_walk = shapes.has_items or any(
-            part.fields for form in self._forms.values() for part in form.below()
-        )
+        is_particular = any(_has_int_keys(form) or _forbids_unknown(form) for form in converter.forms)
+        is_nested = any(part.fields for form in self._forms.values() for part in form.below())
+        self._needs_fitting = shapes.has_items or is_particular
+        self._needs_walk = shapes.has_items or is_nested
 
     def plain(self, record: Any, sources: Sources) -> Value:
         """The plain form of a record, with all its fields. Adds to ``sources``."""
@@ -78,10 +76,11 @@ class Model:
         except Mismatch as wrong:
             raise _invalid_value(wrong) from None
         # Fields that are unchanged keep their sources.
-        return {key: plain[key] if repr(plain.get(key, ...)) == repr(it) else it for key, it in normalised.items()}
+        return {key: plain[key] if repr(plain.get(key, ...)) == repr(new) else new for key, new in normalised.items()}
 
     def record(self, plain: Value) -> Any:
         """Raises ``InvalidValue``."""
+        plain = _as_value(plain)  # a copy, since the record shares its untyped parts, and the program changes them
         if self._needs_fitting:
             plain = _fitted(self._converter.root, self.shape, plain)
         try:
@@ -179,9 +178,9 @@ def _walk(value: Any, plain: Value, sources: Sources) -> None:
         else:
             fields = {key: getattr(value, name, msgspec.UNSET) for key, name in keys_of(type(value)).items() if name}
             if isinstance(value, msgspec.Struct) or is_dataclass(value):
-                plain |= {
-                    key: stored_form(it) for key, it in fields.items() if key not in plain and it is not msgspec.UNSET
-                }
+                for key, field in fields.items():
+                    if key not in plain and field is not msgspec.UNSET:
+                        plain[key] = stored_form(field)
             pairs = [(field, plain[key]) for key, field in fields.items() if key in plain]
     for part, plain_part in pairs:
         _walk(part, plain_part, sources)

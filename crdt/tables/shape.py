@@ -10,7 +10,7 @@ from crdt.core.errors import InvalidValue
 from crdt.core.value import Value
 from crdt.typed.fields import keys_of, model_fields
 from crdt.typed.forms import Field, Form
-from crdt.typed.hints import type_name
+from crdt.typed.hints import Unresolved, type_name
 from crdt.types.counter import Counter
 from crdt.types.handle import Handle
 from crdt.types.placeholders import EMPTY
@@ -55,6 +55,8 @@ class Shapes:
         removable = _Inside.RECORD if inside is _Inside.RECORD else _Inside.VALUE
         if get_origin(form.annotation) is Annotated:
             markers = (*markers, *get_args(form.annotation)[1:])
+        if any(part is Unresolved for part in (form.annotation, *markers)):
+            raise InvalidValue("its annotation has an unknown name: define or import that at the top of the module")
         if (present := without_none(form)) is not form:
             return self._shape(present, removable, markers)
         shape = Shape()

@@ -5,7 +5,7 @@ from dataclasses import asdict, dataclass, field, make_dataclass
 from decimal import Decimal
 from itertools import permutations
 from random import Random
-from typing import Annotated
+from typing import Annotated, Any
 
 import msgspec
 import pytest
@@ -295,3 +295,21 @@ def test_edits_of_equal_values_in_a_list_keep_their_places(first, second):
             record.hours[index] = expected[index] = hours
     sync(ann, bob)
     assert ours["w"].hours == expected
+
+
+@pytest.mark.parametrize("annotation", [list, list[Any], list[dict], Any])
+def test_an_edit_inside_an_untyped_value_is_saved(annotation):
+    model = make_dataclass("Log", [("rows", annotation)])
+    _, logs = table_of("a", model, ())
+    logs["l"] = model([{"seen": [1]}])
+    with logs.edit("l") as log:
+        log.rows[0]["seen"].append(2)
+    assert logs["l"].rows == [{"seen": [1, 2]}]
+
+
+@pytest.mark.parametrize("annotation", ["Missing", "list[Missing]", "Annotated[int, Missing]"])
+def test_a_name_that_cannot_be_resolved_is_refused(annotation):
+    model = make_dataclass("Card", [("votes", annotation)])
+    model.__module__ = __name__
+    with pytest.raises(InvalidValue, match="votes: its annotation"):
+        table_of("a", model, ())
