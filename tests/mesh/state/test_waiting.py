@@ -15,6 +15,7 @@ from mesh.protocol.facts import LogForked
 from mesh.state.replica import bridge
 from mesh.state.replica.fork_proof import Proof
 from mesh.transport.frame import GENESIS, parse
+from mesh.transport.tasks import start_later
 from tests import inside
 from tests.mesh.state.bench import Peer, Table, forged, frames_of, slot_of
 
@@ -290,9 +291,9 @@ def test_the_transaction_of_another_task_does_not_nest(awaits_inside: bool) -> N
             with space.transaction():
                 space.counter("inner").increment()
                 if awaits_inside:
-                    await asyncio.create_task(other())
+                    await start_later(other(), "other")  # an eager task would run as a part of this block
             if not awaits_inside:
-                await asyncio.create_task(other())
+                await start_later(other(), "other")
 
     with pytest.raises(TransactionSpansAwait):
         asyncio.run(story())
