@@ -11,7 +11,7 @@ AHEAD_MS_MAX = 60_000  # guess: a minute covers any clock somebody still looks a
 # A weak write has a timestamp from the first minute of 1970, so that it loses to concurrent writes in every release.
 DEFAULT_STAMP = 0
 EXPANDED_STAMP = 1  # of the entries of a dict that became a map
-RESTORED_STAMP = 1 << 30  # of a default from an export; a document without a clock never counts this far
+RESTORED_STAMP = (1 << 30) - 1  # of a default from an export; the last of its millisecond, so no clock reading is this
 DEFAULT_STAMPS = frozenset({DEFAULT_STAMP, RESTORED_STAMP})
 WEAK_STAMPS = DEFAULT_STAMPS | {EXPANDED_STAMP}
 WEAK_STAMP_MAX = 1 << 32

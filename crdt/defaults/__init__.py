@@ -6,8 +6,8 @@ They consist of ordinary operations, so members of 0.3 replicate them.
    whether it has been replaced or deleted.
 2. The first edit of a default list, set, text or counter expands the register into that object (``copies``).
 3. A replica that has not heard of the others may bring a deleted default back, or expand one a second time. Each
-   replica that receives this removes it before the program can read it (``reconciliation``). Such writes can be made
-   by any number of replicas, with the same result.
+   writer that receives this removes it before the program can read it (``reconciliation``). Only the author of a
+   second copy moves its letters, and subtracts it from a counter.
 """
 
 __all__: list[str] = []

@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
 
+from crdt.core.hlc import LOGICAL_BITS, RESTORED_STAMP
 from crdt.defaults.marks import mark_of
 from crdt.types.register import assign
 from gossamer.crdt import Change, Document, InvalidValue, TransactionOpen, TypeClash, fold
@@ -230,3 +231,11 @@ def test_the_first_write_replaces_an_empty_value_of_from_value():
     for key in ("n", "own"):
         with pytest.raises(TypeClash):
             ann.map(key)
+
+
+def test_no_reading_of_a_clock_is_taken_for_a_restored_default():
+    ann, bob = (Document(actor, lambda: RESTORED_STAMP >> LOGICAL_BITS) for actor in "ab")
+    ann.register("k").set(1)
+    bob.register("k").set(2)
+    sync(ann, bob)
+    assert ann.register("k").conflicts() == [1]

@@ -25,6 +25,7 @@ from mesh.transport.tasks import start_later
 log = escaping_logger("gossamer.yjs")
 
 AUTHORS = "authors/"  # the prefix of a key in the space
+UNSAVED_EDITS_MAX = 10_000  # of the program while writes fail; further ones raise that failure
 RETRY_S = 1.0  # between attempts to save after a failure
 
 
@@ -77,8 +78,14 @@ class Room:
 
     def open(self, guard: Callable[[], None]) -> Doc[Any]:
         """Return the document for the program. ``guard`` refuses an edit by raising."""
+
+        def check() -> None:
+            guard()
+            if self.failure is not None and len(self._unsaved) >= UNSAVED_EDITS_MAX:
+                raise self.failure
+
         if self._copy is None or self._copy.end is not None:
-            self._copy = ProgramCopy(self._document, self._on_edit, self._reload, guard)
+            self._copy = ProgramCopy(self._document, self._on_edit, self._reload, check)
         self.open_count += 1
         return self._copy.document.doc
 

@@ -555,3 +555,22 @@ def test_a_refused_edit_of_the_program_reaches_neither_the_room_nor_its_clients(
         world.run_for(2.0)
         assert raised.group_contains(error)
         assert (rooms.names(), str(text_of(editor.doc)), editor.channel.code) == ([], "", None)
+
+
+def test_the_edits_that_wait_for_a_failing_disk_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("mesh.integrations.yjs.room.UNSAVED_EDITS_MAX", 2)
+
+    async def type_letter() -> None:
+        text_of(await rooms.open("note")).insert(0, "a")
+
+    with World(0) as world:
+        [member], [rooms] = serving(world, 1)
+        with member.failing_disk():
+            for _ in range(2):
+                world.run_in(member, type_letter())
+                world.run_for(0.5)
+            with pytest.raises(ExceptionGroup) as raised:
+                world.run_in(member, type_letter())
+        world.run_for(30.0)
+        assert raised.group_contains(SpaceReadOnly)
+        assert stored_text(world, member) == "aa"
