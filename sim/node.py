@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
 Disks = Literal["drawn", "kept", "lost", "torn", "wiped", "replaced"]
 POWER_CUT = (Fate.LOST, Fate.LOST, Fate.KEPT, Fate.KEPT, Fate.TORN)
+SECRET = "the secret of a world"  # of the spawned nodes that are given no other way to admit members
 KILLED = (Fate.LOST, Fate.KEPT)
 
 
@@ -59,6 +60,8 @@ class SimNode(NodeFaults, Generic[P]):
         """Create a new process and program. The returned coroutine starts the program."""
         process = self.machine.boot()
         env = self._env = SimEnv(process, self._world.network, self._world.suite)
+        if not self._options.keys() & {"secret", "open", "invite"}:
+            env.default_secret = SECRET
         build = lambda: self._factory(self.name, env=env, data=self._data, **self._options)  # noqa: E731
         self.node = process.context.run(build)
         self._world.note(f"start {self.machine.epoch}", self.name)

@@ -6,7 +6,7 @@ import ast
 import asyncio
 import inspect
 import textwrap
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -104,7 +104,7 @@ class Course:
         __tracebackhide__ = True
         task = self.loop.create_task(coroutine)
         self._finish(task, within)
-        return task.result()
+        return self._result(task)
 
     def run_in(self, node: SimNode[Any], coroutine: Coroutine[Any, Any, T], within: float | None = None) -> T:
         """Run a coroutine as part of ``node``'s program, and return its result. A crash of the node ends it."""
@@ -112,7 +112,7 @@ class Course:
         assert node.process is not None
         task = self.loop.create_task(coroutine, context=node.process.context.copy())
         self._finish(task, within)
-        return task.result()
+        return self._result(task)
 
     def start(self, coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Start a coroutine outside of any node, without waiting for it. An exception in it fails the run."""
@@ -144,6 +144,21 @@ class Course:
         if not task.done():
             task.cancel()
             raise NotReached(f"{task.get_name()} did not end within {(self.loop.now - began) / 1e9:g} s")
+
+    def _result(self, task: asyncio.Task[T]) -> T:
+        """Return the result of a task to the test. An error that the test receives is the test's to judge."""
+        __tracebackhide__ = True
+        if not task.cancelled() and (error := task.exception()) is not None:
+            self.loop.tasks.unhandled.excuse(error)
+        return task.result()
+
+    def _unhandled(self) -> Iterator[tuple[str, BaseException]]:
+        """The errors that did not stop the run and still fail it, each with its description."""
+        tasks = self.loop.tasks
+        for task, error in tasks.unretrieved():
+            tasks.unhandled.add(task.owner, f"{task.get_name()} failed, and nobody looked", error)
+        for owner, text, error in tasks.unhandled:
+            yield f"{text}: {error!r}" + (f" on {owner.name}" if isinstance(owner, Process) else ""), error
 
     def _drive(self, until: int | None, done: Callable[[], bool] | None) -> bool:
         __tracebackhide__ = True

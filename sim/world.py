@@ -26,11 +26,13 @@ from sim.base.trace import Trace
 from sim.loop.clock import EPOCH
 from sim.loop.loop import SimLoop
 from sim.loop.signatures import Memory, StandIn
+from sim.loop.unhandled import parts_of
 from sim.machine.ambient import REPLACEMENTS, Ambient, Logged
 from sim.machine.machine import Machine
 from sim.machine.network import Network
 from sim.node import SimNode
 from sim.program import Factory, P, Program, Q
+from sim.remarks import RECENT, LostApps, logged_lines
 from sim.running import Course, NodeFailed, NotReached
 from sim.trouble import NeverFired, Trouble
 
@@ -51,11 +53,9 @@ __all__ = ["NeverFired", "NodeFailed", "NotReached", "Program", "World"]
 
 
 def _mesh_node(name: str, *, env: Env, data: str | None, **options: Any) -> Any:
-    """The real node, unchanged. Unless told otherwise all nodes of a world share a secret."""
+    """The real node, unchanged."""
     from mesh import Node  # late: ``sim`` is imported by programs that have no mesh in them
 
-    if not options.keys() & {"secret", "open", "invite"}:
-        options["secret"] = "the secret of a world"
     return Node(name, env=env, data=data, **options)
 
 
@@ -76,7 +76,7 @@ class World(Course, Trouble, Generic[P]):
     - ``invited``: each node gets an invitation instead of the secret, as a writer or with ``spawn(role="reader")``.
 
     The end of the block raises ``NodeFailed`` for an unhandled exception in a node, and ``NeverFired`` for a fault that
-    had no effect.
+    the test asked for and that had no effect.
 
     Internal: ``suite``, ``forgetful``, ``lost_lives``, ``rotted``, ``scarred_lives``, ``is_resealed``, ``dead``,
     ``bridged``, ``operations``, ``marks``, ``on_boot``, ``on_start``, ``on_operation``, ``on_end``, ``on_disk_lost``,
@@ -130,7 +130,9 @@ class World(Course, Trouble, Generic[P]):
         self._ambient = Ambient(self.loop, self.seed)
         self._closed = False
         self._collects = False  # garbage, as it was before this world was entered
-        REPLACEMENTS.acquire(self.seed.value)
+        self._lost_apps = LostApps()
+        self.on_boot.append(self._lost_apps.on_boot)
+        REPLACEMENTS.acquire(self._ambient, self.seed.value)
 
     # -- nodes -----------------------------------------------------------------------------------------------------
 
@@ -193,7 +195,7 @@ class World(Course, Trouble, Generic[P]):
                 raise NotReached(f"{node.name} did not start within {START_WITHIN_S:g} s")
             if not task.cancelled() and task.exception() is not None:
                 node.exit()
-            task.result()
+            self._result(task)
 
     # -- invitations -----------------------------------------------------------------------------------------------
 
@@ -327,6 +329,11 @@ class World(Course, Trouble, Generic[P]):
         """The errors that nodes handled and logged with a traceback."""
         return self._ambient.logged
 
+    @property
+    def warnings(self) -> list[str]:
+        """What this run did not test, such as files and C drivers, each once. It is complete when the world ends."""
+        return list(self._ambient.warnings.values())
+
     def settings(self) -> list[str]:
         """The arguments of this world, as text."""
         return list(self._settings)
@@ -348,6 +355,7 @@ class World(Course, Trouble, Generic[P]):
 
     def __enter__(self) -> World[P]:
         if asyncio._get_running_loop() is not None:
+            self.close()
             raise RuntimeError("a world runs a loop of its own: enter it in a plain `def`, not in an `async def`")
         self._collects = gc.isenabled()
         gc.disable()  # a world's garbage goes at fixed steps, and with the world; looking for it costs a twentieth
@@ -360,8 +368,8 @@ class World(Course, Trouble, Generic[P]):
         try:
             if error is None:
                 self._raise_failures()
-                for task, wrong in self.loop.tasks.unretrieved():
-                    raise NodeFailed(f"{task.get_name()} failed, and nobody looked: {wrong!r}") from wrong
+                for text, cause in self._unhandled():
+                    raise NodeFailed(text) from cause
                 self._demand_fired()
         except SimError as wrong:
             wrong.add_note(self._where())
@@ -369,6 +377,9 @@ class World(Course, Trouble, Generic[P]):
         finally:
             if error is not None:
                 error.add_note(self._where())
+                earlier = [text for text, cause in self._unhandled() if cause not in parts_of(error)]
+                if earlier:
+                    error.add_note(f"before that, {earlier[0]}")
             self.close()
 
     def _where(self) -> str:
@@ -380,6 +391,7 @@ class World(Course, Trouble, Generic[P]):
         if self._closed:
             return
         self._closed = True
+        self._ambient.warnings.update((line, line) for line in self._lost_apps.warnings())
         for each in self.on_end:
             each()
         for node in self.nodes:
@@ -387,8 +399,9 @@ class World(Course, Trouble, Generic[P]):
                 with suppress(ValueError):
                     node.process.end()
         self.loop.close()
-        REPLACEMENTS.release()
-        for line in self._ambient.left_out():
+        REPLACEMENTS.release(self._ambient)
+        RECENT.extend([*logged_lines(self.logged), *self.warnings])
+        for line in (*self._ambient.left_out(), *self.warnings):
             log.warning("%s", line)
         if self._collects:
             gc.enable()

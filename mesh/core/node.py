@@ -92,6 +92,8 @@ class CoreNode(SharedState, Messenger, Membership):
         profile: Profile = "default",
     ) -> None:
         secret = given_secret(secret, secret_file)
+        if secret is None and invite is None and not open:
+            secret = getattr(env, "default_secret", None)  # the nodes that a simulated world spawns share one
         for what, given, kinds in (
             ("name", name, (str,)), ("mesh", mesh, (str,)), ("secret", secret, (str, bytes)),
             ("listen", listen, (str,)), ("data", data, (str, PathLike)), ("config", config, (NodeConfig,)),

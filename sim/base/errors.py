@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from typing import ClassVar
+
 
 class SimError(Exception):
     """The base class of the simulator's errors."""
@@ -10,8 +13,16 @@ class SimError(Exception):
 class NotSimulated(BaseException):
     """The program used something that is not simulated. Nothing was done. Use what ``Env`` offers instead.
 
-    This is a ``BaseException``, so that an ``except Exception`` in the program cannot hide it.
+    This is a ``BaseException``, so that an ``except Exception`` in the program cannot hide it. If a machine catches it
+    all the same, the run fails at its end.
     """
+
+    _observer: ClassVar[Callable[[NotSimulated], None] | None] = None  # set while a world is open
+
+    def __init__(self, *args: object) -> None:
+        super().__init__(*args)
+        if NotSimulated._observer is not None:
+            NotSimulated._observer(self)
 
 
 class Deadlock(SimError):

@@ -2,7 +2,7 @@
 
 The attributes of ``time`` and ``random`` are replaced while a world is open (see ``ambient``); whoever bound one
 earlier would go on asking the real one. So modules of the program under test get the answer in its place, once and for
-good: while no world runs it asks the real one. Libraries keep what they bound.
+good: while no world runs it asks the real one. Built-in functions need none of this: see ``redirect``.
 """
 
 from __future__ import annotations

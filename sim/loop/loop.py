@@ -5,8 +5,9 @@ Stock ``Task``, ``Future``, ``Queue``, ``TaskGroup`` and ``timeout`` run on it u
 *occurrences* (message arrivals, node timers, disk completions) are ordered by (time, tie of their cause) and run one at
 a time, those for *now* before all others and in the order in which they were asked for; *asyncio handles* run in
 between, all that are ready before the next occurrence: plain callbacks in the order they were registered, which asyncio
-documents, and steps of tasks picked at random, which it never promised. So the order of occurrences does not depend on
-how many steps a Python version needs for ``wait_for``.
+documents, and steps of tasks picked at random, which it never promised. A task that yields with ``sleep(0)`` continues
+after all that was ready by then. So the order of occurrences does not depend on how many steps a Python version
+needs for ``wait_for``.
 """
 
 from __future__ import annotations
@@ -43,6 +44,7 @@ STEPS_PER_MACHINE = 30_000  # at least: a collection looks at all that all of th
 STEPS_PER_UPKEEP = 50_000  # a few seconds
 MACHINES_MANY = 64  # so many get huge pages
 FOR_EVER = 1 << 100  # ns
+NEVER_S = 1e22  # later than that: a timer for this time never rings
 COMPACT_MIN = 256  # cancelled timers are swept once they are this many, and as many as the last sweep left
 
 
@@ -109,12 +111,14 @@ class SimLoop(Border):
     def call_later(
         self, delay: float, callback: Callable[[*Ts], object], *args: *Ts, context: contextvars.Context | None = None
     ) -> asyncio.TimerHandle:
-        return self._call_at_ns(self.now + max(0, round(delay * 1e9)), callback, args, context)
+        # Any positive delay lets time pass, or a loop that sleeps until a deadline would never reach it.
+        delay_ns = max(1, round(min(delay, NEVER_S) * 1e9)) if delay > 0 else 0
+        return self._call_at_ns(self.now + delay_ns, callback, args, context)
 
     def call_at(
         self, when: float, callback: Callable[[*Ts], object], *args: *Ts, context: contextvars.Context | None = None
     ) -> asyncio.TimerHandle:
-        exact = round(when * 1e9)
+        exact = round(min(max(when, 0.0), NEVER_S) * 1e9)
         if exact / 1e9 < when:  # a timer that rings a hair early would be armed again
             exact += 1
         return self._call_at_ns(max(exact, self.now), callback, args, context)
@@ -158,10 +162,15 @@ class SimLoop(Border):
         return self.call_soon(callback, *args, context=context)
 
     def _enqueue(self, handle: asyncio.Handle) -> None:
-        callback = handle._callback  # type: ignore[attr-defined]
-        if self._picks is not None and isinstance(getattr(callback, "__self__", None), asyncio.Task):
-            self._steppable.append(handle)
-        else:
+        task = getattr(handle._callback, "__self__", None)  # type: ignore[attr-defined]
+        if self._picks is None or not isinstance(task, asyncio.Task):
+            self._ready.append(handle)
+        elif handle._args or not getattr(task.get_coro(), "cr_suspended", False):
+            self._steppable.append(handle)  # a future wakes it, or it begins
+        else:  # it has yielded, so that the others get their turn
+            self._picks.shuffle(self._steppable)
+            self._ready.extend(self._steppable)
+            self._steppable.clear()
             self._ready.append(handle)
 
     def create_future(self) -> asyncio.Future[Any]:
@@ -215,7 +224,12 @@ class SimLoop(Border):
         self.steps += 1
         owner = handle._context.get(OWNER)  # type: ignore[attr-defined]
         if owner is None or owner.running:
-            handle._run()
+            try:
+                handle._run()
+            except SystemExit as wrong:
+                if owner is None:
+                    raise
+                self.failures.append((owner, "by sys.exit", wrong))
         else:
             self._withhold(owner, handle)
 
@@ -253,13 +267,17 @@ class SimLoop(Border):
                 callback(*args)
             else:
                 context.run(callback, *args)
-        except (KeyboardInterrupt, SystemExit):
+        except KeyboardInterrupt:
             raise
         except BaseException as wrong:  # noqa: BLE001 - a node's bug ends the run, with whose it was
             self._failed(owner, callback, wrong)
 
     def _failed(self, owner: Owner | None, callback: Callable[..., object], wrong: BaseException) -> None:
         self.failures.append((owner, f"in {getattr(callback, '__qualname__', callback)}", wrong))
+
+    def keep_errors(self, owner: Owner) -> None:
+        """``owner`` ends. The errors that it has ignored still fail the run."""
+        self.tasks.keep_errors(owner, [*(owner.held or ()), *self._ready, *self._steppable])
 
     def resume(self, held: list[Any]) -> None:
         """Let what a paused owner missed happen now, in the order in which it was due."""
@@ -349,7 +367,7 @@ class SimLoop(Border):
                         callback()
                     else:
                         context.run(callback)
-                except (KeyboardInterrupt, SystemExit):
+                except KeyboardInterrupt:
                     raise
                 except BaseException as wrong:  # noqa: BLE001 - as in ``happen``
                     self._failed(owner, callback, wrong)

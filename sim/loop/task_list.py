@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Sequence
 from typing import Any
 
 from sim.base.occurrence import Owner
 from sim.base.task import SimTask
+from sim.loop.unhandled import Unhandled, could_be_handled
 
 SWEEP_MIN = 1024  # those that ended are forgotten once there are so many, and twice as many as were left last time
 
@@ -17,6 +19,7 @@ class TaskList:
     def __init__(self) -> None:
         self._tasks: list[SimTask[Any]] = []
         self._sweep_at = SWEEP_MIN
+        self.unhandled = Unhandled()
 
     def add(self, task: SimTask[Any]) -> None:
         """One begins."""
@@ -28,6 +31,14 @@ class TaskList:
     def of(self, owner: Owner | None) -> list[SimTask[Any]]:
         """The unfinished tasks of ``owner``, oldest first."""
         return [each for each in self._tasks if each.owner is owner and not each.done()]
+
+    def keep_errors(self, owner: Owner, due: Sequence[object]) -> None:
+        """``owner`` ends before the callbacks ``due`` have run. Keep the errors of its tasks that it has ignored."""
+        for task in self._tasks:
+            if task.owner is owner and task._log_traceback:
+                error = task.exception()
+                if isinstance(error, Exception) and not could_be_handled(task, error, due, self.of(owner)):
+                    self.unhandled.add(owner, f"{task.get_name()} failed, and nobody looked", error)
 
     def unretrieved(self) -> list[tuple[SimTask[Any], BaseException]]:
         """Tasks that failed and whose failure nobody looked at."""

@@ -5,22 +5,26 @@ without a seed, ``uuid4``, ``secrets``, ``os.urandom`` and PyNaCl's key generati
 ``time.sleep``, threads, sockets and processes raise at the call; ``asyncio.as_completed`` yields in an order that no
 address decides. What is logged with a traceback is kept, with whose it was.
 
-Attributes of modules are replaced, between a world's begin and end, and what the program's own modules bound before
-(``sim.loop.bound``). Not reached: what libraries bound, the order of sets of strings. ``gossamer sim
-check-determinism`` finds those.
+Clocks and random numbers are replaced from a world's creation to its end, also where they were bound before
+(``sim.loop.bound``, ``sim.loop.redirect``). The ways out are closed only while time passes, so the test's own lines
+may use them. The order of sets of strings is not controlled; ``gossamer sim check-determinism`` finds that.
 """
 
 from __future__ import annotations
 
 import asyncio
+import copy
 import logging
 import os
 import random
 import sys
+import tempfile
 import threading
 import time
+import uuid
 from collections.abc import Callable, Iterable
 from datetime import UTC, datetime, tzinfo
+from functools import partial
 from random import Random
 from typing import Any, NamedTuple
 
@@ -33,12 +37,25 @@ from sim.loop.border import WAYS_OUT
 from sim.loop.bound import put, rebind
 from sim.loop.clock import EPOCH
 from sim.loop.loop import SimLoop
+from sim.loop.redirect import bound_date_methods, can_redirect, copy_of, redirect
 from sim.loop.step_timeout import Patience
+from sim.loop.unhandled import parts_of
+from sim.machine import unsimulated
 from sim.machine.machine import Process
 
 REPEATS_MAX = 20  # lines of one text that nodes log in one world; what follows is counted
 TEXTS_MAX = 10_000  # different ones that are counted; others are all shown
 LOGGED_MAX = 1000  # errors kept: the first ones
+# Clocks that time the test itself, or its real waits. They are simulated only while the world's time passes.
+STOPWATCHES = (
+    ("_pytest.timing", "time"),
+    ("_pytest.timing", "perf_counter"),
+    ("hypothesis.internal.conjecture.junkdrawer", "_perf_counter"),
+    ("queue", "time"),
+    ("subprocess", "_time"),
+    ("threading", "_time"),
+)
+_REAL_NOW = vars(datetime)["now"]
 
 
 class Logged(NamedTuple):
@@ -58,6 +75,7 @@ class Ambient:
         self._seed = seed
         self.thread = threading.get_ident()  # others, such as a library's, live in the real world
         self.logged: list[Logged] = []
+        self.warnings: dict[str, str] = {}  # by subject
         self._said: dict[tuple[str, str], int] = {}  # what nodes logged, by logger and text, and how often
 
     def wall(self) -> int:
@@ -72,10 +90,40 @@ class Ambient:
     def chance(self) -> Random:
         """The stream of the asking node; of the test itself, outside any."""
         owner = OWNER.get()
-        return owner.ambient if isinstance(owner, Process) else self._seed.stream("ambient")
+        if isinstance(owner, Process):
+            return owner.ambient
+        return self._seed.stream("ambient") if self._loop.is_running() else random._inst
 
     def entropy(self, count: int) -> bytes:
-        return self.chance().randbytes(count)
+        """Bytes from a stream that ``random.seed`` does not reset."""
+        owner = OWNER.get()
+        streams = owner if isinstance(owner, Process) else self._seed
+        return streams.stream("urandom").randbytes(count)
+
+    def hardware_address(self) -> int:
+        """The 48 bits that ``uuid1`` takes from the asking machine."""
+        return int.from_bytes(self._seed.digest(f"hardware/{_machine_name()}", 6), "big")
+
+    def on_refusal(self, error: NotSimulated) -> None:
+        """Fail the run at its end, even if ``gather`` or an ``except`` hides the error."""
+        owner = OWNER.get()
+        keep = partial(self._loop.tasks.unhandled.add, owner, "the program needs what is not simulated", error)
+        if owner is not None:
+            keep()
+        elif asyncio._get_running_loop() is not None and (task := asyncio.current_task()) is not None:
+            # The test's own coroutine may expect the error. So it counts only if it ends a task.
+
+            def on_done(task: asyncio.Task[Any]) -> None:
+                if task._exception is not None and error in parts_of(task._exception):
+                    keep()
+
+            task.add_done_callback(on_done)
+
+    def on_unsimulated(self, what: str, target: object) -> None:
+        """List a machine's first use of files, or of a C driver."""
+        machine = _machine_name()
+        if machine and what not in self.warnings and (line := unsimulated.describe(what, machine, target)):
+            self.warnings[what] = line
 
     @property
     def steps(self) -> int:
@@ -104,10 +152,15 @@ class Ambient:
         wrong = record.exc_info[1] if record.exc_info else None
         if wrong is None or record.levelno < logging.ERROR or len(self.logged) >= LOGGED_MAX:
             return
-        owner = OWNER.get()
-        name = owner.machine.name if isinstance(owner, Process) else "the test"
+        name = _machine_name() or "the test"
         error = f"{type(wrong).__name__}: {wrong} ({line_of(wrong)})"
         self.logged.append(Logged(self._loop.now, name, record.getMessage(), error))
+
+
+def _machine_name() -> str:
+    """The machine whose code runs, or "" for the test."""
+    owner = OWNER.get()
+    return owner.machine.name if isinstance(owner, Process) else ""
 
 
 FRAMES_MAX = 4096  # remembered as they were read, for the next node that reads them
@@ -118,7 +171,9 @@ class _Replacements:
     """The replaced attributes: installed while any world is open, each asking which world runs now."""
 
     def __init__(self) -> None:
-        self._users = 0
+        self._open: list[Ambient] = []
+        self._redirects: list[Callable[[], None]] = []  # each undoes one
+        self._real: dict[int, Callable[..., Any]] = {}  # copies of the redirected built-ins, by the id of the original
         self._originals: list[tuple[Any, str, Any]] = []
         self._answers: dict[int, Any] = {}  # by the id of the original
         self._dates: dict[str, Any] = {}  # the real methods of ``datetime``
@@ -127,22 +182,31 @@ class _Replacements:
         self._patience = Patience(lambda: None if self.running is None else self.running.steps)
         self.running: Ambient | None = None
 
-    def acquire(self, seed: int) -> None:
-        """A world of ``seed`` begins. What the story's own lines draw from ``random`` follows from it, too."""
-        self._users += 1
+    @property
+    def _users(self) -> int:
+        return len(self._open)
+
+    def acquire(self, world: Ambient, seed: int) -> None:
+        """A world of ``seed`` begins."""
+        self._open.append(world)
         if self._users == 1:
+            # These draw once in a process, which would make its first run differ from later ones.
+            tempfile.gettempdir()
+            next(tempfile._get_candidate_names())  # type: ignore[attr-defined]
             self._patience.begin()
-            self._install()
             self._chances = [(random.setstate, random.getstate())]
             if numpy := sys.modules.get("numpy"):
                 self._chances.append((numpy.random.set_state, numpy.random.get_state()))
-        random.seed(seed)
+            self._install()
+        random._inst.seed(seed)  # for the test's own lines, and for libraries that have bound its methods
         if numpy := sys.modules.get("numpy"):
             numpy.random.seed(seed % (1 << 32))  # its own generator, in C: all nodes draw from it in turn
 
-    def release(self) -> None:
-        self._users -= 1
+    def release(self, world: Ambient) -> None:
+        self._open.remove(world)
         if self._users == 0:
+            while self._redirects:
+                self._redirects.pop()()
             for module, name, original in reversed(self._originals):
                 setattr(module, name, original)
             self._originals.clear()
@@ -157,11 +221,25 @@ class _Replacements:
         world = self.running
         return world if world is not None and world.thread == threading.get_ident() else None
 
+    def _around(self) -> Ambient | None:
+        """The world that runs in this thread, or else the last one that this thread has opened."""
+        if (running := self._here()) is not None:
+            return running
+        return next((world for world in reversed(self._open) if world.thread == threading.get_ident()), None)
+
+    def _set(self, module: Any, name: str, value: object) -> None:
+        self._originals.append((module, name, getattr(module, name)))
+        setattr(module, name, value)
+
     def _replace(self, module: Any, name: str, make: Callable[[Callable[..., Any]], Callable[..., Any]]) -> None:
         original = getattr(module, name)
-        self._originals.append((module, name, original))
-        answer = self._answers[id(original)] = make(original)
-        setattr(module, name, answer)
+        if (module in (time, random) or name == "urandom") and can_redirect(original):
+            real = self._real[id(original)] = copy_of(original)
+            answer = make(real)
+            self._redirects.append(redirect(original, answer))
+        else:
+            answer = self._answers[id(original)] = make(original)
+        self._set(module, name, answer)
 
     def _install(self) -> None:
         for name, answer in {
@@ -173,12 +251,19 @@ class _Replacements:
             "perf_counter_ns": Ambient.mono,
         }.items():
             self._replace(time, name, self._asking(answer))
+        self._spare_stopwatches()
         for name, last in {"localtime": 0, "gmtime": 0, "ctime": 0, "asctime": 0, "strftime": 1}.items():
             self._replace(time, name, self._dating(last))
         for owner, name, why in WAYS_OUT:
             self._replace(owner, name, self._refusing(why))
         self._replace(os, "urandom", self._asking(Ambient.entropy))
-        self._replace(random, "_urandom", self._asking(Ambient.entropy))
+        self._replace(uuid, "getnode", self._asking(Ambient.hardware_address))
+        for name in ("_generate_time_safe", "_last_timestamp", "_last_timestamp_v6", "_last_timestamp_v7"):
+            if hasattr(uuid, name):  # ids from the clock are made in Python, and do not follow those made before
+                self._set(uuid, name, None)
+        for owner, name, what in unsimulated.entry_points():
+            self._replace(owner, name, partial(self._listing, what))
+        self._set(NotSimulated, "_observer", self._on_refusal)
         for name in random.__all__:
             if isinstance(getattr(getattr(random, name), "__self__", None), Random):
                 self._replace(random, name, self._drawing(name))
@@ -193,13 +278,35 @@ class _Replacements:
             self._modules = len(sys.modules)
             rebind(self._answers)
         self._replace(logging.Logger, "handle", self._hearing)
+        self._replace(logging.Formatter, "formatMessage", _naming_machine)
         self._replace(frame, "_parse", _remembering)
         self._replace_dates()
+
+    def _spare_stopwatches(self) -> None:
+        def read(simulated: Callable[[], float], real: Callable[[], float]) -> float:
+            return real() if self._here() is None else simulated()
+
+        for module, name in STOPWATCHES:
+            clock: Any = getattr(sys.modules.get(module), name, None)
+            if id(clock) in self._real:
+                self._set(sys.modules[module], name, partial(read, clock, self._real[id(clock)]))
+
+    def _on_refusal(self, error: NotSimulated) -> None:
+        if (world := self._here()) is not None:
+            world.on_refusal(error)
+
+    def _listing(self, what: str, original: Callable[..., Any]) -> Callable[..., Any]:
+        def use(*args: Any, **options: Any) -> Any:
+            if (world := self._around()) is not None:
+                world.on_unsimulated(what, args[0] if args else None)
+            return original(*args, **options)
+
+        return use
 
     def _asking(self, answer: Callable[..., Any]) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
         def make(original: Callable[..., Any]) -> Callable[..., Any]:
             def ask(*args: Any, **options: Any) -> Any:
-                world = self._here()
+                world = self._around()
                 return original(*args, **options) if world is None else answer(world, *args, **options)
 
             return ask
@@ -213,7 +320,7 @@ class _Replacements:
             is_broken_down = original.__name__ in ("asctime", "strftime")  # takes years, days and hours
 
             def show(*args: Any) -> Any:
-                world = self._here()
+                world = self._around()
                 if world is not None and args[last:] in ((), (None,)):
                     now = world.wall() / 1e9
                     args = (*args[:last], time.localtime(now) if is_broken_down else now)
@@ -228,7 +335,7 @@ class _Replacements:
 
     def _seeding(self, original: Callable[..., Any]) -> Callable[..., Any]:
         def seed(generator: Random, a: Any = None, version: int = 2) -> None:
-            if a is None and (world := self._here()) is not None:
+            if a is None and (world := self._around()) is not None:
                 a = int.from_bytes(world.entropy(32), "big")
             original(generator, a, version)
 
@@ -247,12 +354,12 @@ class _Replacements:
 
     def _replace_dates(self) -> None:
         """``datetime.now`` and ``utcnow`` ask C for the time."""
-        real = vars(datetime)["now"]
+        bound = bound_date_methods()
 
         def now(kind: type[datetime], tz: tzinfo | None = None) -> datetime:
-            world = self._here()
+            world = self._around()
             if world is None:
-                return real.__get__(None, kind)(tz)  # type: ignore[no-any-return]
+                return _REAL_NOW.__get__(None, kind)(tz)  # type: ignore[no-any-return]
             seconds, ns = divmod(world.wall(), 1_000_000_000)
             return kind.fromtimestamp(seconds, tz).replace(microsecond=ns // 1000)
 
@@ -260,6 +367,7 @@ class _Replacements:
             return now(kind, UTC).replace(tzinfo=None)
 
         self._dates = {each.__name__: put(datetime, each.__name__, classmethod(each)) for each in (now, utcnow)}
+        self._redirects += [redirect(method, getattr(datetime, method.__name__)) for method in bound]
 
     def _elsewhere(self, original: Callable[..., Any]) -> Callable[..., Any]:
         thread = threading.get_ident()
@@ -286,6 +394,8 @@ class _Replacements:
 
     def _hearing(self, original: Callable[..., Any]) -> Callable[..., Any]:
         def handle(logger: logging.Logger, record: logging.LogRecord) -> None:
+            if machine := _machine_name():
+                record.sim_machine = machine
             if (world := self._here()) is not None:
                 world.hear(record)
                 if world.is_repeated(record):
@@ -293,6 +403,16 @@ class _Replacements:
             original(logger, record)
 
         return handle
+
+
+def _naming_machine(original: Callable[..., str]) -> Callable[..., str]:
+    def format_message(formatter: logging.Formatter, record: logging.LogRecord) -> str:
+        if machine := getattr(record, "sim_machine", ""):
+            record = copy.copy(record)  # tests compare the message of the record itself
+            record.message = f"[{machine}] {record.message}"
+        return original(formatter, record)
+
+    return format_message
 
 
 def _remembering(read: Callable[[bytes], Any]) -> Callable[[bytes], Any]:

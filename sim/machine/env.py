@@ -49,13 +49,24 @@ class SimEnv:
     """``transport.base.Env`` for one process. After its end every method still answers and nothing happens."""
 
     __slots__ = (
-        "_clock", "_delays", "_entropy", "_loop", "_network", "_released", "_streams", "elsewhere", "process", "suite",
+        "_clock",
+        "_delays",
+        "_entropy",
+        "_loop",
+        "_network",
+        "_released",
+        "_streams",
+        "default_secret",
+        "elsewhere",
+        "process",
+        "suite",
         "transport",
     )  # fmt: skip
 
     def __init__(self, process: Process, network: Network, suite: Suite) -> None:
         self.process = process
         self.suite = suite
+        self.default_secret: str | None = None  # for a ``Node`` that is given this as ``env=``
         self.elsewhere: Callable[[], Elsewhere] = _nowhere_else
         self._released: set[asyncio.Task[Any]] = set()  # few: handlers that ended their own node
         self.transport = SimTransport(network, process)

@@ -181,6 +181,7 @@ class Process:
     def end(self) -> None:
         """Never step it again. Its tasks, timers and objects stay referenced until the world ends."""
         self.alive = self.running = False
+        self.loop.keep_errors(self)
         self.loop.graveyard += [self.held, dict(self.offloaded), *self.loop.tasks.of(self)]
         self.held = None
         self.offloaded.clear()

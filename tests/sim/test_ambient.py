@@ -74,11 +74,11 @@ def test_unmodified_code_obeys_the_seed_per_node() -> None:
     assert one[0][0][2:] != one[1][0][2:]  # each node draws for itself
 
 
-def test_outside_a_run_everything_is_as_it_was() -> None:
+def test_after_a_world_everything_is_as_it_was() -> None:
     before = (time.time, os.urandom, random.random, random.Random.seed, threading.Thread.start, asyncio.as_completed)
     with World(1) as world:
         world.spawn(1, program=App)
-        assert abs(time.time() - before[0]()) < 1.0  # between runs too
+        assert time.time() == before[0]() == EPOCH / 1e9
         assert os.urandom(16) != os.urandom(16)
     after = (time.time, os.urandom, random.random, random.Random.seed, threading.Thread.start, asyncio.as_completed)
     assert before == after

@@ -1,0 +1,75 @@
+"""Keeps the errors that fail a run at its end, although they did not stop it."""
+
+from __future__ import annotations
+
+import asyncio
+import traceback
+from collections.abc import Iterable, Iterator
+from typing import Any
+
+from sim.base.occurrence import Owner
+from sim.base.place import is_of_library
+
+KEPT_MAX = 1000  # different errors; the first one decides the verdict
+
+
+class Unhandled:
+    """The first error of each kind and text, for each process."""
+
+    def __init__(self) -> None:
+        self._errors: dict[tuple[Owner | None, str], tuple[str, BaseException]] = {}
+        self._received: list[BaseException] = []  # by the test, most recently
+
+    def __iter__(self) -> Iterator[tuple[Owner | None, str, BaseException]]:
+        return ((owner, text, error) for (owner, _), (text, error) in self._errors.items())
+
+    def add(self, owner: Owner | None, text: str, error: BaseException) -> None:
+        if len(self._errors) < KEPT_MAX and error not in self._received:
+            self._errors.setdefault((owner, repr(error)), (text, error))
+
+    def excuse(self, raised: BaseException) -> None:
+        """Forget the errors that the test has received as ``raised``, or as a part of it."""
+        self._received = parts_of(raised)
+        self._errors = {key: kept for key, kept in self._errors.items() if kept[1] not in self._received}
+
+
+def parts_of(error: BaseException) -> list[BaseException]:
+    """Return the error, its causes, and the members of its groups."""
+    found: dict[int, BaseException] = {}
+    pending: list[BaseException | None] = [error]
+    while pending:
+        part = pending.pop()
+        if part is not None and id(part) not in found:
+            found[id(part)] = part
+            pending += [part.__cause__, part.__context__]
+            if isinstance(part, BaseExceptionGroup):
+                pending += part.exceptions
+    return list(found.values())
+
+
+def could_be_handled(
+    task: asyncio.Task[Any], error: BaseException, due: Iterable[object], waiting: Iterable[asyncio.Task[Any]]
+) -> bool:
+    """Whether a process may have ended just before it would have handled the error of ``task``.
+
+    ``due`` are the callbacks that have not run, and ``waiting`` are its unfinished tasks.
+    """
+    if any(argument is task for handle in due for argument in getattr(handle, "_args", None) or ()):
+        return True
+    frames = [frame for frame, _ in traceback.walk_tb(error.__traceback__)]
+    if all(frame.f_globals.get("__name__", "").startswith(("mesh.", "sim.", "asyncio.")) for frame in frames):
+        return True  # no code of the app took part
+    # A correct program starts several requests and awaits them in turn. Faults make those fail inside a library.
+    return is_of_library(frames[-1].f_code.co_filename) and any(_holds(other, task) for other in waiting)
+
+
+def _holds(holder: asyncio.Task[Any], task: asyncio.Task[Any]) -> bool:
+    """Whether a local variable of ``holder`` is ``task``, or a collection with it."""
+    coroutine: Any = holder.get_coro()
+    while (frame := getattr(coroutine, "cr_frame", None)) is not None:
+        for value in frame.f_locals.values():
+            members = [*value, *value.values()] if isinstance(value, dict) else value
+            if value is task or (isinstance(members, list | tuple | set) and any(item is task for item in members)):
+                return True
+        coroutine = coroutine.cr_await
+    return False
