@@ -185,8 +185,9 @@ class Search:
         return rows
 
     async def _current(self, page: list[ArchiveRow]) -> list[ArchiveRow]:
-        """A failed task can be retried and end again. A former keeper then still has the failure."""
-        if not (failed := [each.row_id for each in page if each.kind == "task" and each.state == "failed"]):
+        """A failed task and its canceled children can be retried. A former keeper then still has the earlier end."""
+        failed = [row.row_id for row in page if row.kind == "task" and row.state in ("failed", "canceled")]
+        if not failed:
             return page
 
         async def known(member: NodeId) -> dict[str, tuple[int, int]]:

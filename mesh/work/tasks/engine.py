@@ -18,11 +18,11 @@ from mesh.trust.policy import WRITE_RECORDS, Need
 from mesh.work.agents.directory import Directory
 from mesh.work.agents.runner import Runner
 from mesh.work.tasks.api.handle import TaskHandle
-from mesh.work.tasks.execution.children import BACKOFF_STREAM, cancel_children
+from mesh.work.tasks.execution.children import cancel_children
 from mesh.work.tasks.execution.worker import Worker
 from mesh.work.tasks.journal import values
 from mesh.work.tasks.journal.audit_entries import caller_fields
-from mesh.work.tasks.journal.entries import Submitted
+from mesh.work.tasks.journal.entries import Ended, Submitted
 from mesh.work.tasks.journal.errors import KeyTaken
 from mesh.work.tasks.journal.interface import Source
 from mesh.work.tasks.journal.status import Status
@@ -349,9 +349,9 @@ class Engine(Reasons):
         """Return a handle for the task of that id, without looking for it yet."""
         return TaskHandle(self, id, returns=returns)
 
-    async def cancel_children(self, parent: Status) -> None:
+    async def cancel_children(self, parent: Status, end: Ended) -> None:
         """Cancel the open children of a task that is about to end, unless they are detached."""
-        await cancel_children(self, parent, self._context.rng(BACKOFF_STREAM))
+        await cancel_children(self, self._context, parent, end)
 
     def are_cut_off(self, keepers: tuple[bytes, ...]) -> bool:
         """Return whether a majority of these members may hold a record behind a cut."""

@@ -134,7 +134,7 @@ def test_a_parent_gets_the_result_of_a_child_that_was_removed_long_ago(world: Wo
     assert (result_of(world, node, task), ran) == (200_000, [1])
 
 
-def test_a_retry_of_the_parent_retries_the_failed_child_and_replaces_the_canceled_one(world: World) -> None:
+def test_a_retry_of_the_parent_retries_the_failed_child_and_resumes_the_canceled_one(world: World) -> None:
     ran = Counter[str]()
 
     def define(agent: Agent) -> None:
@@ -159,7 +159,7 @@ def test_a_retry_of_the_parent_retries_the_failed_child_and_replaces_the_cancele
     assert [each.step for each in task.status.attempts] == ["fails"]
     world.run(task.retry())
     assert result_of(world, node, task) == ["early", "fails", "late"]
-    assert ran == {"early": 1, "fails": 1, "late": 2}
+    assert ran == {"early": 1, "fails": 1, "late": 1}
 
 
 def test_a_parent_that_waits_is_not_blamed_for_the_deaths_of_its_owners(world: World) -> None:

@@ -493,6 +493,12 @@ def new_source(task: TaskHandle) -> Source:
     return source if source.is_behind else source.again()
 
 
+async def cancel_for_parent(task: TaskHandle, by: str, *, is_resumable: bool) -> None:
+    """Cancel a child because its parent ends. See ``Requested`` for ``is_resumable``."""
+    await task.refresh()
+    await task._command(Requested("cancel", by, task._tasks.new_id(), is_resumable=is_resumable), "to cancel a task")
+
+
 def _question_name(status: Status, question: str | None) -> str | None:
     """Return the name of the question that an answer is for. ``question`` is a name, a text, or None for the first."""
     for asked in status.open_questions:

@@ -128,6 +128,7 @@ class Attempt:
         self.too_long: TookTooLong | None = None
         self.running_step = ""  # the step that ran when it took too long
         self.unfit = ""  # why the code here cannot continue the task
+        self.cleanups: list[str] = []  # the operations that its clean-up has begun
         self.left_out: list[str] = []  # steps that were refused after a cancel
         self.cut_short = ""  # the last call of the clean-up that the function has cancelled
         self.is_out_of_time = False  # the function did not end in its time after an interruption
@@ -137,6 +138,7 @@ class Attempt:
         self.is_replaying = bool(status.outcomes) or status.checkpoint is not None  # until new work begins
         self.unreached = status.frontier  # the last recorded operation; "" once the function has called it again
         self.is_standing = False  # a branch of a replay for the clean-up has come to new work
+        self._once_timer: asyncio.TimerHandle | None = None  # see ``_spares_once``
         self._must_replay = False  # see ``_replay_soon``
         self._canceled_at: float | None = None  # from this loop time on, it only replays and cleans up
         self._after_replay: Interruption = "canceled"
@@ -247,7 +249,7 @@ class Attempt:
     def _close(self) -> None:
         self.is_closed = True
         self.limits.pause()
-        for timer in (self._end_timer, self._update_timer):
+        for timer in (self._end_timer, self._update_timer, self._once_timer):
             if timer is not None:
                 timer.cancel()
 
@@ -456,7 +458,7 @@ class Attempt:
         """React to a change: a request came, the node wants to stop, or an operation began or ceased to wait."""
         if self.is_closed:
             return
-        if self.status.request.do == "cancel" and self._canceled_at is None:
+        if self.status.request.do == "cancel" and self._canceled_at is None and not self._spares_once():
             self._canceled_at = self._loop.time()
             if self.unreached:
                 # A cancel now would miss the ``finally`` blocks of each ``try`` that the replay has yet to enter.
@@ -467,6 +469,14 @@ class Attempt:
         if self._update_timer is None and (may_change or self._must_replay):
             # Between two steps nothing computes for a moment. That should neither cost the slot nor write entries.
             self._update_timer = self._loop.call_later(SUSPEND_S, self._update)
+
+    def _spares_once(self) -> bool:
+        """Return whether a cancel has to wait for a running ``once``, which would be uncertain after a retry."""
+        if not self.status.request.is_resumable or not self._has_once():
+            return False
+        if self._once_timer is None:
+            self._once_timer = self._loop.call_later(CLEANUP_S, self.interrupt, "canceled")
+        return True
 
     def _update(self) -> None:
         self._update_timer = None
@@ -533,6 +543,8 @@ class Attempt:
         self._check(operation)
         self.errors.begin(operation)
         self._branches[operation] = task
+        if is_cleanup and name:
+            self.cleanups.append(name)
         self.activity.change(operation, is_open=True)
         if name == self.unreached:
             self.unreached = ""

@@ -30,15 +30,25 @@ from mesh.transport.backoff import Backoff
 from mesh.transport.tasks import start_later
 from mesh.work.agents.errors import UnexpectedResult
 from mesh.work.agents.results import as_type
-from mesh.work.tasks.api.handle import TaskHandle
+from mesh.work.tasks.api.handle import TaskHandle, cancel_for_parent
 from mesh.work.tasks.execution.attempt import Attempt
+from mesh.work.tasks.execution.child_retry import canceler_name, obstacle_to, renewal_of
 from mesh.work.tasks.execution.engine_access import EngineAccess
 from mesh.work.tasks.execution.operations import filled_in, outcome_of, require_kind
 from mesh.work.tasks.execution.ownership import Ownership
 from mesh.work.tasks.execution.replay import Operation
 from mesh.work.tasks.journal import values
 from mesh.work.tasks.journal.child_records import Child
-from mesh.work.tasks.journal.entries import TIMER, Awaited, ChildCreated, ChildEnded, ChildGivenUp, ChildStarted, Joined
+from mesh.work.tasks.journal.entries import (
+    TIMER,
+    Awaited,
+    ChildCreated,
+    ChildEnded,
+    ChildGivenUp,
+    ChildStarted,
+    Ended,
+    Joined,
+)
 from mesh.work.tasks.journal.errors import NO_RETRY, TaskCanceled, TaskFailed, TaskOver, TasksFull, UnknownTask
 from mesh.work.tasks.journal.status import Outcome, Status
 from mesh.work.tasks.journal.submission import Submission
@@ -48,10 +58,7 @@ AGAIN_MAX_S = 8.0
 BACKOFF_STREAM = "task backoff"  # for ``Context.rng``
 CANCELS_AT_ONCE = 32
 ERROR_CHARS_MAX = 500  # of a child's error, where an explanation is added to it
-TOO_LATE = (
-    f"{NO_RETRY}: its `keep` is over, or its keepers are at the limit StateConfig.failed_tasks_max or "
-    "finished_tasks_bytes_max. Submit a new task"
-)
+RESUMES_SINCE = 3  # the version of the protocol from which members know ``Requested.is_resumable``
 
 T = TypeVar("T")
 
@@ -237,29 +244,20 @@ class Children:
             self._own.notify()
 
     async def _renew(self, attempt: Attempt, operation: Operation, name: str, submission: Submission) -> None:
-        """Retry a stale child that has failed, and replace one that needs it. Any other end stays."""
+        """Let a stale child continue, begin anew, or keep its end: see ``child_retry``."""
         child = self._status.child_records[name]
         if child.is_created:
             with attempt.waiting(operation):
                 found = await _until_reachable(lambda: self._settled_status(child.started.id), self._rng)
-                if found is not None and _can_be_retried(found) and not child.is_given_up:
-                    # A retry keeps the child's journal. A replacement would repeat its ``once`` steps.
+                renewal = "keep" if child.is_given_up else renewal_of(found, self._status)
+                if renewal == "retry":
                     by = f"its parent {self._status.id}"
                     with suppress(TaskOver, UnknownTask):
-                        await _until_reachable(lambda: self.engine.task(found.id).retry(by), self._rng)
-            if child.is_given_up or not self._needs_replacement(found):
+                        await _until_reachable(lambda: self.engine.task(child.started.id).retry(by), self._rng)
+            if child.is_given_up or renewal != "replace":
                 await self._adopt(attempt, operation, name)
                 return
         await self._create(attempt, operation, name, submission, child.started.is_detached)
-
-    def _needs_replacement(self, child: Status | None) -> bool:
-        if child is None:
-            # It may have completed before it was removed.
-            return False
-        if child.state == "canceled":
-            # A retry undoes what the parent's failure has caused, but not the cancel of a person.
-            return child.request.by == _canceler_name(self._status)
-        return child.state == "rejected"
 
     async def give_up(self, name: str) -> None:
         """Record that the function is about to cancel this child, so that a retry does not run it again."""
@@ -304,8 +302,8 @@ class Children:
             stored = await _until_reachable(lambda: handle.stored_result(is_firm=True), self._rng)
             return ChildEnded(name, id, "completed", handle.known.ended_ms or 0, Raw(stored))
         except TaskFailed as failed:
-            is_too_late = failed.state == "failed" and handle.known.is_final and self._status.retries > 0
-            error = f"{failed.error[:ERROR_CHARS_MAX]}. {TOO_LATE}" if is_too_late else failed.error
+            obstacle = obstacle_to(handle.known, self._status)
+            error = f"{failed.error[:ERROR_CHARS_MAX]}. {obstacle}" if obstacle else failed.error
             return ChildEnded(name, id, failed.state, handle.known.ended_ms or 0, error=error)
         except UnknownTask as unknown:
             return ChildEnded(name, id, "unknown", 0, error=str(unknown))
@@ -364,7 +362,7 @@ class Children:
 
     # -- the end of the parent ---------------------------------------------------------------------------------------
 
-    async def cancel_open(self) -> None:
+    async def cancel_open(self, end: Ended) -> None:
         """Cancel the children that are open and not detached. Call it before the end of the task is written."""
         self._stop_watching()
         if self._creating:
@@ -373,7 +371,7 @@ class Children:
         if self._status.attached:
             # A majority confirms this owner first. The parent may be running on the other side of a cut.
             await self._own.journal.write(None, decision=True)
-            await self.engine.cancel_children(self._status)
+            await self.engine.cancel_children(self._status, end)
 
     def _stop_watching(self) -> None:
         self._is_closed = True
@@ -388,14 +386,18 @@ class Children:
             creation.cancel()
 
 
-async def cancel_children(engine: EngineAccess, parent: Status, rng: Random) -> None:
+async def cancel_children(engine: EngineAccess, context: Context, parent: Status, end: Ended) -> None:
     """Cancel each attached child. Returns when a majority of its keepers has the cancel, however long that takes."""
     remaining = iter([*parent.attached.values()])
+    rng = context.rng(BACKOFF_STREAM)
+    may_be_retried = end.state == "failed" or (end.state == "canceled" and parent.request.is_resumable)
+    # A member that runs 0.3 would take the cancel for final, and ignore all that follows it.
+    all_resume = all(peer.version >= RESUMES_SINCE for peer in context.peers.values() if peer.is_present)
 
     async def cancel(child: Child) -> None:
         handle = engine.task(child.started.id)
         try:
-            await handle.cancel(_canceler_name(parent))
+            await cancel_for_parent(handle, canceler_name(parent), is_resumable=may_be_retried and all_resume)
         except (TaskOver, UnknownTask):
             pass
         except KeepersUnreachable:
@@ -411,15 +413,6 @@ async def cancel_children(engine: EngineAccess, parent: Status, rng: Random) -> 
 
     concurrency = min(CANCELS_AT_ONCE, len(parent.attached))
     await asyncio.gather(*(cancel_remaining() for _ in range(concurrency)))
-
-
-def _canceler_name(parent: Status) -> str:
-    """Return the ``by`` of the cancels at the end of ``parent``. A retry compares stored ones with this exact text."""
-    return f"the end of its parent {parent.id}"
-
-
-def _can_be_retried(child: Status) -> bool:
-    return child.state == "failed" and not child.is_final
 
 
 def _error_of(child: Child, end: ChildEnded) -> TaskFailed | UnknownTask:

@@ -392,6 +392,9 @@ class Step:
         # From here on a cancel does no harm: the write is queued before the next wait, and then continues by itself.
         operation.is_once = False
         attempt.unsure.discard(self._name)
+        if attempt.status.request.is_resumable:
+            # The cancel has waited for this step, and must arrive before the function leaves its ``try`` block.
+            attempt.update()
         inner = bounded_names(operation.names)
         if operation.parent is not None:
             # The timeout or the next try of an enclosing step may be waiting for this ``once``.

@@ -32,7 +32,7 @@ from mesh.work.tasks.execution.children import BACKOFF_STREAM, Children
 from mesh.work.tasks.execution.context import TaskContext
 from mesh.work.tasks.execution.engine_access import EngineAccess
 from mesh.work.tasks.execution.ownership import Ownership
-from mesh.work.tasks.execution.replay import STEP_CHARS_MAX
+from mesh.work.tasks.execution.replay import STEP_CHARS_MAX, bounded_names
 from mesh.work.tasks.execution.tracebacks import log_fields, traceback_of
 from mesh.work.tasks.journal import failures, values
 from mesh.work.tasks.journal.audit_entries import audit_end
@@ -267,7 +267,7 @@ class Run:
             if isinstance(entry, Ended):
                 # The children come first: once the task has ended, no next owner would cancel them after a crash.
                 self.own.give_slot()
-                await self.children().cancel_open()
+                await self.children().cancel_open(entry)
             self.children().close()
         # The answer to the write below shows what others have written.
         self._cancel_watch_timer()
@@ -417,7 +417,8 @@ class Run:
         notes = [cleanup_note]
         notes += [f"the `once` {name!r:.200} may have had its effect" for name in sorted(uncertain)]
         text = "; ".join(note for note in notes[:NAMES_SHOWN] if note)
-        return canceled(status.request.by, self._context.now_ms(), text)
+        end = canceled(status.request.by, self._context.now_ms(), text)
+        return replace(end, clears=bounded_names(attempt.cleanups)) if status.request.is_resumable else end
 
     def _refuse(self, refusal: Exception, function: TaskFunction) -> Ended | Released:
         """Return the entry for a task whose arguments the function does not take."""

@@ -167,8 +167,9 @@ class Worker:
         log.error("the task %s failed through an internal error", journal.status.id, exc_info=bug)
         error = f"internal error: {failures.describe(bug).text}"
         with suppress(MeshError):
-            await self._engine.cancel_children(run.status)
-            if await journal.finish(Ended("failed", self._context.now_ms(), error=error)):
+            end = Ended("failed", self._context.now_ms(), error=error)
+            await self._engine.cancel_children(run.status, end)
+            if await journal.finish(end):
                 run.metrics.ends["failed"] += 1
 
     async def _on_held(self, request: Request[list[str]]) -> list[str]:

@@ -445,7 +445,8 @@ class Ended(Entry, frozen=True, tag="ended"):
     stored: Raw = NOTHING  # the result
     error: str = ""
     requests: int = 0  # in a journal of 0.2, the number of the last request that the task had seen
-    clears: tuple[str, ...] = ()  # the operations whose failure ended the task, and that run again after a retry
+    # What runs again after a retry: the operations whose failure ended the task, or the clean-up of a canceled one.
+    clears: tuple[str, ...] = ()
     keep_ms: int = 0  # overrides ``Started.keep_ms``, unless it is 0
     step: str = ""  # as in ``AttemptFailed``
     traceback: str = ""
@@ -459,6 +460,7 @@ class Requested(Entry, frozen=True, tag="requested"):
     by: str = ""
     id: str = ""
     number: int = 0  # its position among the requests to an imported task
+    is_resumable: bool = False  # the failure of its parent cancels the task, so a retry may let it continue
 
 
 class Resolved(Entry, frozen=True, tag="resolved"):

@@ -74,6 +74,7 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     has_attached: bool = False  # it has children that must be canceled when it ends
     is_backing_off: bool = False
     unsettled: bytes = b""  # the fingerprint of the arguments, while the key is not settled
+    is_resumable: bool = False
 
 
 decode_head = msgspec.msgpack.Decoder(Head).decode

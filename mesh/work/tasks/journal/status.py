@@ -142,6 +142,7 @@ class Status:
     ``sealed_keep_ms``, ``head``, ``show``, ``refusal``, ``has_failed``, ``apply``, ``child_records``, ``attached``,
     ``retries``, ``failed_tries``, ``timed``, ``omitted``, ``omitted_owner``, ``is_joining``, ``is_stale``,
     ``digests``, ``is_backing_off``, ``is_queued``, ``retry_text``, ``overdue``, ``paces``, ``held_from``,
+    ``is_resumable``,
     ``is_withheld``, ``onces``, ``results``, ``is_key_settled``, ``key_obstacle``, ``may_lose_key``.
     """
 
@@ -298,6 +299,11 @@ class Status:
         return self.end is not None
 
     @property
+    def is_resumable(self) -> bool:
+        """Whether the failure of its parent has canceled the task. It can then be retried like a failed one."""
+        return self.end is not None and self.end.state == "canceled" and self.request.is_resumable
+
+    @property
     def question(self) -> Asked | None:
         """The first unanswered question, with its ``name`` and ``data``, or None."""
         for operation in self.waits:
@@ -389,7 +395,7 @@ class Status:
             version=self.version,
             at_ms=task.at_ms,
             by=task.by,
-            until_ms=task.until_ms if is_new else None,
+            until_ms=task.until_ms if is_new and not self.retries else None,
             ttl_ms=0 if self.starts else task.ttl_ms,
             progress=self.progress,
             text=self.text[:HEAD_CHARS_MAX],
@@ -419,6 +425,7 @@ class Status:
             is_joining=self.is_joining,
             has_attached=bool(self.attached),
             is_backing_off=self.is_backing_off,
+            is_resumable=self.is_resumable,
             unsettled=b"" if self.is_key_settled else task.fingerprint,
         )
 
@@ -468,7 +475,7 @@ class Status:
         return None
 
     def _can_retry(self) -> bool:
-        return self.state == "failed" and not self.is_final
+        return self.is_over and not self.is_final
 
     def has_failed(self, operation: str) -> bool:
         """Return whether ``operation`` has failed, timed out or was cancelled, or has no outcome at all."""
@@ -678,6 +685,8 @@ class Status:
     def _retry(self, text: str) -> None:
         """Reopen a failed task. ``text`` is for the event of its next start."""
         assert self.end is not None
+        if self.is_resumable:
+            self._forget_cleanup(self.end.clears)
         # The failed waits are forgotten first, since a child keeps its end while a wait refers to it.
         self._forget_failures(self.end.clears, with_children=True)
         self.child_records.reopen()
@@ -752,7 +761,7 @@ class Status:
         self._leave_attempt()
         self.end = entry
         # A sealed record takes no entries, so that of a failed task stays open for a retry.
-        self.is_final = entry.state != "failed"
+        self.is_final = entry.state != "failed" and not self.is_resumable
         self.keep_ms = entry.keep_ms or self.keep_ms
         self.released = None
         self.is_retried = False
@@ -907,6 +916,12 @@ class Status:
             elif with_children and isinstance(entry, Joined):
                 del self.outcomes[operation]
                 self.child_records[entry.child].joins.discard(operation)
+
+    def _forget_cleanup(self, operations: tuple[str, ...]) -> None:
+        """Let the ``finally`` blocks of a resumed task run again at its real end. No ``once`` or child is repeated."""
+        for operation in operations:
+            if operation not in self.begun and operation not in self.child_records:
+                self._forget_wait(operation)
 
     def _forget_cancel(self, operation: str) -> None:
         cancel = self.cancelled.pop(operation, None)

@@ -154,7 +154,7 @@ class Assigner:
         context: Context,
         store: TaskStore,
         directory: Directory,
-        cancel_children: Callable[[Status], Coroutine[Any, Any, None]],
+        cancel_children: Callable[[Status, Ended], Coroutine[Any, Any, None]],
         metrics: TaskMetrics,
     ) -> None:
         self._node = node
@@ -536,7 +536,7 @@ class Assigner:
                 # The task has changed, or its head lags behind. This writes no entry, and repairs such a head.
                 await journal.finish(None, lambda: False)
                 return
-            await self._cancel_children(parent.status)
+            await self._cancel_children(parent.status, end)
 
         if await journal.finish(end, is_unchanged):
             self._metrics.other_ends[end.state] += 1

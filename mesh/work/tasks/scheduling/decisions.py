@@ -100,7 +100,7 @@ def _decide_ended(head: Head, known: Situation) -> Decision:
         # Callers wait until the end is committed. An owner that is alive does that itself, and a claim would fence it.
         return Wait() if known.owner == "alive" else Finish(None)
     seal_ms = head.ended_ms or 0
-    if head.state == "failed":
+    if head.state == "failed" or head.is_resumable:
         # A sealed record takes no entries, so the task could not be retried.
         seal_ms += head.keep_ms or FAILED_KEEP_MS
     if known.now_ms < seal_ms:

@@ -12,7 +12,6 @@ from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
 from mesh.storage.records.index import size_of
 from mesh.storage.records.keeper import bytes_max_of
-from mesh.storage.records.labels import label_of
 from mesh.storage.records.records import Records
 from mesh.storage.records.retention import REPORT_EVERY_S
 from mesh.storage.records.wire import Header
@@ -55,17 +54,17 @@ class FailedTasks:
                 self._reported_at = self._context.clock()
 
     def _surplus(self) -> list[Header]:
-        """Return the failed tasks that exceed a limit, counting from the one that ended last."""
+        """Return the failed tasks and their canceled children beyond a limit, counting from the last to end."""
         count_max = self._context.config.state.failed_tasks_max
         bytes_max = bytes_max_of(self._context) // DISK_SHARE
         rows = self._records.keeper.store.open.values()
         # Searching the bytes misses no failed task, and is far cheaper than decoding each head.
-        candidates = [row.header for row in rows if b"failed" in row.header.head]
+        candidates = [row.header for row in rows if b"failed" in row.header.head or b"is_resumable" in row.header.head]
         if len(candidates) <= count_max and sum(map(size_of, candidates)) <= bytes_max:
             return []
-        labels = {header.key: label_of(header.head) for header in candidates}
-        failed = [header for header in candidates if labels[header.key].state == "failed"]
-        failed.sort(key=lambda header: labels[header.key].ended_ms or 0, reverse=True)
+        heads = {header.key: decode_head(header.head) for header in candidates}
+        failed = [header for header in candidates if heads[header.key].state in ("failed", "canceled")]
+        failed.sort(key=lambda header: heads[header.key].ended_ms or 0, reverse=True)
         size = 0
         for count, header in enumerate(failed):
             size += size_of(header)
