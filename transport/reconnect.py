@@ -10,6 +10,7 @@ from .candidates import Candidate, CandidateTable, Key
 from .config import DialerConfig
 from .dial_attempts import Rounds
 from .identity import NodeId
+from .upkeep import UpkeepCall
 
 # With all dials busy a mere hint waits so long: as a large mesh starts, most are members by then and need no dial.
 CROWD_NS = 50 * MILLISECOND
@@ -94,7 +95,7 @@ class Schedule:
             return
         self.rest(candidate)
         candidate.next_ns = max(when_ns, self._env.mono())
-        candidate.timer = self._env.call_at(candidate.next_ns, lambda: self.start(candidate))
+        candidate.timer = self._env.call_at(candidate.next_ns, UpkeepCall(self.start, candidate))
 
     def start(self, candidate: Candidate) -> None:
         """Begin a round over its addresses, unless it is linked or one is under way."""

@@ -25,6 +25,7 @@ class CoordinationExtension(Extension):
                 backend=_backend(context),
                 name=context.node.name,
                 clock=context.clock if context.is_simulated else uptime_s,
+                skipped_s=context.skipped_s,
                 rng=context.rng("leases"),
                 spawn=context.spawn,
                 emit=context.emit,

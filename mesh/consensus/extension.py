@@ -40,7 +40,7 @@ class ConsensusExtension(Extension):
     def _key_value_machine(self) -> StateMachine:
         from mesh.consensus.embedded.machine import KeyValueMachine
 
-        return KeyValueMachine(self.context.clock)
+        return KeyValueMachine(self.context.heartbeat_clock)
 
     def open(self, context: Context) -> None:
         super().open(context)

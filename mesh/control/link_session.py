@@ -13,6 +13,7 @@ from typing import Any
 from mesh.base.error_values import from_value
 from mesh.control.session import MESSAGE_BYTES_MAX, Channel, Kind, Session, pack, unpack
 from mesh.transport.base import Lane, Link
+from mesh.transport.upkeep import UpkeepCall
 
 FRAME_BYTES = 256 << 10
 QUEUED_BYTES_MAX = 1 << 30  # of messages that the link has not taken; the session ends beyond it
@@ -37,7 +38,7 @@ class LinkSession(Session):
         self._incoming = bytearray()
         self._silent = 0
         self._silent_max = silent_s / PING_S
-        self._timer = asyncio.get_running_loop().call_later(PING_S, self._ping)
+        self._timer = asyncio.get_running_loop().call_later(PING_S, UpkeepCall(self._ping))
         link.on_frame = self._on_frame
         link.on_writable = self._flush
         link.on_close = self._end
@@ -74,7 +75,7 @@ class LinkSession(Session):
             self.close()
             return
         self.link.try_send(Lane.CONTROL, b"\0")
-        self._timer = asyncio.get_running_loop().call_later(PING_S, self._ping)
+        self._timer = asyncio.get_running_loop().call_later(PING_S, UpkeepCall(self._ping))
 
     def _on_frame(self, lane: Lane, frame: bytes) -> None:
         self._silent = 0

@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from math import inf
 from typing import TYPE_CHECKING, Any
 
 from mesh.base.errors import NotAdmitted
@@ -23,6 +24,7 @@ from mesh.transport.base import MILLISECOND, Timer
 from mesh.transport.errors import Expired, HandshakeError, Revoked
 from mesh.transport.identity import KEY_BYTES, Identity, NodeId
 from mesh.transport.link import EstablishedLink
+from mesh.transport.upkeep import UpkeepCall
 from mesh.trust.cut import Position
 from mesh.trust.gate import Gate, read_credential
 from mesh.trust.statements import STATEMENT_BYTES_MAX, Acceptance, Certificate, Signed, sign
@@ -274,7 +276,7 @@ class Admission:
 
     def _tick(self) -> None:
         mono, tick_ms = self._env.mono(), min(max(self.trust.charter.lifetime_ms // 16, TICK_MS_MIN), TICK_MS_MAX)
-        self._timer = self._env.call_at(mono + tick_ms * MILLISECOND, self._tick)
+        self._timer = self._env.call_at(mono + tick_ms * MILLISECOND, UpkeepCall(self._tick).until(self._due_in))
         if self._me in self.trust.issuers:
             self._renew()
             self._send(self._neighbours(), [])  # its time
@@ -289,6 +291,24 @@ class Admission:
         elif mono >= self._warn_at:
             self._warn_at = mono + WARN_EVERY_MS * MILLISECOND
             self._runtime.tell(CertificateExpiring(left_s))
+
+    def _due_in(self) -> float:
+        """Return the seconds until a tick renews a certificate, closes a link or warns."""
+        trust = self.trust
+        life_ms = trust.charter.lifetime_ms
+        # A tick acts when the certificate of a key has this much time left.
+        margins_ms = {link.peer: 0 for link in self._links()}
+        due_ms = [inf]
+        if self._overdue_s() is not None:
+            due_ms.append((self._warn_at - self._env.mono()) / MILLISECOND)
+        elif not trust.is_revoked(self._me):
+            margins_ms[self._me] = life_ms // 2
+        if self._me in trust.issuers:
+            margins_ms |= {key: life_ms * 3 // 4 for key in trust.standings if not trust.is_revoked(key)}
+        for key, margin_ms in margins_ms.items():
+            if (left_ms := self.gate.left_ms(key)) is not None:
+                due_ms.append(left_ms - margin_ms)
+        return min(due_ms) / 1000
 
     def _overdue_s(self) -> int | None:
         """The seconds that this node's certificate has left, if that is less than half of its life."""

@@ -44,6 +44,7 @@ from mesh.state.store import Store
 from mesh.transport.base import MILLISECOND, SECOND, Hint, Link, Timer
 from mesh.transport.identity import Mesh, NodeId
 from mesh.transport.offload import offloaded
+from mesh.transport.upkeep import skipped_ns
 from mesh.trust import privacy
 from mesh.trust.policy import Need
 
@@ -167,14 +168,14 @@ class Context:
     ``id`` and ``config`` are those of the node. ``spawn(coroutine, name)`` runs a task until the node stops.
     ``metrics.counter(name, description)`` and ``metrics.gauge(name, description, read)`` declare metrics.
 
-    Internal: ``accept_clients``, ``admission``, ``allows``, ``announce``, ``began``, ``can_write``, ``entered``,
-    ``extension``, ``guard``, ``has_audience``, ``has_space``, ``hint``, ``identity``, ``joining``, ``is_linked``,
-    ``is_new``, ``is_private``, ``is_retired``, ``is_revoked``, ``joins``, ``listen``, ``may_keep``, ``may_see``,
-    ``may_write``, ``member``, ``mesh``, ``namespace``, ``on_rights``, ``principal``, ``private``, ``query``,
-    ``require``, ``require_clearance``, ``require_open``, ``require_still_inside``, ``rights_changed``, ``root``,
-    ``search``, ``sees_less_than_caller``, ``send``, ``spans``, ``table``, ``title``, ``trust``, ``unheard``,
-    ``voters``, ``wait_for_mesh``, ``within``, ``is_partial``, ``left_behind``, ``may_be_alone``, ``reach_mesh``,
-    ``absences``, ``name_of``, ``uptime_ms``.
+    Internal: ``absences``, ``accept_clients``, ``admission``, ``allows``, ``announce``, ``began``, ``can_write``,
+    ``entered``, ``extension``, ``guard``, ``has_audience``, ``has_space``, ``heartbeat_clock``, ``hint``, ``identity``,
+    ``is_linked``, ``is_new``, ``is_partial``, ``is_private``, ``is_retired``, ``is_revoked``, ``joining``, ``joins``,
+    ``left_behind``, ``listen``, ``may_be_alone``, ``may_keep``, ``may_see``, ``may_write``, ``member``, ``mesh``,
+    ``name_of``, ``namespace``, ``on_rights``, ``principal``, ``private``, ``query``, ``reach_mesh``, ``require``,
+    ``require_clearance``, ``require_open``, ``require_still_inside``, ``rights_changed``, ``root``, ``search``,
+    ``sees_less_than_caller``, ``send``, ``skipped_s``, ``spans``, ``table``, ``title``, ``trust``, ``unheard``,
+    ``uptime_ms``, ``voters``, ``wait_for_mesh``, ``within``.
     """
 
     namespace: str | None = None  # the private one that it serves: see ``mesh/work/private/context.py``
@@ -212,6 +213,14 @@ class Context:
     def clock(self) -> float:
         """Monotonic time in seconds."""
         return self._env.mono() / SECOND
+
+    def skipped_s(self) -> float:
+        """The idle time that a simulator has skipped. It is 0 on a real machine."""
+        return skipped_ns(self._env) / SECOND
+
+    def heartbeat_clock(self) -> float:
+        """``clock`` without skipped time, to judge whether a heartbeat or a renewal is overdue."""
+        return (self._env.mono() - skipped_ns(self._env)) / SECOND
 
     def now_ms(self) -> int:
         """Wall time of this machine, which may be wrong and may jump."""

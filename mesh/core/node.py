@@ -50,6 +50,7 @@ from mesh.transport.discovery.bootstrap import Bootstrap
 from mesh.transport.identity import ED25519, Identity, Mesh, NodeId, verify
 from mesh.transport.mesh_keys import admission
 from mesh.transport.offload import offloaded
+from mesh.transport.upkeep import Upkeep
 from mesh.trust.invite import Invite
 
 DEFAULT_MESH = type("str", (str,), {})("default")  # equal to the name, and distinct from one that was given
@@ -445,7 +446,8 @@ class CoreNode(SharedState, Messenger, Membership):
         seen, ahead = listener.addresses, env.now() - env.mono()
         version = 0
         while True:
-            await env.sleep(self._config.addresses_interval_s)
+            with Upkeep():
+                await env.sleep(self._config.addresses_interval_s)
             addresses, was_ahead = listener.addresses, ahead
             ahead = env.now() - env.mono()  # monotonic time stands still while the machine sleeps
             if addresses != seen or ahead - was_ahead > SLEPT_NS:

@@ -50,12 +50,14 @@ from mesh.messaging.topics.envelopes import Envelopes
 from mesh.messaging.topics.group import Groups
 from mesh.messaging.topics.topic import Topics
 from mesh.protocol import effects as do
-from mesh.protocol.antientropy import SWEEP
+from mesh.protocol.antientropy import ROUND, SWEEP
 from mesh.protocol.facts import Dropped, EventLoopBlocked, Fact, MemberDown, PeerMisbehaved, PeerRefused
+from mesh.protocol.hyparview import DUTY, SHUFFLE
 from mesh.protocol.joining import Joining
 from mesh.protocol.members import MEMBERS_FEW
 from mesh.protocol.reasons import DropReason
 from mesh.protocol.stack import Stack
+from mesh.protocol.swim import TICK
 from mesh.state.base.services import Network, Services
 from mesh.state.holders.directory import SPACE as DIRECTORY
 from mesh.state.replica.fork_proof import hear
@@ -70,6 +72,7 @@ from mesh.transport.link import EstablishedLink, ignore
 from mesh.transport.offload import offloaded
 from mesh.transport.opening import Refusal
 from mesh.transport.switch_interval import SHARING
+from mesh.transport.upkeep import never, next_of
 from mesh.trust.trust import Trust
 
 HELD_NS = SECOND  # a loop that stood still for longer is told of: others begin to doubt the node (a probe's time)
@@ -77,6 +80,7 @@ COPIES_MAX = 8  # of those that have a copy of this node's key, the latest are n
 MEMBERS_NS = 50 * MILLISECOND  # changes of many members are gathered for so long: spaces look at all each time
 BULK_BYTES = 8 << 10  # of a frame that was asked for: this node is catching up with much
 TUNNELLED = (Want, SnapshotPart, SnapshotPull, Evidence)  # what may come in fragments, besides signed frames
+PERIODIC = (("swim", "watch"), DUTY, SHUFFLE, ROUND)  # timers of the stack that wait for no deadline
 COMPARE_NS = 2 * SECOND  # after its first neighbour has listed its logs, a new node waits so long for the others
 
 events = logging.getLogger("gossamer.facts")  # its own, so that a program that shows events can turn it off
@@ -157,7 +161,9 @@ class Runtime:
         self.reported_drops = Counter[DropReason]()  # some reasons are only reported as events
         self._tunes = config.tune_interpreter
         self._drop = drop = Drops(env, dropped, self.tell)
-        self._timers = Timers(env, on_due=self._on_due, on_late=self._on_late)
+        upkeep: dict[Hashable, Callable[[], float]] = dict.fromkeys(PERIODIC, never)
+        upkeep[TICK] = lambda: next_of((at - env.mono()) / SECOND for at in self.stack.swim.forget_times())
+        self._timers = Timers(env, on_due=self._on_due, on_late=self._on_late, upkeep=upkeep)
         self._heard: dict[NodeId, int] = {}  # linked peers: when to tell the stack again that something came
         self._quiet_ns = config.stack.swim.prober.quiet_ns
         self._heard_ns = self._quiet_ns(1) // 2  # once in so long is enough: half the silence before a probe

@@ -437,6 +437,13 @@ class Swim:
 
     # -- once a second -----------------------------------------------------------------------------------------------
 
+    def forget_times(self) -> list[int]:
+        """Return the times at which a tick may forget an absent member."""
+        absent = [member for member in self.table if not member.state.is_present]
+        diskless = [member for member in absent if not member.record.durable]
+        early = [member.since + self._config.forget_diskless_s * SECOND for member in diskless]
+        return early + [member.since + self._config.forget_s * SECOND for member in absent]
+
     def _on_tick(self, now: int) -> list[SwimEffect]:
         out: list[SwimEffect] = [SetTimer(TICK, self._config.tick_ms * MILLISECOND)]
         self._prober.recover()

@@ -22,11 +22,11 @@ Entry: TypeAlias = tuple[int, int, int, Occurrence | asyncio.TimerHandle]  # whe
 class Calendar:
     """Law: popping ``near``, with ``turn`` whenever that is empty, gives the order that one heap would."""
 
-    __slots__ = ("_added", "_open", "_order", "_pages", "near")
+    __slots__ = ("_open", "_order", "_pages", "added", "near")
 
     def __init__(self) -> None:
         self.near: list[Entry] = []  # a heap of all that is due up to the end of the open page
-        self._open = self._added = 0
+        self._open = self.added = 0
         self._pages: dict[int, list[Entry]] = {}
         self._order: list[int] = []  # a heap of their numbers
 
@@ -39,8 +39,8 @@ class Calendar:
 
     def add(self, when: int, tie: int, what: Occurrence | asyncio.TimerHandle) -> None:
         """Of equal times the smaller ``tie`` is first, then what was added first."""
-        self._added += 1
-        entry, page = (when, tie, self._added, what), when >> PAGE_BITS
+        self.added += 1
+        entry, page = (when, tie, self.added, what), when >> PAGE_BITS
         if page <= self._open:
             heappush(self.near, entry)
         elif page in self._pages:
@@ -58,10 +58,16 @@ class Calendar:
         heapify(self.near)
         return True
 
+    def earliest(self) -> int | None:
+        """Return a time before which nothing is due, or None if it is empty."""
+        if self.near:
+            return self.near[0][0]
+        return min(self._pages[self._order[0]])[0] if self._order else None
+
     def sweep(self) -> None:
         """Remove what was cancelled."""
-        self.near[:] = sorted(filter(_is_live, self.near))
-        self._pages = {page: live for page, entries in self._pages.items() if (live := [*filter(_is_live, entries)])}
+        self.near[:] = sorted(filter(is_live, self.near))
+        self._pages = {page: live for page, entries in self._pages.items() if (live := [*filter(is_live, entries)])}
         self._order = sorted(self._pages)
 
     def clear(self) -> None:
@@ -69,6 +75,6 @@ class Calendar:
             each.clear()
 
 
-def _is_live(entry: Entry) -> bool:
+def is_live(entry: Entry) -> bool:
     what = entry[3]
     return what.callback is not None if isinstance(what, Occurrence) else not what.cancelled()

@@ -51,7 +51,7 @@ COMPACT_MIN = 256  # cancelled timers are swept once they are this many, and as 
 class SimLoop(Border):
     """The event loop of a world, in virtual time. ``picks`` chooses among ready tasks; ``None`` runs them in order.
 
-    Internal: ``calendar``, ``timers``, ``tasks``, ``machines``, ``graveyard``.
+    Internal: ``calendar``, ``timers``, ``tasks``, ``machines``, ``graveyard``, ``skipped``, ``has_ready``.
     """
 
     __slots__ = ("_instant_began", "_upkeep_at", "calendar", "now", "steps")  # faster than a dict of over 30 entries
@@ -65,6 +65,7 @@ class SimLoop(Border):
         super().__init__()
         self.set_debug(False)
         self.now = 0  # ns
+        self.skipped = 0  # ns of ``now`` that were skipped as idle
         self.steps = 0
         self.failures: list[tuple[Owner | None, str, BaseException | None]] = []
         self._picks = picks
@@ -133,6 +134,11 @@ class SimLoop(Border):
         tie = 1 << 64 if self._picks is None else (1 << 64) + self._picks.getrandbits(32)
         self.calendar.add(when, tie, timer)
         return timer
+
+    @property
+    def has_ready(self) -> bool:
+        """Whether something will run before time moves on, apart from the calendar."""
+        return bool(self._ready or self._steppable or self._soon)
 
     def timers(self) -> list[asyncio.TimerHandle]:
         """The timers that are not due yet, and some that were cancelled."""

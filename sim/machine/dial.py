@@ -8,6 +8,7 @@ from functools import partial
 from typing import Final
 
 from mesh.transport.base import SECOND, Conduit, DialFailed, DialFault
+from mesh.transport.upkeep import UpkeepCall
 from sim.machine.machine import Process
 from sim.machine.network import HELD, Network
 from sim.machine.stream import SimConduit
@@ -67,16 +68,17 @@ class Dial:
         except ValueError as wrong:
             process.soon(partial(self._fail, DialFault.INVALID, str(wrong)))
             return
-        process.at(loop.now + timeout_ns, partial(self._fail, DialFault.TIMEOUT, "no answer"))
+        # Members that are off are dialed nearly all the time.
+        process.at(loop.now + timeout_ns, UpkeepCall(self._fail, DialFault.TIMEOUT, "no answer"))
         if target is None:
-            process.at(loop.now + 3 * SECOND, partial(self._fail, DialFault.UNREACHABLE, f"no host {host}"))
+            process.at(loop.now + 3 * SECOND, UpkeepCall(self._fail, DialFault.UNREACHABLE, f"no host {host}"))
             return
         self._loopback = host in LOOPBACK_HOSTS or target is process.machine
         self._there = network.path(process.machine, target)
         self._back = network.path(target, process.machine)
         for wait in SYN_AT_NS:
             if wait < timeout_ns:
-                loop.at(loop.now + wait, self._attempt, self._there.source)
+                loop.at(loop.now + wait, UpkeepCall(self._attempt), self._there.source)
 
     def cancel(self) -> None:
         self._on_done = None

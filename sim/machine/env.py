@@ -86,6 +86,11 @@ class SimEnv:
     def mono(self) -> int:
         return self._loop.now
 
+    @property
+    def skipped_ns(self) -> int:
+        """See ``transport.upkeep``."""
+        return self._loop.skipped
+
     def busy(self) -> int:
         """Programs here are paused, and never at work for long."""
         return 0

@@ -17,6 +17,7 @@ from mesh.transport.base import MILLISECOND, SECOND, Announcement, Hint
 from mesh.transport.discovery.lan_multicast_core import is_voice
 from mesh.transport.errors import Misuse
 from mesh.transport.identity import NodeId
+from mesh.transport.upkeep import UpkeepCall
 from sim.base.occurrence import Occurrence
 from sim.machine.machine import Process
 
@@ -102,7 +103,7 @@ class SimMdns:
             del self._timers[timer]
             act()
 
-        timer = self.process.at(self.process.loop.now + wait, due)
+        timer = self.process.at(self.process.loop.now + wait, UpkeepCall(due))
         self._timers[timer] = None
 
     def _ask(self, wait: int) -> None:

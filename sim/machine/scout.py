@@ -14,6 +14,7 @@ from mesh.transport.base import Announcement, Hint
 from mesh.transport.discovery.lan_multicast import GATHER_NS
 from mesh.transport.discovery.lan_multicast_core import NONCE_BYTES, Answer, ScoutCore
 from mesh.transport.errors import Misuse
+from mesh.transport.upkeep import UpkeepCall
 from sim.base.occurrence import Occurrence
 from sim.machine.machine import Process
 
@@ -66,7 +67,7 @@ class SimScout:
         assert self._core is not None
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = self.process.at(self._core.next_ask_ns, self._ask)
+        self._timer = self.process.at(self._core.next_ask_ns, UpkeepCall(self._ask))
 
     def _ask(self) -> None:
         if self._core is None:

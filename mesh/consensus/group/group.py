@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import Any, TypeVar
 
 from msgspec import DecodeError, msgpack, structs
@@ -31,6 +31,7 @@ from mesh.consensus.raft.wire import Config, Snapshot
 from mesh.core.extension import Context
 from mesh.protocol.facts import PeerMisbehaved
 from mesh.transport.identity import NodeId
+from mesh.transport.upkeep import Upkeep
 from mesh.trust.policy import VOTE, WRITE_KEYS
 
 T = TypeVar("T")
@@ -101,7 +102,8 @@ class Group:
                     wait_s = wait if began is None else min(wait, left / 2)
                     request = wire.Peek(directory.group, query, wait_s)
                     limit = wait_s + min(PEEK_S, left / 2)
-                    answer = await self._ask(node, request, tuple[bool, bytes | None], limit)
+                    with Upkeep() if wait and began is None else nullcontext():
+                        answer = await self._ask(node, request, tuple[bool, bytes | None], limit)
                     if answer is not None and answer[0]:
                         return answer[1]
                     began = began or (clock() if wait else called)
@@ -215,7 +217,8 @@ class Group:
         """Answer a request of another member."""
         if not isinstance(request := _decode_request(raw), wire.Inspect | wire.Peek):
             self._context.require(VOTE, sender)
-        return _encode(await self._answer(request))
+        with Upkeep(handler=asyncio.current_task()) if isinstance(request, wire.Peek) else nullcontext():
+            return _encode(await self._answer(request))
 
     async def _answer(self, request: wire.Request) -> Any:
         replica = self._replica_of(request.group)

@@ -36,6 +36,7 @@ from mesh.consensus.raft.wire import Config
 from mesh.core.extension import Context
 from mesh.transport.base import SECOND, Timer
 from mesh.transport.identity import NodeId
+from mesh.transport.upkeep import UpkeepCall
 
 SETTINGS = Settings(commit_delay_ns=2_000_000)  # saves two messages for each single write
 LOG_BYTES_MIN = 2 << 20  # a log is compacted when it has this size, and at least that of its snapshot
@@ -120,7 +121,7 @@ class Replica:
         return self.raft.leader is not None and self.is_active
 
     def _now(self) -> int:
-        return round(self._context.clock() * SECOND)
+        return round(self._context.heartbeat_clock() * SECOND)
 
     # -- Raft
 
@@ -193,7 +194,7 @@ class Replica:
             if self._timer is not None:
                 self._timer.cancel()
             # A microsecond more, so that rounding never makes the timer early.
-            self._timer = self._context.call_later(max(0, at - now) / SECOND + 1e-6, self._on_timer)
+            self._timer = self._context.call_later(max(0, at - now) / SECOND + 1e-6, UpkeepCall(self._on_timer))
             self._timer_at = at
 
     def _report_problem(self) -> None:
@@ -221,7 +222,7 @@ class Replica:
                 self._answer(*waiting, entry.index, results)
         self._follow_role()
         for sender, batch in cast("list[tuple[NodeId, Batch]]", ready.reads):
-            read, now = self.state.machine.read, self._context.clock()
+            read, now = self.state.machine.read, self._context.heartbeat_clock()
             self._answer(sender, batch, 0, [(number, read(query, now)) for number, query in batch.items])
         for sender, batch in cast("list[tuple[NodeId, Batch]]", ready.failed_reads):
             self._send(sender, Refused(batch.attempt, "unavailable"))
@@ -240,7 +241,7 @@ class Replica:
             self._resign()
         if raft.is_established and not self._term_led:
             self._term_led = raft.term
-            self.state.machine.lead(self._context.clock())
+            self.state.machine.lead(self._context.heartbeat_clock())
             self._lead()
         if raft.leader is not None and raft.term > self._leader_term:
             self._leader_term = raft.term
@@ -256,7 +257,7 @@ class Replica:
             known, roster = directory.roster(self.group), self._roster()
             if (known.voters, known.learners) != (roster.voters, roster.learners):
                 directory.try_publish(self.head.charter, roster)
-        self._due = self._due or [(0, each) for each in self.state.machine.due(self._context.clock())]
+        self._due = self._due or [(0, each) for each in self.state.machine.due(self._context.heartbeat_clock())]
         with suppress(RaftError):  # the next tick tries again
             if (generation := directory.groups[self.group]) > self.state.generation:
                 raft.propose(_encode(Advance(generation)))

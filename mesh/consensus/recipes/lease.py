@@ -14,6 +14,7 @@ from mesh.consensus.base.backend import TIMEOUT_S, Compare
 from mesh.consensus.base.errors import ConsensusRefused, LeaseLost
 from mesh.consensus.base.events import LeaseExpired, LeaseNotReleased
 from mesh.consensus.recipes.service import Service, wait_for_all
+from mesh.transport.upkeep import Upkeep
 
 TRUSTED = 0.9  # of the time to live; the rest is for clocks that drift, and for the holder to stop its work
 RENEW_AFTER = 1 / 3  # of the time to live
@@ -135,7 +136,7 @@ class Claim:
         self.key = b"%s%016x" % (prefix, self.id)
         self.on_lost: Callable[[], None] = lambda: None
         self._service, self._ttl_s = service, ttl_s
-        self._renewed = service.clock()  # when the last request was sent that the voters have confirmed
+        self._renewed = service.lease_clock()  # when the last request was sent that the voters have confirmed
         self._cause = ""  # why it was lost
         self._ended = asyncio.Event()  # lost or released
         self._wake = asyncio.Event()  # ends the wait for the next renewal
@@ -233,7 +234,7 @@ class Claim:
     # -- in the background -------------------------------------------------------------------------------------------
 
     def _time_left(self) -> float:
-        return self._renewed + TRUSTED * self._ttl_s - self._service.clock()
+        return self._renewed + TRUSTED * self._ttl_s - self._service.lease_clock()
 
     def _refresh(self) -> None:
         """A caller that still waits has nothing to give up, and keeps its place for as long as the voters do."""
@@ -245,12 +246,13 @@ class Claim:
         self.abandon()
 
     async def _has_ended_within(self, seconds: float, wake: asyncio.Event) -> bool:
-        await wait_for_all({wake: None}, seconds)
+        with Upkeep(lease=self.id):
+            await wait_for_all({wake: None}, seconds)
         self._refresh()
         return self._ended.is_set()
 
     async def _renew(self, timeout_s: float) -> None:
-        sent = self._service.clock()
+        sent = self._service.lease_clock()
         await self._service.backend.keep_alive(self.id, key=self.key if self.token else b"", timeout=timeout_s)
         self._refresh()  # a late answer revives nothing
         self._renewed = max(self._renewed, sent)
@@ -259,7 +261,7 @@ class Claim:
     async def _keep_alive(self) -> None:
         pause = 0.0
         while not await self._has_ended_within(
-            pause or max(0.0, self._renewed + RENEW_AFTER * self._ttl_s - self._service.clock()), self._wake
+            pause or max(0.0, self._renewed + RENEW_AFTER * self._ttl_s - self._service.lease_clock()), self._wake
         ):
             self._wake.clear()
             try:
@@ -277,20 +279,20 @@ class Claim:
 
     async def _revoke(self, done: asyncio.Event) -> None:
         """A lease whose grant was not confirmed has no key, and blocks no caller. So it gets one attempt."""
-        expired = self._service.clock() + (self._ttl_s if self._is_granted else 0.0)
-        certain_until = self._service.clock() + self._time_left()
+        expired = self._service.lease_clock() + (self._ttl_s if self._is_granted else 0.0)
+        certain_until = self._service.lease_clock() + self._time_left()
         try:
             while True:
                 try:
                     had_ended = not await self._service.backend.revoke(self.id, timeout=TIMEOUT_S)
-                    if had_ended and self.token and not self._cause and self._service.clock() < certain_until:
+                    if had_ended and self.token and not self._cause and self._service.lease_clock() < certain_until:
                         self._report_loss(ENDED)  # neither its time nor an earlier attempt has ended it
                     break
                 except MeshError as error:
                     if isinstance(error, Closed) or not self._service.is_open:
                         return
                     certain_until = 0.0
-                if self._service.clock() >= expired:
+                if self._service.lease_clock() >= expired:
                     break
                 await asyncio.sleep(RELEASE_AGAIN_S)
             self._service.unreleased.pop(self.id, None)

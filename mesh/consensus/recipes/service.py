@@ -26,6 +26,7 @@ class Service:
     rng: Random
     spawn: Callable[[Coroutine[Any, Any, None], str], Any]
     emit: Callable[[Fact], None]
+    skipped_s: Callable[[], float] = lambda: 0.0  # idle time that a simulator has skipped
     is_open: bool = True
     on_close: dict[Callable[[], None], None] = field(default_factory=dict)  # of each lease and watch that is in use
     releases: dict[asyncio.Event, None] = field(default_factory=dict)  # each is set at its end
@@ -34,6 +35,10 @@ class Service:
 
     def __post_init__(self) -> None:
         self.evictions = EvictionWatch(self.backend, self.spawn)
+
+    def lease_clock(self) -> float:
+        """``clock`` without skipped time, in which leases are not renewed and do not age."""
+        return self.clock() - self.skipped_s()
 
     def end(self) -> None:
         """Mark all leases as lost, begin to release them, and end all watches."""

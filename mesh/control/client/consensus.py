@@ -15,6 +15,7 @@ from mesh.consensus.recipes.service import Service
 from mesh.control.client.connection import Attempt, Connection
 from mesh.transport.base import SECOND
 from mesh.transport.system import SystemEnv, uptime_s
+from mesh.transport.upkeep import skipped_ns
 
 log = escaping_logger("gossamer.client")
 
@@ -26,6 +27,7 @@ def service_of(connection: Connection, name: str) -> Service:
         backend=RemoteBackend(connection),
         name=name,
         clock=uptime_s if isinstance(env, SystemEnv) else lambda: env.mono() / SECOND,
+        skipped_s=lambda: skipped_ns(env) / SECOND,
         rng=env.rng("leases"),
         spawn=env.spawn,
         emit=lambda event: log.warning("%s", event.line()),

@@ -11,6 +11,7 @@ from collections import deque
 from collections.abc import Callable, Iterable
 from functools import partial
 from itertools import count
+from math import inf
 from typing import Protocol
 
 import msgspec
@@ -41,6 +42,7 @@ from mesh.state.disk.journal import Journal, nothing
 from mesh.transport.backoff import FULL_JITTER, pause_after
 from mesh.transport.base import MILLISECOND, SECOND, Cut, Env, Storage, StorageFault, Timer
 from mesh.transport.identity import NodeId
+from mesh.transport.upkeep import UpkeepCall
 
 WINDOW_LETTERS, WINDOW_BYTES = 256, 1 << 20  # on their way to one receiver, which takes four times as many
 CUT_AFTER_NS = 20 * MILLISECOND  # acknowledged letters leave the disk together; until then a crash only repeats them
@@ -97,7 +99,7 @@ class Outbox:
             self._shares.take(NodeId(letter.to), letter.size)
             self._enqueue(letter)
         if self._boxes:
-            self._looking = self._env.call_at(self._env.mono() + int(LOOK_S * SECOND), self._look)
+            self._looking = self._env.call_at(self._env.mono() + int(LOOK_S * SECOND), UpkeepCall(self._look))
         self._position = max(self._position, self.dead.load())
 
     def _enqueue(self, letter: Letter) -> None:
@@ -326,7 +328,7 @@ class Outbox:
             if self._out.try_send(peer, Post(letter.life, letter.number, box.run, letter.body, letter.about)):
                 box.sent, box.bytes_sent = 1, len(letter.body)
         if self._looking is None:
-            self._looking = self._env.call_at(self._env.mono() + int(LOOK_S * SECOND), self._look)
+            self._looking = self._env.call_at(self._env.mono() + int(LOOK_S * SECOND), UpkeepCall(self._look))
 
     def _look(self) -> None:
         """Send again what went over others and was not answered."""
@@ -365,7 +367,13 @@ class Outbox:
             self._boxes.pop(peer, None)
 
     def _sweep_later(self) -> None:
-        self._sweeping = self._env.call_at(self._env.mono() + int(SWEEP_S * SECOND), self._sweep)
+        sweep = UpkeepCall(self._sweep).until(self._next_expiry_s)
+        self._sweeping = self._env.call_at(self._env.mono() + int(SWEEP_S * SECOND), sweep)
+
+    def _next_expiry_s(self) -> float:
+        letters = (letter for box in self._boxes.values() for letter in box.letters if letter.expires)
+        ends_ms = (letter.expires + self._clock_steps.shift_ms(letter.made) for letter in letters)
+        return (min(ends_ms, default=inf) - self._now_ms()) / 1000
 
     def _now_ms(self) -> int:
         now_ms = self._env.now() // MILLISECOND

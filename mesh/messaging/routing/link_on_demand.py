@@ -16,6 +16,7 @@ from mesh.protocol.link_cache import TICK_NS, LinkCache
 from mesh.transport.base import SECOND, Env, Lane, Timer
 from mesh.transport.dialer import Dialer
 from mesh.transport.identity import NodeId
+from mesh.transport.upkeep import UpkeepCall
 
 PATIENCE_NS = SECOND // 2  # for a dial, before relays are used: it takes 20 ms on a LAN
 EXTENSIONS_MAX = 5  # it is waited for so many times more while it makes progress
@@ -153,7 +154,7 @@ class LinkOnDemand:
 
     def _tick_later(self) -> None:
         if self._ticking is None and self.cache.links and not self._is_closed:
-            self._ticking = self._env.call_at(self._env.mono() + TICK_NS, self._tick)
+            self._ticking = self._env.call_at(self._env.mono() + TICK_NS, UpkeepCall(self._tick))
 
     def _tick(self) -> None:
         self._ticking, held = None, _named(self.holders)

@@ -11,6 +11,7 @@ from mesh.messaging.content.received import Request
 from mesh.observe.metrics.history import POINTS_MAX, STEP_S, History
 from mesh.observe.metrics.reading import read_figures
 from mesh.transport.base import Timer
+from mesh.transport.upkeep import UpkeepCall
 
 HISTORY, AGENTS = "mesh/metrics/history", "mesh/metrics/agents"
 
@@ -44,7 +45,7 @@ class MetricsExtension(Extension):
 
     def start(self) -> None:
         self._history = History(read_figures(self.context.metrics), self.context.clock())
-        self._timer = self.context.call_later(STEP_S, self._sample)
+        self._timer = self.context.call_later(STEP_S, UpkeepCall(self._sample))
 
     def close(self) -> None:
         if self._timer is not None:
@@ -62,7 +63,7 @@ class MetricsExtension(Extension):
         return {(node.mesh_name, node.name, str(node.id), self._version): 1}
 
     def _sample(self) -> None:
-        self._timer = self.context.call_later(STEP_S, self._sample)
+        self._timer = self.context.call_later(STEP_S, UpkeepCall(self._sample))
         self._history.add(read_figures(self.context.metrics), self.context.clock())
 
     async def _on_history(self, request: Request[int]) -> dict[str, Any]:

@@ -23,6 +23,7 @@ from mesh.state.members.quorum import Quorum
 from mesh.state.replica.replica import Replica
 from mesh.transport.base import MILLISECOND, SECOND, Timer
 from mesh.transport.identity import NodeId, Origin
+from mesh.transport.upkeep import UpkeepCall, next_of
 
 GATHER_NS = 20 * MILLISECOND  # changes of members and failed pushes come in bursts
 BUSY_NS = 250 * MILLISECOND  # between steps while something is awaited
@@ -188,7 +189,11 @@ class Holding:
         if not self._is_closed and (self._timer is None or at < self._step_at):
             if self._timer is not None:
                 self._timer.cancel()
-            self._timer, self._step_at = self._env.call_at(at, self._step), at
+            step = UpkeepCall(self._step).until(self._stay_left_s) if at == self._round_at else self._step
+            self._timer, self._step_at = self._env.call_at(at, step), at
+
+    def _stay_left_s(self) -> float:
+        return next_of([(self.stays_until - self._env.mono()) / SECOND])
 
     def close(self) -> None:
         self._is_closed = True

@@ -31,6 +31,7 @@ from mesh.state.replica.snapshot import Snapshot
 from mesh.transport.base import MILLISECOND, SECOND, Timer
 from mesh.transport.identity import NodeId, Origin, fingerprint
 from mesh.transport.spool import Bytes
+from mesh.transport.upkeep import UpkeepCall
 
 STEP_NS = 20 * MILLISECOND  # between two spaces of a round
 HASHED_BYTES_S = 50_000  # of one space, on average: about 1 % of the processor, however often peers ask
@@ -70,7 +71,8 @@ class Comparisons:
 
     def open(self) -> None:
         """Wait for the next round. Its time is random, so that it does not always meet the writes of a census."""
-        self._call_in(int(self._rng.uniform(0.5, 1.5) * self._services.config.gc_interval_s * SECOND), self._round)
+        wait_s = self._rng.uniform(0.5, 1.5) * self._services.config.gc_interval_s
+        self._call_in(int(wait_s * SECOND), UpkeepCall(self._round))
 
     def close(self) -> None:
         if self._timer is not None:

@@ -13,6 +13,7 @@ from mesh.state.base.services import Services
 from mesh.state.disk.journal import nothing
 from mesh.transport.base import SECOND, Put, Timer
 from mesh.transport.identity import NodeId
+from mesh.transport.upkeep import UpkeepCall
 
 Level: TypeAlias = Literal["one", "quorum", "all"]
 LEVELS = ("one", "quorum", "all")  # of confirmation: one other, more than half with this node, everybody
@@ -171,7 +172,8 @@ class Quorum:
             self._timer = None
         if away and not self._is_closed:
             ends = min(each.since_ns + self._lease_ns(each) for each in away) + 1
-            self._timer = self._services.env.call_at(min(ends, now + KEPT_EVERY_NS), self._look)
+            look = UpkeepCall(self._look).until(lambda: (ends - self._services.env.mono()) / SECOND)
+            self._timer = self._services.env.call_at(min(ends, now + KEPT_EVERY_NS), look)
 
     def _look(self) -> None:
         self._timer = None

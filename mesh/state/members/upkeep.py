@@ -16,6 +16,7 @@ from mesh.state.replica import retirement
 from mesh.state.replica.replica import Replica
 from mesh.transport.base import SECOND, StorageFault, Timer
 from mesh.transport.identity import NodeId
+from mesh.transport.upkeep import UpkeepCall
 
 
 class Holders(Protocol):
@@ -79,7 +80,7 @@ class Upkeep:
 
     def _later(self) -> None:
         when = self._services.env.mono() + int(self._services.config.gc_interval_s * SECOND)
-        self._tend_timer = self._services.env.call_at(when, self._tend)
+        self._tend_timer = self._services.env.call_at(when, UpkeepCall(self._tend))
 
     def fold_all(self) -> None:
         """Whatever became stable: fold where that is worth it."""

@@ -14,6 +14,7 @@ from mesh.storage.blobs.lookup import Lookup
 from mesh.storage.blobs.shard import Shard
 from mesh.storage.blobs.wire import COPIES, DONE, Answer, Extend, Header, Line, Read
 from mesh.transport.backoff import Backoff
+from mesh.transport.upkeep import Upkeep
 
 SCRUB_AFTER_S = 60.0  # from the start
 SCRUB_EVERY_S = 6 * 3600.0  # from the end of the last one
@@ -47,12 +48,14 @@ class Scrubber:
 
     async def _scrub(self) -> None:
         """Find damage before the other copies are damaged too. Reads do not suffice, since they use only one keeper."""
-        await asyncio.sleep(SCRUB_AFTER_S)
+        with Upkeep():
+            await asyncio.sleep(SCRUB_AFTER_S)
         while True:
             with suppress(MeshError):
                 async for each in self._store.headers():
                     await self._verify(each.id)
-            await asyncio.sleep(SCRUB_EVERY_S)
+            with Upkeep():
+                await asyncio.sleep(SCRUB_EVERY_S)
 
     async def _verify(self, id: str) -> None:
         for seq in count(1):

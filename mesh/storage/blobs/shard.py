@@ -21,6 +21,7 @@ from mesh.storage.blobs.repair import Repair
 from mesh.storage.blobs.wire import Answer, Header, Question, Read, decode_questions
 from mesh.storage.clock_steps import KeeperClock
 from mesh.transport.identity import NodeId
+from mesh.transport.upkeep import Upkeep
 from mesh.trust.policy import WRITE_BLOBS
 
 UPKEEP_EVERY_S = 2.0  # interval of the upkeep, which repairs copies and removes expired records
@@ -102,7 +103,7 @@ class Shard:
         self.loaded.set()
         await self.store.count()
         while True:
-            with suppress(TimeoutError):
+            with suppress(TimeoutError), Upkeep():
                 async with asyncio.timeout(UPKEEP_EVERY_S):
                     await self._members_changed.wait()
             for _ in range(SETTLING_MAX):

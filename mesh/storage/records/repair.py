@@ -19,6 +19,7 @@ from mesh.core.extension import Context
 from mesh.core.hand_over import Round, fate, hand_over
 from mesh.storage.batcher import ANSWERED_S
 from mesh.storage.records.client import Client
+from mesh.storage.records.electorate import ABSENT_S
 from mesh.storage.records.events import MajorityOverridden
 from mesh.storage.records.keeper import Keeper
 from mesh.storage.records.log import NONCE_BITS, extended, next_ballot, provisional_term
@@ -30,6 +31,7 @@ from mesh.storage.records.watches import Watches
 from mesh.storage.records.wire import SUCCESSORS_MAX, Config, Header, Kind, Line, Row, Term, encode, regular_term
 from mesh.storage.records.writer import Writer
 from mesh.transport.identity import NodeId
+from mesh.transport.upkeep import Upkeep, next_of
 
 TICK_S = 2.0
 FROZEN_S = 2 * TICK_S  # a longer time between two ticks means that the process stood still
@@ -72,7 +74,7 @@ class Repair:
         self._learning_until: dict[str, float] = {}  # see ``LEARNING_S``
 
         now = context.clock()
-        self._ticked_at = now
+        self._ticked_at = context.heartbeat_clock()
         self._resumed_at = now  # after the process stood still
         self._members_changed_at = now
         self._incarnations: dict[NodeId, int] = {}  # of the members that were present then
@@ -92,7 +94,7 @@ class Repair:
     def was_frozen(self) -> bool:
         """Whether this process has just stood still, so that the messages it reads now may be hours old."""
         now = self._context.clock()
-        is_tick_overdue = now - self._ticked_at > FROZEN_S
+        is_tick_overdue = self._context.heartbeat_clock() - self._ticked_at > FROZEN_S
         has_just_resumed = self._resumed_at > self._context.began and now - self._resumed_at < TICK_S
         return is_tick_overdue or has_just_resumed
 
@@ -142,11 +144,11 @@ class Repair:
         ticks = 0
         try:
             while True:
-                with suppress(TimeoutError):
+                with suppress(TimeoutError), Upkeep(self._due_in):
                     async with asyncio.timeout(self._pause_s()):
                         await self._members_changed.wait()
                     await asyncio.sleep(SETTLE_S)
-                if self._context.clock() - self._ticked_at >= TICK_S - SETTLE_S:
+                if self._context.heartbeat_clock() - self._ticked_at >= TICK_S - SETTLE_S:
                     ticks += 1
                     await self._tick(wakes_readers=ticks % WAKE_TICKS == 0)
                 if self._members_changed.is_set():
@@ -159,20 +161,26 @@ class Repair:
             for task in self._background:
                 task.cancel()
 
+    def _due_in(self) -> float:
+        """Return the seconds until an absent member is replaced as a keeper, or no longer decides about ids."""
+        now = self._context.clock()
+        replacements = [peer.since + REPLACE_S - now for peer in self._context.peers.values() if not peer.is_present]
+        return next_of(replacements + [ABSENT_S - seconds for seconds in self._context.absences().values()])
+
     def _pause_s(self) -> float:
         # A member that is stopping waits for its records to move, so a change that failed is repeated before the tick.
         if self._store.open and any(map(self._members.is_stopping, self._incarnations)):
             return min(TICK_S / 2, SCAN_PAUSE_S + len(self._store.open) * SCAN_PAUSE_PER_RECORD_S)
-        return self._ticked_at + TICK_S - self._context.clock()
+        return self._ticked_at + TICK_S - self._context.heartbeat_clock()
 
     async def _tick(self, *, wakes_readers: bool) -> None:
         now = self._context.clock()
-        if now - self._ticked_at > FROZEN_S:
+        if self._context.heartbeat_clock() - self._ticked_at > FROZEN_S:
             # Any task may have continued or ended meanwhile. A writer with the first ballot would not check that.
             self._resumed_at = now
             self._keeper.grantable.clear()
             self._due.update(dict.fromkeys(self._store.open))
-        self._ticked_at = now
+        self._ticked_at = self._context.heartbeat_clock()
         self.on_tick()
         for key, until in list(self._learning_until.items()):
             if until < now and key not in self._running:

@@ -10,8 +10,9 @@ from math import inf
 from mesh.base.errors import StorageFault
 from mesh.core.extension import Context
 from mesh.storage.records.events import TasksEvicted
-from mesh.storage.records.index import ended_ms_of, key_of
+from mesh.storage.records.index import TIME_MAX, ended_ms_of, key_of
 from mesh.storage.records.keeper import DISKLESS_BYTES_MAX, Keeper, bytes_max_of
+from mesh.transport.upkeep import Upkeep
 
 CHECK_EVERY_S = 2.0
 EVICTED_PER_TURN = 64  # of the event loop
@@ -47,7 +48,12 @@ class Retention:
                     await self._expire()
                     await self._evict()
             self._report()
-            await asyncio.sleep(CHECK_EVERY_S)
+            with Upkeep(self._next_expiry_s):
+                await asyncio.sleep(CHECK_EVERY_S)
+
+    def _next_expiry_s(self) -> float:
+        first_ms = min((until_ms for _, until_ms in self._index.expired(TIME_MAX)), default=inf)
+        return (first_ms - self._context.now_ms()) / 1000
 
     async def _expire(self) -> None:
         now_ms = self._keeper.clock.now_ms()

@@ -23,6 +23,7 @@ from mesh.storage.records.keeper import Keeper
 from mesh.storage.records.log import code_of, members_with
 from mesh.storage.records.wire import Code, Config, Lacks, Offer, Row, Stays
 from mesh.transport.backoff import Backoff
+from mesh.transport.upkeep import Upkeep
 
 CHECK_EVERY_S = 2.0
 OTHERS_BEGIN_S = 10.0  # keepers other than the coordinator begin to sweep this long after members changed
@@ -72,7 +73,8 @@ class SealedRecords:
     async def run(self) -> None:
         """Sweep and refill for as long as the node runs."""
         while True:
-            await asyncio.sleep(CHECK_EVERY_S)
+            with Upkeep():
+                await asyncio.sleep(CHECK_EVERY_S)
             if self._keeper.fault is not None or self._is_stopping():
                 continue
             if self._context.clock() >= self._sweep_at:

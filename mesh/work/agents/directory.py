@@ -26,6 +26,7 @@ from mesh.base.errors import MeshError
 from mesh.core.extension import Context, Peer
 from mesh.transport.base import Timer
 from mesh.transport.identity import NodeId, Origin
+from mesh.transport.upkeep import Upkeep
 from mesh.work.agents.extension import SPACE, directory_spaces
 from mesh.work.agents.records import AgentRecord, Capability, Entry, State, decode, encode
 
@@ -228,7 +229,8 @@ class Directory:
     async def prune(self) -> None:
         """Remove the records of nodes that have long been unresponsive. Only the first live writer does this."""
         while True:
-            await asyncio.sleep(PRUNE_EVERY_S)
+            with Upkeep():
+                await asyncio.sleep(PRUNE_EVERY_S)
             for each in self._sections.values():
                 each.expire()
             if self._should_renew():

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from mesh.base.durations import to_seconds
 from mesh.base.errors import MeshError
 from mesh.core.extension import Context, Extension
+from mesh.transport.upkeep import UpkeepCall
 from mesh.work.agents.metrics import AgentMetrics
 
 if TYPE_CHECKING:
@@ -57,7 +58,7 @@ class AgentsExtension(Extension):
 
     def _look_soon(self) -> None:
         if self._looking is None:
-            self._looking = self.context.call_later(LOOK_AFTER_S, self._look)
+            self._looking = self.context.call_later(LOOK_AFTER_S, UpkeepCall(self._look))
 
     def _look(self) -> None:
         """A run that was killed has left its agents in the directory. After a restore, only other members know that."""

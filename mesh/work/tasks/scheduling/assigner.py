@@ -26,6 +26,7 @@ from mesh.core.node import CoreNode
 from mesh.messaging.content.received import Request
 from mesh.storage.records.wire import CREATED, Header, Row, encode
 from mesh.transport.identity import NodeId
+from mesh.transport.upkeep import Upkeep
 from mesh.work.agents.directory import Directory
 from mesh.work.tasks.journal.audit_entries import audit_end
 from mesh.work.tasks.journal.end_log import log_end
@@ -202,7 +203,7 @@ class Assigner:
     async def run(self) -> None:
         """Assign tasks until this is cancelled."""
         while True:
-            with suppress(TimeoutError):
+            with suppress(TimeoutError), Upkeep(self._due_in):
                 wait_s = min(CHECK_EVERY_S, self._due_at - self._context.clock())
                 async with asyncio.timeout(wait_s if self._open else None):
                     await self._wake.wait()
@@ -318,6 +319,21 @@ class Assigner:
             self._freed[agent] = 0
 
     # -- timers ------------------------------------------------------------------------------------------------------
+
+    def _due_in(self) -> float:
+        """Return the seconds until ``_check_timers`` may find a task whose time has come."""
+        left_s = [inf]
+        for task in self._open.values():
+            head = task.head
+            if task.recheck_s is not None:
+                left_s.append(task.released_at + head.delay_ms / 1000 - self._context.clock())
+            if task.recheck_ms is not None:
+                began_ms = task.delayed_since_ms
+                if not task.is_early:
+                    began_ms = head.ended_ms or began_ms or task.recheck_ms - head.ttl_ms
+                deadline_ms = task.recheck_ms + self._records.clock.shift_ms(began_ms, task.id)
+                left_s.append((deadline_ms - self._context.now_ms()) / 1000)
+        return min(left_s)
 
     async def _check_timers(self) -> None:
         """Evaluate the tasks whose time has come."""

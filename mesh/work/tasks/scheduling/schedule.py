@@ -17,6 +17,7 @@ from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
 from mesh.storage.errors import KeepersUnreachable
 from mesh.storage.records.clock import SharedClock
+from mesh.transport.upkeep import Upkeep
 from mesh.work.agents.cron import when
 from mesh.work.agents.task_function import TaskFunction
 from mesh.work.tasks.api.handle import TaskHandle
@@ -101,7 +102,12 @@ class Schedule:
                     log.warning("the scheduled task %s was not submitted, and will be: %s", self._last_key, failed)
                 wait_s = AGAIN_S
                 last_warning = str(failed)
-            await asyncio.sleep(min(wait_s + 0.001, CHECK_EVERY_S))
+            await self._sleep_towards(self._context.clock() + wait_s + 0.001)
+
+    async def _sleep_towards(self, due_at: float) -> None:
+        clock = self._context.clock
+        with Upkeep(lambda: due_at - clock()):
+            await asyncio.sleep(min(due_at - clock(), CHECK_EVERY_S))
 
     def _update_last(self, began_ms: int, now_ms: int) -> int:
         """Return the time up to which nothing is left to submit."""

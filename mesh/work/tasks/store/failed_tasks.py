@@ -15,6 +15,7 @@ from mesh.storage.records.keeper import bytes_max_of
 from mesh.storage.records.records import Records
 from mesh.storage.records.retention import REPORT_EVERY_S
 from mesh.storage.records.wire import Header
+from mesh.transport.upkeep import Upkeep
 from mesh.work.tasks.journal.entries import Ended
 from mesh.work.tasks.journal.head import decode_head
 from mesh.work.tasks.journal.interface import Journal
@@ -40,7 +41,8 @@ class FailedTasks:
     async def run(self) -> None:
         """Enforce the limits until this is cancelled."""
         while True:
-            await asyncio.sleep(CHECK_EVERY_S)
+            with Upkeep():
+                await asyncio.sleep(CHECK_EVERY_S)
             headers = [header for header in self._surplus() if self._may_seal(header)]
             for start in range(0, len(headers), AT_ONCE):
                 await asyncio.gather(*map(self._seal, headers[start : start + AT_ONCE]))
