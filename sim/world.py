@@ -24,7 +24,6 @@ from sim.base.plan import Plan
 from sim.base.seed import Seed
 from sim.base.trace import Trace
 from sim.loop.clock import EPOCH
-from sim.loop.loop import SimLoop
 from sim.loop.signatures import Memory, StandIn
 from sim.loop.unhandled import parts_of
 from sim.machine.ambient import REPLACEMENTS, Ambient, Logged
@@ -34,6 +33,8 @@ from sim.node import SimNode
 from sim.program import Factory, P, Program, Q
 from sim.remarks import RECENT, LostApps, logged_lines
 from sim.running import Course, NodeFailed, NotReached
+from sim.sockets.loop import WorldLoop
+from sim.sockets.system_calls import SYSTEM_CALLS
 from sim.trouble import NeverFired, Trouble
 
 if TYPE_CHECKING:
@@ -100,10 +101,11 @@ class World(Course, Trouble, Generic[P]):
         self.seed = Seed(seed)
         self._is_invited = invited
         self.plan = plan or Plan()
-        self.loop = SimLoop(self.seed.stream("sched") if order == "random" else None)
+        self.loop: WorldLoop = WorldLoop(self.seed.stream("sched") if order == "random" else None)
         self.trace = Trace(keep_trace)
         self.suite: Suite = StandIn(self.seed) if signatures == "stand-in" else Memory()
         self.network = Network(self.loop, self.seed, self.trace, round(latency[0] * 1e9), round(latency[1] * 1e9))
+        self.loop.network = self.network
         self.source = self.seed.source("world")
         self.nodes: list[SimNode[P]] = []
         self.forgetful: dict[str, int] = {}  # nodes whose disk was lost or lied: the last life whose records are gone
@@ -132,6 +134,7 @@ class World(Course, Trouble, Generic[P]):
         self._collects = False  # garbage, as it was before this world was entered
         self._lost_apps = LostApps()
         self.on_boot.append(self._lost_apps.on_boot)
+        REPLACEMENTS.system_calls = SYSTEM_CALLS
         REPLACEMENTS.acquire(self._ambient, self.seed.value)
 
     # -- nodes -----------------------------------------------------------------------------------------------------

@@ -1,4 +1,4 @@
-"""Raises an error when code in a simulated world uses real threads, sockets or processes."""
+"""Raises an error when code in a simulated world uses real threads or processes."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import _thread
 import asyncio
 import os
 import signal
-import socket
 import subprocess
 import threading
 import time
@@ -44,15 +43,8 @@ class Border(asyncio.BaseEventLoop):
 
 _LEAVES_THE_WORLD = {
     "set_default_executor": "threads", "shutdown_default_executor": "threads",
-    "getaddrinfo": "the resolver", "getnameinfo": "the resolver",
-    "create_connection": "a socket", "create_server": "a socket", "create_datagram_endpoint": "a socket",
-    "create_unix_connection": "a socket", "create_unix_server": "a socket", "connect_accepted_socket": "a socket",
-    "start_tls": "a socket", "sendfile": "a socket", "sock_recv": "a socket", "sock_recv_into": "a socket",
-    "sock_recvfrom": "a socket", "sock_recvfrom_into": "a socket", "sock_sendall": "a socket",
-    "sock_sendto": "a socket", "sock_connect": "a socket", "sock_accept": "a socket", "sock_sendfile": "a socket",
-    "add_reader": "a file descriptor", "remove_reader": "a file descriptor", "add_writer": "a file descriptor",
-    "remove_writer": "a file descriptor", "connect_read_pipe": "a pipe", "connect_write_pipe": "a pipe",
-    "subprocess_shell": "a process", "subprocess_exec": "a process",
+    "connect_read_pipe": "a pipe", "connect_write_pipe": "a pipe",
+    "subprocess_shell": "a subprocess", "subprocess_exec": "a subprocess",
     "add_signal_handler": "a signal", "remove_signal_handler": "a signal",
 }  # fmt: skip
 
@@ -77,11 +69,8 @@ WAYS_OUT: Final[tuple[tuple[Any, str, str], ...]] = (  # whose, which attribute,
     (time, "sleep", "time.sleep stops the whole world: await asyncio.sleep"),
     (threading.Thread, "start", _ONE_THREAD),
     (_thread, "start_new_thread", _ONE_THREAD),
-    (socket.socket, "__init__", f"a real socket {_OUT_OF_IT}"),
-    (socket, "getaddrinfo", f"the resolver {_OUT_OF_IT}"),
-    (socket, "gethostbyname", f"the resolver {_OUT_OF_IT}"),
-    (subprocess.Popen, "__init__", f"a real process {_OUT_OF_IT}"),
-    (os, "system", f"a real process {_OUT_OF_IT}"),
-    (os, "fork", f"a real process {_OUT_OF_IT}"),
+    (subprocess.Popen, "__init__", f"a subprocess {_OUT_OF_IT}"),
+    (os, "system", f"a subprocess {_OUT_OF_IT}"),
+    (os, "fork", f"a subprocess {_OUT_OF_IT}"),
     (signal, "signal", f"a real signal {_OUT_OF_IT}"),
 )

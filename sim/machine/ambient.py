@@ -2,7 +2,7 @@
 
 ``time.time`` shows the wall clock of the node whose code asks, skew and drift included; ``random``, ``Random()``
 without a seed, ``uuid4``, ``secrets``, ``os.urandom`` and PyNaCl's key generation draw from a stream of that node;
-``time.sleep``, threads, sockets and processes raise at the call; ``asyncio.as_completed`` yields in an order that no
+``time.sleep``, threads and processes raise at the call; ``asyncio.as_completed`` yields in an order that no
 address decides. What is logged with a traceback is kept, with whose it was.
 
 Clocks and random numbers are replaced from a world's creation to its end, also where they were bound before
@@ -181,6 +181,7 @@ class _Replacements:
         self._chances: list[tuple[Callable[[Any], object], Any]] = []  # how to set a generator back, and to what
         self._patience = Patience(lambda: None if self.running is None else self.running.steps)
         self.running: Ambient | None = None
+        self.system_calls: Iterable[tuple[Any, str, Callable[..., Any]]] = ()  # of ``sim.sockets``, which lies above
 
     @property
     def _users(self) -> int:
@@ -256,6 +257,8 @@ class _Replacements:
             self._replace(time, name, self._dating(last))
         for owner, name, why in WAYS_OUT:
             self._replace(owner, name, self._refusing(why))
+        for owner, name, call in self.system_calls:
+            self._replace(owner, name, partial(self._simulating, call))
         self._replace(os, "urandom", self._asking(Ambient.entropy))
         self._replace(uuid, "getnode", self._asking(Ambient.hardware_address))
         for name in ("_generate_time_safe", "_last_timestamp", "_last_timestamp_v6", "_last_timestamp_v7"):
@@ -340,6 +343,13 @@ class _Replacements:
             original(generator, a, version)
 
         return seed
+
+    def _simulating(self, call: Callable[..., Any], original: Callable[..., Any]) -> Callable[..., Any]:
+        def simulate(*args: Any, **options: Any) -> Any:
+            world = self._here()
+            return original(*args, **options) if world is None else call(world._loop, *args, **options)
+
+        return simulate
 
     def _refusing(self, why: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
         def make(original: Callable[..., Any]) -> Callable[..., Any]:

@@ -9,11 +9,12 @@ from typing import Final
 
 from mesh.transport.base import SECOND, Conduit, DialFailed, DialFault
 from mesh.transport.upkeep import UpkeepCall
-from sim.machine.machine import Process
+from sim.base.occurrence import Occurrence
+from sim.machine.machine import Machine, Process
 from sim.machine.network import HELD, Network
 from sim.machine.stream import SimConduit
 
-SYN_AT_NS: Final = (0, 1 * SECOND, 3 * SECOND, 7 * SECOND)  # a dial is tried at these times
+SYN_AT_NS: Final = tuple(seconds * SECOND for seconds in (0, 1, 3, 7, 15, 31, 63))  # a dial is tried at these times
 LOOPBACK_HOSTS: Final = ("127.0.0.1", "localhost", "::1")
 ANY_HOSTS: Final = ("", "*", "0.0.0.0", "::")
 
@@ -47,7 +48,10 @@ class Door:
 
 
 class Dial:
-    """One attempt to reach one address; its outcome comes once, unless cancelled."""
+    """One attempt to reach one address; its outcome comes once, unless cancelled.
+
+    A socket passes its own address as ``origin``, and the machine that it has looked up as ``target``.
+    """
 
     def __init__(
         self,
@@ -56,7 +60,13 @@ class Dial:
         address: str,
         on_done: Callable[[Conduit | DialFailed], None],
         timeout_ns: int,
+        *,
+        origin: str | None = None,
+        target: Machine | None = None,
     ) -> None:
+        self._origin = origin
+        self._timers: list[Occurrence] = []
+        self._is_accepted = False
         self._network = network
         self._process = process
         self._address = address
@@ -64,7 +74,8 @@ class Dial:
         loop = network.loop
         try:
             host, self._port = split(address)
-            target = process.machine if host in LOOPBACK_HOSTS else network.machines.get(host)
+            if target is None:
+                target = process.machine if host in LOOPBACK_HOSTS else network.machines.get(host)
         except ValueError as wrong:
             process.soon(partial(self._fail, DialFault.INVALID, str(wrong)))
             return
@@ -82,9 +93,12 @@ class Dial:
 
     def cancel(self) -> None:
         self._on_done = None
+        for timer in self._timers:
+            timer.cancel()
 
     def _finish(self, outcome: Conduit | DialFailed) -> None:
-        on_done, self._on_done = self._on_done, None
+        on_done = self._on_done
+        self.cancel()
         if on_done is not None:
             on_done(outcome)
 
@@ -102,7 +116,7 @@ class Dial:
             network.loop.at(network.loop.now + delay, self._arrive, self._there.source)
 
     def _arrive(self) -> None:
-        if self._on_done is None or self._there.severed():
+        if self._on_done is None or self._is_accepted or self._there.severed():
             return
         network, loop = self._network, self._network.loop
         delay = self._back.judge(60, network.frames)
@@ -116,12 +130,13 @@ class Dial:
                 self._back.source,
             )  # fmt: skip
             return
+        self._is_accepted = True
         self._there.dials += 1
         label = f"{self._there.name}#{self._there.dials}"
         binding = network.seed.digest(f"binding/{label}")
         near = SimConduit(self._process, self._address, binding, self._there, label)
-        port = self._process.machine.free_port()
-        far = SimConduit(door.process, f"{self._process.machine.address}:{port}", binding, self._back, label)
+        origin = self._origin or f"{self._process.machine.address}:{self._process.machine.free_port()}"
+        far = SimConduit(door.process, origin, binding, self._back, label)
         near.flow.far, far.flow.far = far, near
         network.trace.record(loop.now, self._there.name, f"open {label}")
         door.process.call(door.on_conduit, far)

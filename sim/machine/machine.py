@@ -63,8 +63,9 @@ class Machine:
             self.process.work_at(step)
 
     def free_port(self) -> int:
-        self._next_port += 1
-        return self._next_port - 1
+        port = self._next_port
+        self._next_port = port + 1 if port < 0xFFFF else FIRST_FREE_PORT
+        return port
 
     def __repr__(self) -> str:
         return f"Machine({self.name} {self.address})"

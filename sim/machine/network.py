@@ -136,7 +136,7 @@ class Network:
     """The simulated network between all machines. ``frames`` and ``datagrams`` count packets by their outcome.
 
     Internal: ``delays``, ``machines``, ``rules``, ``version``, ``holding``, ``segment``, ``responders``, ``blocked``,
-    ``overhear``, ``path``, ``add``, ``drop``, ``datagram``, ``multicast``, ``process_ended``.
+    ``overhear``, ``path``, ``add``, ``drop``, ``datagram``, ``multicast``, ``process_ended``, ``on_process_end``.
     """
 
     def __init__(self, loop: SimLoop, seed: Seed, trace: Trace, least_ns: int, mean_ns: int) -> None:
@@ -154,6 +154,7 @@ class Network:
         self.responders: dict[SimMdns, None] = {}  # who listens to that of mDNS
         self.blocked: dict[str, Fault] = {}  # kinds of discovery that no switch lets through, by name
         self.overhear: Callable[[str, bytes], None] | None = None  # a report's: what the trace calls so, and its bytes
+        self.on_process_end: list[Callable[[Machine, bool], None]] = []  # and whether the power was cut
         self._waves: dict[int, list[tuple[Machine, Sequence[Listener], str]]] = {}  # by when they arrive
         self._held: list[Callable[[], None]] = []
         self._paths: dict[tuple[Machine, Machine], Path] = {}
@@ -270,6 +271,8 @@ class Network:
         for conduit in list(process.conduits):
             conduit.abandon(power)
         process.conduits.clear()
+        for callback in self.on_process_end:
+            callback(machine, power)
 
 
 def _deliver(datagrams: list[Callable[[], None]]) -> None:

@@ -27,7 +27,10 @@ from sim.machine.network import DROPPED, HELD, Path
 END_BYTES: Final = 40  # of a packet that only ends a stream
 WINDOW_BYTES: Final = 256 << 10  # what a kernel's socket takes at once; what is above it is the sender's backlog
 RETRANSMIT_NS: Final = 200 * MILLISECOND  # Linux' smallest retransmission timeout; doubles each time
+RETRANSMIT_NS_MAX: Final = 120 * SECOND
 GIVE_UP_NS: Final = 15 * SECOND  # a stream that got nothing through for so long is closed
+RESET: Final = "reset by peer"
+TIMED_OUT: Final = "timed out"
 
 
 class Packet(msgspec.Struct, eq=False, gc=False):
@@ -45,7 +48,8 @@ class Flow:
 
     __slots__ = (
         "_attempts", "_busy_until", "_checksum", "_last_arrival", "_loop", "_network", "_stalled", "_stalled_since",
-        "_tie", "_unacked", "_unacked_since", "far", "flying", "halted", "label", "near", "path", "queue", "unarrived",
+        "_tie", "_unacked", "_unacked_since", "far", "flying", "give_up_ns", "halted", "label", "near", "path", "queue",
+        "source", "unarrived", "unread",
     )  # fmt: skip
 
     def __init__(self, path: Path, near: SimConduit, label: str) -> None:
@@ -54,11 +58,14 @@ class Flow:
         self.near = near
         self.far: SimConduit
         self.label = label
+        self.source = path.source
+        self.give_up_ns = GIVE_UP_NS
         self._checksum = adler32(f"{path.name} {label}".encode())
         self._tie = path.source.tie()  # one for all its packets: no two of them arrive at the same time
         self.queue: deque[Packet] = deque()
         self.flying: deque[Packet] = deque()
         self.unarrived = 0  # bytes taken and not yet acknowledged
+        self.unread = 0  # bytes that a socket has sent and its peer has not read; a node reads at once
         self.halted = False  # the sending kernel is gone, or gave up
         self._stalled = False
         self._stalled_since: int | None = None
@@ -88,7 +95,7 @@ class Flow:
         if network.rules or self._stalled or self._attempts or self.halted or not path.receiver.powered:
             self.put(Packet(message, size, checksum))
         else:  # nothing is in its way
-            self._fly(Packet(message, size, checksum), now + path.source.pick(path.delays))
+            self._fly(Packet(message, size, checksum), now + self.source.pick(path.delays))
 
     def _keep(self, verb: str, message: bytes) -> str:
         """Keep its line of the trace. Returns what it is called there."""
@@ -107,7 +114,7 @@ class Flow:
         now = loop.now
         while self.queue and not self._stalled and not self.halted:
             packet = self.queue[0]
-            delay = path.judge(packet.size, network.frames)
+            delay = path.judge(packet.size, network.frames, self.source)
             if delay == HELD:
                 self._stalled = True
                 network.holding[self] = None
@@ -146,14 +153,14 @@ class Flow:
         if self._stalled_since is None:
             self._stalled_since = loop.now
         if self._attempts == 0:  # the first is often noticed sooner, by what arrives behind it
-            wait = 2 * MILLISECOND + (self.path.source.tie() * RETRANSMIT_NS >> 64)
+            wait = 2 * MILLISECOND + (self.source.tie() * RETRANSMIT_NS >> 64)
         else:
-            wait = RETRANSMIT_NS << min(self._attempts, 10)
+            wait = min(RETRANSMIT_NS << self._attempts, RETRANSMIT_NS_MAX)
         self._attempts += 1
-        if loop.now + wait - self._stalled_since > GIVE_UP_NS:
-            loop.at(self._stalled_since + GIVE_UP_NS, self._give_up, self.path.source)
+        if loop.now + wait - self._stalled_since > self.give_up_ns:
+            loop.at(self._stalled_since + self.give_up_ns, self._give_up, self.source)
         else:
-            loop.at(loop.now + wait, self.wake, self.path.source)
+            loop.at(loop.now + wait, self.wake, self.source)
 
     def wake(self) -> None:
         """Try again now."""
@@ -163,7 +170,7 @@ class Flow:
     def _give_up(self) -> None:
         if not self.halted:
             self.halt()
-            self.near.lose("timed out")
+            self.near.lose(TIMED_OUT)
 
     def halt(self) -> None:
         """Nothing more leaves; what is on the wire still arrives."""
@@ -227,7 +234,7 @@ class Flow:
         loop = self._loop
         if self._unacked_since is None:
             self._unacked_since = loop.now
-            loop.at(loop.now + SECOND, self._check_acknowledgement, self.path.source)
+            loop.at(loop.now + SECOND, self._check_acknowledgement, self.source)
 
     def _check_acknowledgement(self) -> None:
         loop = self._loop
@@ -236,23 +243,23 @@ class Flow:
         if not self.far.back.path.severed():
             size, self._unacked, self._unacked_since = self._unacked, 0, None
             self._acknowledge(size)
-        elif loop.now - self._unacked_since >= GIVE_UP_NS:
+        elif loop.now - self._unacked_since >= self.give_up_ns:
             self._give_up()
         else:
-            loop.at(loop.now + SECOND, self._check_acknowledgement, self.path.source)
+            loop.at(loop.now + SECOND, self._check_acknowledgement, self.source)
 
     def _refuse(self) -> None:
         """Nobody is there any more: a reset goes back, if it can, behind what was said before."""
         flow = self.far.back
-        delay = flow.path.judge(END_BYTES, self._network.frames)
+        delay = flow.path.judge(END_BYTES, self._network.frames, flow.source)
         if delay >= 0:
             arrives = max(self._loop.now + delay, flow._last_arrival + 1)
-            self._loop.at(arrives, self._was_refused, flow.path.source)
+            self._loop.at(arrives, self._was_refused, flow.source)
 
     def _was_refused(self) -> None:
         if not self.far.back.path.severed():
             self.halt()
-            self.near.lose("reset by peer")
+            self.near.lose(RESET)
 
 
 def _ignore(*_: object) -> None:
@@ -314,7 +321,7 @@ class SimConduit:
         if power:
             self.flow.halt()
         else:
-            self.flow.put(Packet(None, END_BYTES, reason="reset by peer"))
+            self.flow.put(Packet(None, END_BYTES, reason=RESET))
 
     def drained(self) -> None:
         if not self.gone:

@@ -183,7 +183,7 @@ def test_another_loop_beside_an_open_world_is_refused() -> None:
         lambda: threading.Thread(target=print).start(),
         lambda: _thread.start_new_thread(print, ()),
         lambda: ThreadPoolExecutor(1).submit(print),
-        lambda: socket.socket(),
+        lambda: socket.socket().connect(("127.0.0.1", 1)),
         lambda: socket.socketpair(),
         lambda: socket.create_connection(("127.0.0.1", 1)),
         lambda: urllib.request.urlopen("http://127.0.0.1:1/"),

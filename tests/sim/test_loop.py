@@ -147,12 +147,7 @@ def test_hash_seed_and_allocator_change_nothing(allocator: str) -> None:
 @pytest.mark.parametrize(
     "leave",
     [
-        lambda loop: loop.create_connection(None, "localhost", 80),
-        lambda loop: loop.create_server(None, "localhost", 80),
-        lambda loop: loop.create_datagram_endpoint(None),
-        lambda loop: loop.getaddrinfo("localhost", 80),
         lambda loop: loop.subprocess_exec(None, "true"),
-        lambda loop: loop.add_reader(0, print),
         lambda loop: loop.add_signal_handler(2, print),
     ],
 )
@@ -160,14 +155,6 @@ def test_leaving_the_world_raises_at_the_call(leave: Any) -> None:
     async def leaves() -> None:
         with pytest.raises(NotSimulated, match="a world has none"):
             leave(asyncio.get_running_loop())
-
-    run(leaves())
-
-
-def test_open_connection_raises_too() -> None:
-    async def leaves() -> None:
-        with pytest.raises(NotSimulated):
-            await asyncio.open_connection("localhost", 1)
 
     run(leaves())
 

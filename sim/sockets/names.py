@@ -1,0 +1,99 @@
+"""The resolver of a world. It knows the names of its machines and ``localhost``, and answers at once."""
+
+from __future__ import annotations
+
+import ipaddress
+import socket
+from typing import Any, Final
+
+from sim.machine.machine import Machine
+from sim.machine.network import Network
+
+ANY: Final = "0.0.0.0"
+LOOPBACK: Final = "127.0.0.1"
+MAPPED: Final = "::ffff:"
+IPV6_FORMS: Final = {ANY: "::", LOOPBACK: "::1"}
+ALIASES: Final = {"": ANY, "::": ANY, "::1": LOOPBACK, "localhost": LOOPBACK, "<broadcast>": "255.255.255.255"}
+SERVICES: Final = {"http": 80, "https": 443}
+PROTOCOLS: Final = {socket.SOCK_STREAM: socket.IPPROTO_TCP, socket.SOCK_DGRAM: socket.IPPROTO_UDP}
+
+Address = tuple[str, int]
+
+
+def is_loopback(host: str) -> bool:
+    return host.startswith("127.")
+
+
+def in_family(family: int, address: Address) -> tuple[Any, ...]:
+    """``address`` as a socket of ``family`` shows it. The network has IPv4 only, and IPv6 sockets use mapped forms."""
+    if family != socket.AF_INET6:
+        return address
+    host, port = address
+    return (host if ":" in host else IPV6_FORMS.get(host, MAPPED + host), port, 0, 0)
+
+
+def _text(value: object) -> str:
+    return value.decode() if isinstance(value, bytes) else str(value)
+
+
+class Resolver:
+    """The look-ups of the module ``socket``, with their signatures. ``outsider`` is the machine of the test itself."""
+
+    def __init__(self, network: Network, outsider: Machine) -> None:
+        self._machines = network.machines
+        self._outsider = outsider
+
+    def machine_at(self, address: str) -> Machine | None:
+        return self._outsider if address == self._outsider.address else self._machines.get(address)
+
+    def gethostbyname(self, host: str | bytes) -> str:
+        name = _text(host).lower().removesuffix(".").removeprefix(MAPPED)
+        if name in self._machines:
+            return name
+        if name in ALIASES:
+            return ALIASES[name]
+        for machine in (*self._machines.values(), self._outsider):
+            if machine.name.lower() == name:
+                return machine.address
+        try:
+            return str(ipaddress.ip_address(name))
+        except ValueError:
+            remedy = f"add it to the simulated world with world.host({name!r}, main)"
+            raise socket.gaierror(socket.EAI_NONAME, f"Name or service not known: {remedy}") from None
+
+    def gethostbyname_ex(self, host: str) -> tuple[str, list[str], list[str]]:
+        return host, [], [self.gethostbyname(host)]
+
+    def gethostbyaddr(self, host: str) -> tuple[str, list[str], list[str]]:
+        address = self.gethostbyname(host)
+        name = self._name_of(address)
+        if name is None:
+            raise socket.herror(1, "Unknown host")
+        return name, [], [address]
+
+    def getnameinfo(self, address: tuple[Any, ...], flags: int) -> tuple[str, str]:
+        host, port = address[:2]
+        name = None if flags & socket.NI_NUMERICHOST else self._name_of(self.gethostbyname(host))
+        return name or host, str(port)
+
+    def getaddrinfo(
+        self, host: str | bytes | None, port: object, family: int = 0, type: int = 0, proto: int = 0, flags: int = 0
+    ) -> list[Any]:
+        if host is None:
+            host = ANY if flags & socket.AI_PASSIVE else LOOPBACK
+        service = _text(port or 0)
+        if not service.isdigit() and service not in SERVICES:
+            raise socket.gaierror(socket.EAI_SERVICE, f"Servname not supported: give {service!r} as a number")
+        family = socket.AF_INET6 if family == socket.AF_INET6 or ":" in _text(host) else socket.AF_INET
+        address = in_family(family, (self.gethostbyname(host), SERVICES.get(service) or int(service)))
+        return [
+            (family, kind, protocol, "", address)
+            for kind, protocol in PROTOCOLS.items()
+            if type in (0, kind) and proto in (0, protocol)
+        ]
+
+    def _name_of(self, address: str) -> str | None:
+        if is_loopback(address):
+            return "localhost"
+        machine = self.machine_at(address)
+        return None if machine is None else machine.name

@@ -1,0 +1,56 @@
+"""Cuts what a program sends into the packets of a TCP stream.
+
+OpenSSL has its own random numbers, so the bytes of TLS differ in each run, and so do the lengths of signatures,
+certificates and tickets. Neither may reach the trace or the timing. So the network sees a placeholder for each record.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from sim.base.seed import Source
+
+SEGMENT_BYTES_MAX: Final = 32 << 10  # kernels join packets up to about this size
+SPLIT_ONE_IN: Final = 8  # guess: a short test meets a split, and a long one is hardly slower
+TLS_HELLO: Final = re.compile(rb"\x16\x03[\x00-\x04]..[\x01\x02]", re.DOTALL)
+TLS_HEADER: Final = re.compile(rb"[\x14-\x17]\x03[\x00-\x04](..)", re.DOTALL)
+HANDSHAKE_RECORDS: Final = 12  # a server sends 10 with a retry, a request for a certificate and two tickets
+HANDSHAKE_RECORD_BYTES: Final = 256  # the size that the network sees of each
+FULL_RECORD_BYTES: Final = 16 << 10
+
+
+class Placeholder(bytes):
+    """Zeros that travel instead of a TLS ``record``."""
+
+    record: bytes
+
+
+class Segmenter:
+    """The packets of one direction of a connection. TLS may begin at any write."""
+
+    def __init__(self, source: Source) -> None:
+        self._source = source
+        self.is_encrypted = False
+        self._records = 0
+
+    def cut(self, data: bytes, start: int) -> tuple[bytes, int]:
+        """Return the packet that begins at ``start``, and where the next one begins."""
+        if self.is_encrypted or (start == 0 and TLS_HELLO.match(data)):
+            self.is_encrypted = True
+            return self._cut_record(data, start)
+        size = min(len(data) - start, SEGMENT_BYTES_MAX)
+        position, chance = divmod(self._source.tie() >> 32, SPLIT_ONE_IN)
+        if chance == 0:
+            size = 1 + position % size
+        return data[start : start + size], start + size
+
+    def _cut_record(self, data: bytes, start: int) -> tuple[bytes, int]:
+        header = TLS_HEADER.match(data, start)
+        end = start + SEGMENT_BYTES_MAX if header is None else header.end() + int.from_bytes(header[1])
+        record = data[start:end]
+        self._records += 1
+        may_vary = self._records <= HANDSHAKE_RECORDS and len(record) < FULL_RECORD_BYTES
+        packet = Placeholder(HANDSHAKE_RECORD_BYTES if may_vary else len(record))
+        packet.record = record
+        return packet, start + len(record)

@@ -1,0 +1,186 @@
+"""A simulated TCP socket: listening, connecting, and the calls on a connection."""
+
+from __future__ import annotations
+
+import errno
+import socket
+import struct
+from collections import deque
+from functools import partial
+from typing import Any, Final
+
+from mesh.transport.base import MILLISECOND, SECOND, Conduit, DialFailed, DialFault
+from sim.machine.dial import Dial, Door, split
+from sim.machine.stream import RESET, WINDOW_BYTES, SimConduit
+from sim.sockets.base_socket import SimSocket
+from sim.sockets.connection import GIVE_UP_NS, Connection, Probing, os_error
+from sim.sockets.kernel import Kernel
+from sim.sockets.names import ANY, LOOPBACK, Address, is_loopback
+
+CONNECT_NS: Final = 127 * SECOND  # Linux with tcp_syn_retries = 6
+BACKLOG_MAX: Final = 4096  # Linux' somaxconn
+SEND_BYTES_MAX: Final = 2 * WINDOW_BYTES  # one call never takes more, so the rest of a large buffer is not copied
+CONNECT_ERRORS: Final = {DialFault.REFUSED: errno.ECONNREFUSED, DialFault.TIMEOUT: errno.ETIMEDOUT}
+NO_LINGER: Final = struct.pack("ii", 1, 0)
+
+
+class TcpSocket(SimSocket):
+    """It shares the ports of its machine with the nodes there."""
+
+    def _set_up(self, kernel: Kernel) -> None:
+        super()._set_up(kernel)
+        self.backlog: deque[Connection] | None = None  # while it listens
+        self._dial: Dial | None = None
+        self._connection: Connection | None = None
+
+    def is_readable(self) -> bool:
+        if self._connection is not None:
+            return self._connection.is_readable()
+        return bool(self.backlog or self._error)
+
+    def is_writable(self) -> bool:
+        if self._connection is not None:
+            return self._connection.is_writable()
+        return self._dial is None and self.backlog is None
+
+    def listen(self, backlog: int = 0) -> None:
+        self._check_open()
+        self._ensure_port()
+        if self.backlog is None:
+            self.backlog = deque()
+            _update_door(self.kernel, self.local[1])
+
+    def on_conduit(self, conduit: SimConduit) -> None:
+        if self.backlog is None or len(self.backlog) >= BACKLOG_MAX:
+            conduit.close(RESET)
+            return
+        self.backlog.append(Connection(conduit))
+        self._on_change()
+
+    def accept(self) -> tuple[TcpSocket, Any]:
+        self._check_nonblocking("accept")
+        if not self.backlog:
+            raise os_error(errno.EINVAL if self.backlog is None else errno.EAGAIN)
+        connection = self.backlog.popleft()
+        accepted = TcpSocket.open(self.kernel, self.family, self.proto)
+        accepted.local = split(connection.conduit.flow.far.remote)
+        accepted._options.update(self._options)
+        accepted._attach(connection, split(connection.conduit.remote))
+        return accepted, accepted.getpeername()
+
+    def connect(self, address: Any) -> None:
+        self._check_nonblocking("connect")
+        if self._connection is not None or self.backlog is not None:
+            raise os_error(errno.EISCONN)
+        if self._dial is not None:
+            raise os_error(errno.EALREADY)
+        host, port = self._resolve(address)
+        target, own_host = self.kernel.route(host)
+        self._ensure_port()
+        self.local = own_host, self.local[1]
+        peer = LOOPBACK if host == ANY else host, port
+        self._dial = Dial(
+            self.kernel.network,
+            self.kernel.process,
+            f"{peer[0]}:{port}",
+            partial(self._on_dialed, peer),
+            CONNECT_NS,
+            origin=f"{own_host}:{self.local[1]}",
+            target=target,
+        )
+        raise os_error(errno.EINPROGRESS)
+
+    def _on_dialed(self, peer: Address, outcome: Conduit | DialFailed) -> None:
+        self._dial = None
+        if isinstance(outcome, DialFailed):
+            self._error = CONNECT_ERRORS.get(outcome.fault, errno.EHOSTUNREACH)
+        else:
+            assert isinstance(outcome, SimConduit)
+            self._attach(Connection(outcome), peer)
+        self._on_change()
+
+    def _attach(self, connection: Connection, peer: Address) -> None:
+        self._connection = connection
+        self.peer = peer
+        connection.on_change = self._on_change
+        self._apply_options()
+
+    def _connected(self, call: str, flags: int) -> Connection:
+        if self._closed or self.timeout != 0:
+            self._check_nonblocking(call, flags)
+        if self._connection is None:
+            raise os_error(errno.EAGAIN if self._dial is not None else self._take_error() or errno.ENOTCONN)
+        return self._connection
+
+    def send(self, data: Any, flags: int = 0) -> int:
+        if type(data) is not bytes:
+            data = bytes(memoryview(data).cast("B")[:SEND_BYTES_MAX])
+        return self._connected("send", flags).send(data)
+
+    def recv(self, size: int, flags: int = 0) -> bytes:
+        return self._connected("recv", flags).receive(size, peek=bool(flags and flags & socket.MSG_PEEK))
+
+    def recvfrom(self, size: int, flags: int = 0) -> tuple[bytes, Any]:
+        return self.recv(size, flags), None
+
+    def shutdown(self, how: int) -> None:
+        connection = self._connected("shutdown", socket.MSG_DONTWAIT)
+        connection.shutdown(reading=how != socket.SHUT_WR, writing=how != socket.SHUT_RD)
+
+    def close(self) -> None:
+        if self._closed:
+            return
+        super().close()
+        if self._dial is not None:
+            self._dial.cancel()
+        if self._connection is not None:
+            self._connection.close(reset=self._options.get((socket.SOL_SOCKET, socket.SO_LINGER)) == NO_LINGER)
+            self.kernel.linger(self._connection.conduit.flow)
+        if self.backlog is not None:
+            _update_door(self.kernel, self.local[1])
+            while self.backlog:
+                self.backlog.popleft().close(reset=True)
+
+    def _take_error(self) -> int:
+        return super()._take_error() if self._connection is None else self._connection.take_error()
+
+    def setsockopt(self, level: int, option: int, value: Any, length: int = 0) -> None:
+        super().setsockopt(level, option, value)
+        self._apply_options()
+
+    def _apply_options(self) -> None:
+        if self._connection is None:
+            return
+        self._connection.conduit.flow.give_up_ns = self._tcp_option("TCP_USER_TIMEOUT", 0) * MILLISECOND or GIVE_UP_NS
+        probing = None
+        if self._options.get((socket.SOL_SOCKET, socket.SO_KEEPALIVE)):
+            probing = Probing(
+                idle_s=self._tcp_option("TCP_KEEPIDLE", 7200),
+                interval_s=self._tcp_option("TCP_KEEPINTVL", 75),
+                misses_max=self._tcp_option("TCP_KEEPCNT", 9),
+            )
+        self._connection.keep_alive(probing)
+
+    def _tcp_option(self, name: str, default: int) -> int:
+        option = getattr(socket, name, -1)  # macOS lacks some
+        return self._options.get((socket.IPPROTO_TCP, option)) or default
+
+
+def _update_door(kernel: Kernel, port: int) -> None:
+    """Open ``port`` for the sockets that listen on it now, or close it if there are none."""
+    bound = kernel.bound_to(socket.SOCK_STREAM, port)
+    listeners = [sock for sock in bound if isinstance(sock, TcpSocket) and sock.backlog is not None]
+
+    def on_conduit(conduit: Conduit) -> None:
+        assert isinstance(conduit, SimConduit)
+        host, _ = split(conduit.flow.far.remote)
+        matching = [sock for sock in listeners if sock.local[0] in (ANY, host)]
+        if matching:
+            min(matching, key=lambda sock: sock.family).on_conduit(conduit)
+        else:
+            conduit.close(RESET)
+
+    if listeners:
+        Door(kernel.process, port, all(is_loopback(sock.local[0]) for sock in listeners), on_conduit)
+    else:
+        kernel.machine.doors.pop(port, None)
