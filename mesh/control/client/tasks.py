@@ -146,6 +146,7 @@ class RemoteTasks(Reasons):
     async def submit(self, name: str | Callable[..., Any], arguments: Any, **options: Any) -> TaskHandle:
         """One member decides where the task is stored, and any member may then store it there."""
         submission, returns = prepare(name, arguments, **options, by=self.name, id=self.new_id())
+        submission = self.with_rivals(submission)
         connection, plan, outline = self._connection(), None, replace(submission, stored=b"")
         for number in range(1, PLANS_MAX + 1):
             plan = msgspec.msgpack.decode(await connection.ask(PlanTask(outline, plan)), type=Plan | None)

@@ -142,6 +142,7 @@ class Agent:
         stalled: float | timedelta | None = None, cron: str | None = None, timezone: str | tzinfo = "UTC",
         arguments: Any = None, retries: int = RETRIES,
         max_concurrency: int | None = None, exclusive: bool = False, keep: float | timedelta | None = None,
+        internal: bool = False,
     ) -> Callable[[F], F]:  # fmt: skip
         """Decorator: register a durable task, which continues on another node if its node fails.
 
@@ -160,6 +161,7 @@ class Agent:
         - ``exclusive``: during a network partition, only the side with a majority of the task's keepers runs it.
           ``ctx.epoch`` is then a fencing token. In a mesh with consensus, its keys are registered there.
         - ``keep``: how long an ended task and its key are kept. The default is 7 days.
+        - ``internal``: A2A and MCP gateways neither list nor accept it. Members, clients and commands still do.
         """
         if callable(name):
             raise TypeError(f'a task has a name: write @agent.task("NAME") above {name!r}')
@@ -179,6 +181,7 @@ class Agent:
                 arguments=arguments,
                 exclusive=exclusive,
                 keep=keep,
+                internal=internal,
             )
             if any((each.name, each.version) == (made.name, made.version) for each in self.tasks):
                 raise ValueError(f"the agent {self.name!r} has a task {name!r} already: give this one another version")

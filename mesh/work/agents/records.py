@@ -43,7 +43,8 @@ class Capability(msgspec.Struct, frozen=True, omit_defaults=True):
     ``hints`` are what an imported tool reports of itself, such as ``{"destructive": True}``. ``order`` has the
     names of its parameters as they are declared, unless that is the alphabetical order in which the directory has them.
     ``takes_call``: it has a parameter annotated ``Call``, so it may save a value for a conversation.
-    ``is_imported``: a server outside of the mesh has named its parameters. ``exclusive``: as in ``@agent.task``.
+    ``is_imported``: a server outside of the mesh has named its parameters.
+    ``exclusive`` and ``internal`` are as in ``@agent.task``. ``function`` names the code of a task: "FILE:FUNCTION".
     """
 
     name: Word
@@ -62,6 +63,8 @@ class Capability(msgspec.Struct, frozen=True, omit_defaults=True):
     takes_call: bool = False
     is_imported: bool = False
     exclusive: bool = False
+    internal: bool = False
+    function: Annotated[str, Meta(max_length=TITLE_CHARS_MAX)] = ""
 
     def described(self, function: Callable[..., Any], parameters: Any, *, takes_call: bool = False) -> Capability:
         """Return a copy with the description and schemas of ``function``."""

@@ -7,6 +7,7 @@ import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import timedelta, tzinfo
+from pathlib import PurePath
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -16,7 +17,7 @@ from crdt.typed.plain import plain
 from mesh.base.callbacks import log
 from mesh.base.durations import to_seconds
 from mesh.work.agents.parameters import Parameters
-from mesh.work.agents.records import Capability
+from mesh.work.agents.records import TITLE_CHARS_MAX, Capability
 
 if TYPE_CHECKING:
     from mesh.work.agents.cron import Cron
@@ -62,6 +63,7 @@ def declare(
     arguments: Any,
     exclusive: bool,
     keep: float | timedelta | None,
+    internal: bool = False,
 ) -> TaskFunction:
     """Declare ``function`` as a task. Raises ``ValueError`` or ``TypeError`` if it or its settings are invalid."""
     timeout, stalled, keep_s = to_seconds(timeout), to_seconds(stalled), to_seconds(keep)
@@ -80,13 +82,19 @@ def declare(
     if cron is None and (arguments is not None or timezone != "UTC"):
         raise ValueError(f"timezone= and arguments= belong to a schedule: give the task {name!r} cron= too")
     keep_ms = 0 if keep_s is None else max(1, round(min(keep_s, KEEP_MAX_S) * 1000))
+    offer = Capability(
+        name,
+        version=text or "",
+        keep_ms=keep_ms,
+        exclusive=bool(exclusive),
+        internal=bool(internal),
+        function=_code_name(function),
+    )
     return TaskFunction(
         name=name,
         call=function,
         parameters=parameters,
-        offer=Capability(name, version=text or "", keep_ms=keep_ms, exclusive=bool(exclusive)).described(
-            function, parameters
-        ),
+        offer=offer.described(function, parameters),
         version=text,
         timeout=timeout,
         stalled=stalled,
@@ -96,6 +104,12 @@ def declare(
         exclusive=bool(exclusive),
         arguments=None if cron is None else _scheduled_arguments(name, parameters, arguments),
     )
+
+
+def _code_name(function: Callable[..., Any]) -> str:
+    """Return the file and the name of ``function``, or "". Its module would be "__main__" in one process only."""
+    code = getattr(inspect.unwrap(function), "__code__", None)
+    return "" if code is None else f"{PurePath(code.co_filename).name}:{code.co_qualname}"[:TITLE_CHARS_MAX]
 
 
 def _schedule(name: str, cron: str, timezone: str | tzinfo) -> Cron:

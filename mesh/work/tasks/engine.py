@@ -153,7 +153,8 @@ class Engine(Reasons):
 
     async def submit(self, name: str | Callable[..., Any], arguments: Any, **options: Any) -> TaskHandle:
         """Create a task on a majority of its keepers. ``options`` are those of ``submission.prepare``."""
-        return await self.create(*prepare(name, arguments, **options))
+        submission, returns = prepare(name, arguments, **options)
+        return await self.create(self.with_rivals(submission), returns)
 
     @property
     def is_for_reader(self) -> bool:
@@ -258,6 +259,7 @@ class Engine(Reasons):
             start_ms=times.start_ms,
             start_delay_ms=submission.delay_ms,
             agent=submission.agent,
+            preference=submission.preference,
             parent=submission.parent,
             trace=submission.trace,
             caller=None if guard is None else guard.caller,

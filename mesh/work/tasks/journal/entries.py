@@ -90,6 +90,18 @@ class KeySearch(IntEnum):
     WITHOUT_SUCCESSORS = 3  # the members that stopped last were absent, and would have the only copies
 
 
+class Preference(msgspec.Struct, frozen=True, array_like=True):
+    """The task was submitted as a function of ``agent``. Other agents get it only while that one takes no tasks."""
+
+    agent: str
+    function: str  # see ``Capability.function``
+    is_contested: bool = False  # its submitter knew this agent, and another one with a task of the same name
+
+    def accepts(self, function: str) -> bool:
+        """Return whether another agent may run the task with ``function``. An agent of 0.3 names none."""
+        return not self.is_contested or function in (self.function, "")
+
+
 class Entry(msgspec.Struct, frozen=True, array_like=True):
     """Base class of all entries."""
 
@@ -115,6 +127,7 @@ class Submitted(Entry, frozen=True, tag="submitted"):
     caller: Principal | None = None  # who submitted it, in a mesh by invitation
     key_search: KeySearch = KeySearch.NEEDLESS
     start_delay_ms: int = 0  # the ``delay`` from which ``start_ms`` was computed
+    preference: Preference | None = None
 
     @property
     def arguments(self) -> Any:
@@ -528,8 +541,8 @@ def encode(value: Any) -> bytes:
     # The defaults of the last fields are left out, so the usual entry has the bytes that 0.3 writes.
     if type(value) is StepCompleted and value.reading == "strict":
         omitted = 1
-    elif type(value) is Submitted and value.key_search is KeySearch.NEEDLESS and not value.start_delay_ms:
-        omitted = 2
+    elif type(value) is Submitted and not (value.key_search or value.start_delay_ms or value.preference):
+        omitted = 3
     else:
         return _encode(value)
     fields = msgspec.structs.astuple(value)[:-omitted]

@@ -6,6 +6,8 @@ from typing import Literal, TypeAlias
 
 import msgspec
 
+from mesh.work.tasks.journal.entries import Preference
+
 State: TypeAlias = Literal[
     "created",
     "pending",
@@ -69,6 +71,7 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     start_ms: int | None = None
     start_delay_ms: int = 0
     agent: str | None = None
+    preference: Preference | None = None
     parent: str | None = None
     is_joining: bool = False  # the task waits for a child
     has_attached: bool = False  # it has children that must be canceled when it ends

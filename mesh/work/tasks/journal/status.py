@@ -421,6 +421,7 @@ class Status:
             start_ms=task.start_ms if is_new else None,
             start_delay_ms=task.start_delay_ms if is_new else 0,
             agent=task.agent,
+            preference=task.preference,
             parent=task.parent,
             is_joining=self.is_joining,
             has_attached=bool(self.attached),

@@ -18,7 +18,7 @@ from mesh.storage.records.wire import Place
 from mesh.work.agents.parameters import ArgumentsRefused
 from mesh.work.agents.records import check_word
 from mesh.work.tasks.journal import values
-from mesh.work.tasks.journal.entries import NOTHING, PRIORITIES, Priority
+from mesh.work.tasks.journal.entries import NOTHING, PRIORITIES, Preference, Priority
 from mesh.work.tasks.journal.errors import UnfitValue
 
 VERSION_CHARS_MAX = 64
@@ -65,6 +65,7 @@ class Submission(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     trace: str = ""
     is_exclusive: bool | None = None
     is_made_up: bool = False
+    preference: Preference | None = None
 
 
 class Prepared(NamedTuple):
@@ -109,11 +110,14 @@ def prepare(
     if version is not None:
         version = str(version) or None
     is_exclusive = None
+    preference = None
     if callable(task):
         owner, function = getattr(task, "task", (None, None))
         if owner is None or function is None:
             raise TypeError(f"{task!r:.200} is no task: give a function that has the decorator @agent.task, or a name")
         name = function.name
+        if agent is None:
+            preference = Preference(owner.name, function.offer.function)
         if namespace == "default":
             namespace = owner.namespace
         version = version or function.version or ""
@@ -156,6 +160,7 @@ def prepare(
         id=id,
         trace=parent_text(),
         is_exclusive=is_exclusive,
+        preference=preference,
     )
     if not is_checked_later:
         check_arguments(task, arguments, submission)

@@ -48,6 +48,7 @@ from mesh.work.tasks.journal.wire import (
     Taken,
     Waiting,
 )
+from mesh.work.tasks.scheduling.candidates import Candidates
 from mesh.work.tasks.scheduling.decisions import Assign, Decision, Finish, Owner, Situation, Wait, decide
 from mesh.work.tasks.scheduling.metrics import TaskMetrics
 from mesh.work.tasks.scheduling.queue import Kind, Queue
@@ -109,7 +110,7 @@ class OpenTask:
         head = self.head
         # A task that has begun in the function without a version stays with it: another may not fit its journal.
         version = "" if head.version is None and head.starts else head.version
-        return Kind(head.namespace, head.name, version, head.agent)
+        return Kind(head.namespace, head.name, version, head.agent, head.preference)
 
     @property
     def is_early(self) -> bool:
@@ -169,7 +170,7 @@ class Assigner:
         self._open: dict[str, OpenTask] = {}
         self.queue = Queue()
 
-        self._agents_by_kind: dict[Kind, list[Agent]] | None = None  # None after agents or members have changed
+        self._agents_by_kind: Candidates[Agent] | None = None  # None after agents or members have changed
         self._limits: dict[Agent, int] = {}
         self._free: dict[Agent, int] = {}  # slots as last reported, less the offers since
         self._freed = Counter[Agent]()  # slots of tasks that have ended since; other coordinators may have taken them
@@ -589,7 +590,7 @@ class Assigner:
             for start in range(0, max(1, len(offers)), OFFERS_MAX):
                 self._context.spawn(self._offer(node, offers[start : start + OFFERS_MAX]), "offer of tasks")
 
-    def _fill_slots(self, agents: dict[Kind, list[Agent]]) -> dict[NodeId, list[Offer]]:
+    def _fill_slots(self, agents: Candidates[Agent]) -> dict[NodeId, list[Offer]]:
         """Take tasks from the queue while there are slots for them, and return their offers by node."""
 
         def has_slot(kind: Kind) -> bool:
@@ -651,7 +652,7 @@ class Assigner:
         best = [agent for agent in candidates if self._slots(agent) == most]
         return best[crc32(key.encode()) % len(best)]
 
-    def _agents(self) -> dict[Kind, list[Agent]]:
+    def _agents(self) -> Candidates[Agent]:
         """Return the agents that take tasks now, by the kinds that they can run."""
         if self._agents_by_kind is None:
             self._agents_by_kind = self._read_directory()
@@ -660,22 +661,25 @@ class Assigner:
             self._free.setdefault(agent, limit)
         return self._agents_by_kind
 
-    def _read_directory(self) -> dict[Kind, list[Agent]]:
+    def _read_directory(self) -> Candidates[Agent]:
         """Return the agents by kind, and note their limits."""
         by_kind: dict[Kind, list[Agent]] = defaultdict(list)
+        functions: dict[Agent, set[str]] = defaultdict(set)
         self._limits = {}
         for record in self._directory.records():
             peer = self._context.peers.get(record.node.id)
             if peer is None or not peer.is_present or peer.status == "stopping" or not record.is_callable:
                 continue
+            for offer in record.tasks:
+                functions[Agent(record.node.id, record.namespace, record.name, offer.name)].add(offer.function)
             # A task may leave the version or the agent open, so each function is also listed under None for these.
-            functions = [(offer.name, version) for offer in record.tasks for version in (None, offer.version)]
-            for name, version in dict.fromkeys(functions):
+            versions = [(offer.name, version) for offer in record.tasks for version in (None, offer.version)]
+            for name, version in dict.fromkeys(versions):
                 agent = Agent(record.node.id, record.namespace, record.name, name)
                 self._limits[agent] = record.limit or AT_ONCE
                 for agent_name in (None, record.name):
                     by_kind[Kind(record.namespace, name, version, agent_name)].append(agent)
-        return dict(by_kind)
+        return Candidates(dict(by_kind), functions)
 
     async def _offer(self, node: NodeId, offers: list[Offer]) -> None:
         """Send the offers, and evaluate again the tasks that ``node`` refuses."""

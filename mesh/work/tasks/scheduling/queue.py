@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 from heapq import heapify, heappop, heappush
 from typing import NamedTuple
 
+from mesh.work.tasks.journal.entries import Preference
 from mesh.work.tasks.journal.wire import Order
 
 STALE_MAX = 256  # up to this number of removed tasks, rebuilding the heaps is not worth its cost
@@ -19,6 +20,7 @@ class Kind(NamedTuple):
     name: str
     version: str | None  # None for any, and "" for the function without a version
     agent: str | None  # None for any
+    preference: Preference | None = None
 
     @property
     def qualified_name(self) -> str:
