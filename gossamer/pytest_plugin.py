@@ -10,7 +10,9 @@ and touches no test that takes none.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Generator, Iterator
+import sys
+from collections.abc import Generator, Iterable, Iterator
+from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -20,6 +22,8 @@ if TYPE_CHECKING:
     from gossamer.sim import World
 
 REPLAY = pytest.StashKey[dict[str, list[str]]]()  # by test
+REMARKS = "beside the verdict of the simulator"  # the title of a section
+REMARKS_MAX = 20  # lines in the summary, unless pytest is verbose
 SEED_MAX = (1 << 64) - 1
 SEED = "gossamer_seed"  # the argument that is given each seed; ``sim.scenario`` uses the same name
 
@@ -103,6 +107,9 @@ def _replay(item: pytest.Item) -> str | None:
 def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Generator[None, Any, None]:
     result = yield
     report = result.get_result()
+    if (remarks := sys.modules.get("sim.remarks")) is not None and remarks.RECENT:
+        report.sections.append((REMARKS, "\n".join(remarks.RECENT)))
+        remarks.RECENT.clear()
     if report.failed and (line := _replay(item)) is not None:
         report.sections.append(("replay", line))
         same = item.config.stash[REPLAY].setdefault(item.nodeid.partition("[")[0], [])
@@ -110,7 +117,24 @@ def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) ->
             same.append(line)
 
 
+def _remarks(reports: Iterable[Any]) -> list[str]:
+    """The errors that nodes logged and the warnings of worlds, for the first seed of each test that has any."""
+    by_test: dict[str, list[str]] = {}
+    for report in reports:
+        if text := dict(getattr(report, "sections", ())).get(REMARKS):
+            lines = [f"{report.nodeid}: {line.strip()}" for line in dict.fromkeys(text.splitlines())]
+            by_test.setdefault(report.nodeid.partition("[")[0], lines)
+    return list(chain.from_iterable(by_test.values()))
+
+
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
+    if remarks := _remarks(chain.from_iterable(terminalreporter.stats.values())):
+        terminalreporter.section(REMARKS, yellow=True)
+        shown = remarks if config.getoption("verbose") > 0 else remarks[:REMARKS_MAX]
+        for line in shown:
+            terminalreporter.write_line(line)
+        if len(shown) < len(remarks):
+            terminalreporter.write_line(f"and {len(remarks) - len(shown)} more, which -v shows")
     if lines := config.stash[REPLAY]:
         terminalreporter.section("to see it again")
         for first, *more in lines.values():

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
+from mesh.core.handles import _is_listed
 from sim.base.verdict import Violated
 
 if TYPE_CHECKING:
@@ -21,10 +22,11 @@ class Diverged(Violated):
 
 
 Clock = dict[str, int]
+Row = tuple[str, Clock, Any]  # the name of a node, and its clock and copy of a space
 ID_CHARS = 40  # of a log's text that are its node's
 
 
-def _spaces(nodes: Iterable[SimNode], space: str) -> list[tuple[str, Clock, Any]]:
+def _spaces(nodes: Iterable[SimNode], space: str) -> list[Row]:
     """Name, clock and space of each that answers."""
     held = [(each.name, each.node.space(space)) for each in nodes if each.answers]
     return [(name, there.clock, there) for name, there in held]
@@ -35,7 +37,7 @@ def check_clocks(world: World, space: str = "main") -> None:
     _compare(_spaces(world.nodes, space))
 
 
-def _compare(rows: Iterable[tuple[str, Clock, Any]]) -> None:
+def _compare(rows: Iterable[Row]) -> None:
     """A digest costs as much as the state is large: it is made only where clocks are equal."""
     seen: dict[frozenset[tuple[str, int]], tuple[str, Any]] = {}
     for name, clock, held in rows:
@@ -64,8 +66,32 @@ def check_values(world: World, space: str = "main") -> None:
                 )
 
 
+def _copies(nodes: Iterable[SimNode]) -> dict[str, list[Row]]:
+    """The copies of each of the app's spaces. This opens none: a node that should have one and lacks it is empty."""
+    running = [each for each in nodes if each.answers]
+    copies = {"main": _spaces(running, "main")}
+    runtimes = {each.name: each.inside for each in running if hasattr(each.node, "_runtime")}
+    titles = {replica.title for runtime in runtimes.values() for replica in runtime.spaces.of_program()}
+    for title in sorted(titles - {"main"}):
+        rows = copies[title] = []
+        for name, runtime in runtimes.items():
+            if not _is_listed(runtime, title):
+                continue  # it is private, and this node is outside
+            if (space := runtime.spaces.held(title)) is not None:
+                rows.append((name, space.clock, space))
+            elif not runtime.spaces.is_partial(title):
+                rows.append((name, {}, None))
+    return copies
+
+
+def _agree(rows: list[Row]) -> bool:
+    if any(clock != rows[0][1] for _, clock, _ in rows):
+        return False
+    return len({held.digest() for _, _, held in rows if held is not None}) <= 1
+
+
 class Converged:
-    """``converged(world)`` is true if all running nodes have the same clock and digest of ``space``.
+    """``converged(world)`` is true if all running nodes have the same clock and digest of ``space``, or of all spaces.
 
     Pass it to ``World.run_until``. ``but`` names nodes that need not agree. With ``strict=False``, equal clocks with
     different digests are not an error: that can happen until a fork of a log is detected.
@@ -73,23 +99,26 @@ class Converged:
 
     name = "converged"
 
-    def __init__(self, space: str = "main", but: Iterable[str] = (), *, strict: bool = True) -> None:
+    def __init__(self, space: str | None = None, but: Iterable[str] = (), *, strict: bool = True) -> None:
         self._space = space
         self._strict = strict
         self._but = frozenset(but)
 
     def __call__(self, world: World) -> bool:
-        rows = self._rows(world)
+        copies = self._copies(world)
         if self._strict:
-            _compare(rows)
-        return all(clock == rows[0][1] for _, clock, _ in rows) and len({held.digest() for _, _, held in rows}) <= 1
+            _compare(copies[self._space or "main"])
+        return all(map(_agree, copies.values()))
 
-    def _rows(self, world: World) -> list[tuple[str, Clock, Any]]:
-        return _spaces((each for each in world.nodes if each.name not in self._but), self._space)
+    def _copies(self, world: World) -> dict[str, list[Row]]:
+        nodes = [each for each in world.nodes if each.name not in self._but]
+        return _copies(nodes) if self._space is None else {self._space: _spaces(nodes, self._space)}
 
     def explain(self, world: World) -> str:
-        """Who lacks whose writes, in a few words."""
-        rows = self._rows(world)
+        """Who lacks whose writes in the first space that differs, in a few words."""
+        copies = self._copies(world)
+        space = next((title for title, rows in copies.items() if not _agree(rows)), self._space or "main")
+        rows = copies[space]
         most: Clock = {}
         for _, clock, _ in rows:
             for actor, count in clock.items():
@@ -104,11 +133,11 @@ class Converged:
                     lacks[writer] = lacks.get(writer, 0) + missing
             whose = " and ".join(f"{count} of {writer}" for writer, count in sorted(lacks.items()))
             told.append(f"{name} lacks {f'writes: {whose}' if lacks else 'nothing'}")
-        return "; ".join(told)
+        return ("" if space == "main" else f"in the space {space!r}, ") + "; ".join(told)
 
 
 converged = Converged()
-"""``converged(world)``: whether all running nodes have the same state of the space "main", for ``World.run_until``."""
+"""``converged(world)``: whether all running nodes agree in every space that they share, for ``World.run_until``."""
 
 
 def everybody_sees_everybody(world: World) -> bool:

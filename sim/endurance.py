@@ -15,6 +15,7 @@ from mesh.protocol.prober import ProberConfig
 from mesh.protocol.stack import StackConfig
 from mesh.protocol.swim import SwimConfig
 from sim.base.verdict import Violated
+from sim.module_state import ModuleState
 from sim.node import SimNode
 from sim.running import NotReached
 from sim.world import World
@@ -69,6 +70,7 @@ def survives(
     step. Raises ``TypeError`` for a plain function that calls its context.
 
     If the task fails also without a fault, this warns, and the text of its error is the result. So check ``result``.
+    It also warns if a step changes a module's global, which a real restart would lose.
     """
     __tracebackhide__ = True
     agent, made = getattr(task, "task", (None, None))
@@ -78,7 +80,8 @@ def survives(
         raise ValueError(f"faults is a list of {', '.join(map(repr, FAULTS))}; {unknown[0]!r} is none of them")
     others = tuple(each for each in agents if each is not agent)
     trial = _Trial(task, agent, made, arguments, answers or {}, nodes, seed, within, others, caller)
-    wanted = trial.run()
+    state = ModuleState(task)
+    wanted = trial.run(watch=state.compare)
     if wanted.state == "rejected":
         raise Violated(f"{made.name!r} does not take these arguments: {wanted.result}")
     if not wanted.points:
@@ -90,6 +93,12 @@ def survives(
                 "needs a thread. Write `async def`"
             )
         warnings.warn(f"{made.name!r} fails also without a fault: {wanted.result}", stacklevel=2)
+    if state.changed:
+        warnings.warn(
+            f"{made.name!r} changes the global {', '.join(sorted(state.changed))}. Here all nodes share it, but a real "
+            "restart loses it: return what later steps need from the step",
+            stacklevel=2,
+        )
     for fault in faults:
         for number, point in enumerate(wanted.points):
             found, case = trial.run(fault, number), f"{made.name!r} with its node {FAULTS[fault]} {point}"
@@ -230,8 +239,8 @@ class _Trial:
     others: tuple[Agent, ...]
     caller: str | None
 
-    def run(self, fault: Fault | None = None, point: int = -1) -> _Outcome:
-        """One run, in which the owner has ``fault`` at the point of that number."""
+    def run(self, fault: Fault | None = None, point: int = -1, watch: Callable[[], None] = lambda: None) -> _Outcome:
+        """One run, in which the owner has ``fault`` at the point of that number. Each point calls ``watch``."""
         from mesh import MeshError
         from mesh.work.tasks.journal.errors import UnfitValue
 
@@ -239,6 +248,7 @@ class _Trial:
         reached = asyncio.Event()
 
         def on_point(number: int) -> None:
+            watch()
             if number == point:
                 victim.append(world.named(self.agent.node.name))
                 reached.set()

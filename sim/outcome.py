@@ -8,6 +8,7 @@ from typing import Any
 from mesh.core.diagnosis import counted
 from sim.base.place import line_of
 from sim.base.plan import Broke, Plan
+from sim.remarks import logged_lines
 from sim.world import World
 
 
@@ -55,7 +56,7 @@ class Outcome:
             + (f"held after {each.took:.3f} s" if each.held else "did not hold")
             for each in world.demands
         ]
-        return lines + self.logged()
+        return [*lines, *self.logged(), *self.warnings]
 
     @property
     def findings(self) -> list[str]:
@@ -70,13 +71,12 @@ class Outcome:
     def logged(self) -> list[str]:
         """What nodes logged as errors, each once: a handler's bugs, for one, of which only its callers hear."""
         assert self.world is not None
-        same: dict[tuple[str, str], list[int]] = {}
-        for each in self.world.logged:
-            same.setdefault((each.node, each.error), []).append(each.at)
-        return [
-            f"{at[0] / 1e9:8.3f} s  {node} logged an error{f', {len(at)} times' if len(at) > 1 else ''}: {error}"
-            for (node, error), at in same.items()
-        ]
+        return logged_lines(self.world.logged)
+
+    @property
+    def warnings(self) -> tuple[str, ...]:
+        """What the run did not test."""
+        return () if self.world is None else tuple(self.world.warnings)
 
     def plan(self) -> Plan:
         """All of this run as values, ready to be made smaller."""

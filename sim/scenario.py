@@ -103,7 +103,7 @@ class Scenario:
                 told = self.call(world, beside)
                 if inspect.iscoroutine(told):
                     world.run(told)
-        except (KeyboardInterrupt, SystemExit):
+        except KeyboardInterrupt:
             raise
         except BaseException as wrong:  # noqa: BLE001 - whatever a story raises is its outcome
             if not self.needs_pytest:
@@ -293,7 +293,7 @@ def find(name: str) -> Scenario:
     sys.modules[spec.name] = module
     try:
         spec.loader.exec_module(module)
-    except Exception as wrong:
+    except (Exception, SystemExit) as wrong:
         del sys.modules[spec.name]
         at = next(
             (

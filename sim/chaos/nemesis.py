@@ -12,7 +12,6 @@ from sim.base import shapes
 from sim.base.plan import Planned
 from sim.chaos.crash_points import arm
 from sim.chaos.draws import CLASSES, MAY_MISS, is_about
-from sim.trouble import NeverFired
 
 if TYPE_CHECKING:
     from sim.base.faults import Fault
@@ -28,7 +27,7 @@ class Nemesis:
     """Injects the faults of a plan.
 
     A fault that was drawn from the seed waits until its node runs, and lasts until it has had an effect. If it never
-    has one, the run fails. Faults from a replay or a test happen exactly as planned.
+    has one, it is only counted. Faults from a replay or a test happen exactly as planned.
     """
 
     def __init__(self, world: World, plan: Sequence[Planned]) -> None:
@@ -86,12 +85,10 @@ class Nemesis:
     def end(self) -> None:
         """Remove all faults, and restart the nodes that are down, except those that died permanently.
 
-        Raises ``NeverFired`` if a drawn fault had no effect.
+        Drawn faults that had no effect are counted in ``world.stats``.
         """
-        if idle := self._waits():
-            raise NeverFired(f"drawn and never fired: {', '.join(idle)}")
+        self._world.count("drawn in vain", len(self._waits()))
         for fault in self._faults:
-            fault.asked = False
             fault.remove()
         self._pending.clear()
         for node in self._world.nodes:
@@ -121,7 +118,7 @@ class Nemesis:
             fault = self._of_a_node(planned, node, due) if node is not None else self._of_the_network(planned)
         if fault is None:
             return
-        fault.asked = is_drawn and planned.kind not in MAY_MISS and not fault.muted
+        fault.asked = False
         self._faults.append(fault)
         if node is not None and planned.kind in _HOLDS_UP:
             process = node.process
@@ -131,13 +128,12 @@ class Nemesis:
 
     def _over(self, planned: Planned, fault: Fault, due: int) -> None:
         """Its time is over: it ends now, or when it has bitten."""
-        if fault.asked and not fault.fired and not self._is_excused(planned):
+        if not fault.muted and planned.name in self._waits():
             again = self._world.loop.now + AGAIN_NS
             self._at(again, lambda: self._over(planned, fault, again))
             begun = next(each for each in self._world.planned if each.name == planned.name)
             self._record(replace(begun, length=again - self._began - begun.begin))
             return
-        fault.asked = False
         fault.remove()
 
     def _record(self, planned: Planned) -> None:

@@ -72,7 +72,7 @@ def run(batch: Batch) -> Answer:
     spelled, *lines = [json.loads(line) for line in text.splitlines(keepends=True) if line.endswith("\n")] or [""]
     if isinstance(spelled, dict):
         raise UnknownScenario(spelled["unknown"])
-    results = [Result._make([*plain, tuple((what, happened) for what, happened in marks)]) for *plain, marks in lines]
+    results = [Result._make([*plain, tuple(map(tuple, marks)), tuple(warned)]) for *plain, marks, warned in lines]
     lost = "" if len(results) == len(batch.seeds) else done.stderr.strip()[-500:] or f"exit code {done.returncode}"
     return Answer(spelled, results, lost)
 

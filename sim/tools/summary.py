@@ -16,6 +16,7 @@ class Summary:
         self._kinds: dict[str, list[Result]] = {}  # failures, by where they are
         self._logged: list[Result] = []
         self._marks: dict[str, int] = {}  # what was to happen sometimes: with how many seeds it did
+        self._warnings: dict[str, str] = {}  # the first of each subject, which is the text before its comma
         self.seeds = self._checked = 0
         self._world_s = 0.0
 
@@ -31,6 +32,8 @@ class Summary:
         self._world_s += result.seconds
         if result.logged:
             self._logged.append(result)
+        for line in result.warnings:
+            self._warnings.setdefault(line.partition(",")[0], line)
         for mark, happened in result.marks:
             self._marks[mark] = self._marks.get(mark, 0) + happened
         if not result.broke:
@@ -57,7 +60,7 @@ class Summary:
             first = self._logged[0]
             lines.append(f"nodes logged errors with {len(self._logged)} of them, for example with seed {first.seed}:")
             lines.append(f"  {first.logged}")
-        return lines
+        return [*lines, *self._warnings.values()]
 
     def told(self, took_s: float, interrupted: bool) -> dict[str, Any]:
         """For programs."""
@@ -65,6 +68,7 @@ class Summary:
             "name": self._name, "seeds": self.seeds, "seconds": took_s, "simulated_s": self._world_s,
             "checked": self._checked, "interrupted": interrupted, "sometimes": self._marks,
             "logged": [{"seed": each.seed, "error": each.logged} for each in self._logged],
+            "warnings": list(self._warnings.values()),
             "broken": [
                 {"seed": each.seed, "broke": each.broke, "where": each.where, "replay": each.replay}
                 for each in self.broken

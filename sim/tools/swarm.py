@@ -36,6 +36,7 @@ class Result(NamedTuple):
     checked: bool = False  # told again elsewhere; a difference is in ``broke``
     logged: str = ""  # the first error that a node logged, though the run may have held
     marks: tuple[tuple[str, bool], ...] = ()  # what the story wants to happen sometimes, and whether it did
+    warnings: tuple[str, ...] = ()  # what the run did not test
 
 
 def is_checked(seed: int, share: float = CHECKED) -> bool:
@@ -62,7 +63,18 @@ def run_batch(name: str, seeds: Sequence[int], share: float = 0.0) -> Iterator[R
                 broke, where = f"seed {seed} is not one trace: {difference}", "not deterministic"
                 replay = f"gossamer sim check-determinism {told.spelled} --seed {seed}"
         logged = next((each.strip() for each in outcome.logged()), "")
-        yield Result(seed, broke, replay, outcome.trace_hash, outcome.seconds, where, checked, logged, outcome.marks)
+        yield Result(
+            seed,
+            broke,
+            replay,
+            outcome.trace_hash,
+            outcome.seconds,
+            where,
+            checked,
+            logged,
+            outcome.marks,
+            outcome.warnings,
+        )
 
 
 def _begin() -> None:

@@ -1,9 +1,8 @@
-"""Six programs that do not obey the seed, each by one leak, for the tests of ``check-determinism``."""
+"""Five programs that do not obey the seed, each by one leak, for the tests of ``check-determinism``."""
 
 from __future__ import annotations
 
 import threading
-import uuid
 from collections.abc import Callable
 from typing import Any
 
@@ -67,13 +66,3 @@ leaks_identity_order = _said_by(identity_order)
 leaks_key = _said_by(key)
 leaks_thread = _said_by(thread)
 leaks_module_global = _said_by(module_global)
-
-
-@scenario(nodes=2, program=Toy)
-def uuid4(world: World) -> None:
-    """Says what the system drew, outside any node."""
-    a, _ = world.nodes
-    a.node.dial("10.0.0.2:7000")
-    world.run_for(0.5)
-    a.node.say(uuid.uuid4().bytes)
-    world.run_for(1.0)

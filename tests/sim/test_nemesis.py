@@ -18,7 +18,6 @@ from sim.base import shapes
 from sim.base.plan import Plan, Planned
 from sim.chaos.draws import CLASSES, SWIZZLE_LEAST_NS, draw_plan
 from sim.chaos.nemesis import Nemesis
-from sim.trouble import NeverFired
 from tests.sim.toy import Toy
 
 NAMES = [f"n{number}" for number in range(1, 13)]
@@ -303,13 +302,14 @@ def test_what_was_drawn_waits_for_its_node_and_until_it_has_bitten() -> None:
         assert [(each.key, each.fired) for each in other.faults] == [(each.key, each.fired) for each in world.faults]
 
 
-def test_what_was_drawn_and_cannot_bite_fails_the_run_by_name() -> None:
-    with pytest.raises(NeverFired, match=r"drawn and never fired: clog\.1\n"), quiet_world(2) as world:
+def test_what_was_drawn_and_cannot_bite_is_only_counted() -> None:
+    with quiet_world(2) as world:
         world.spawn(1, names=["idle"], program=Toy)
         world.planned += [Planned(0, SECOND, "clog", ("idle", "idle"), "clog.1")]
         nemesis = Nemesis(world, world.planned)
         nemesis.run(1.0)
         nemesis.end()
+        assert world.stats["machines"]["drawn in vain"] == 1
 
 
 def test_who_died_for_good_stays_down_and_nothing_is_planned_for_it() -> None:

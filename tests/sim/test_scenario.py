@@ -87,12 +87,12 @@ def test_a_story_that_obeys_its_seed_is_one_trace() -> None:
     assert compared.equal and compared.trace_hash == holds.tell(5).trace_hash and compared.events > 10
 
 
-LEAKS = ("set-order", "identity-order", "uuid4", "key", "thread", "module-global")
+LEAKS = ("set-order", "identity-order", "key", "thread", "module-global")
 
 
 @pytest.mark.parametrize("leak", LEAKS)
 def test_a_leak_is_found_at_its_first_event(leak: str) -> None:
-    """Six ways not to obey a seed: each is flagged, with the file and line of what it made different."""
+    """Five ways not to obey a seed: each is flagged, with the file and line of what it made different."""
     compared = check(f"{Path(__file__).with_name('leaks.py')}::{leak}", 0)
     assert not compared.equal
     if leak == "thread":

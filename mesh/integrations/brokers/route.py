@@ -40,7 +40,7 @@ class Route:
         self._flow: Flow = kind(context, ends, table)
         self.name, self._table, self._grace_s = self._flow.name, table, context.config.grace_s
         self._ended = asyncio.Event()
-        self._loops = [start_later(self._run(each), "route") for each in self._flow.loops()]
+        self._loops: list[asyncio.Task[None]] = []
         self._watching = context.spawn(self._watch(), "end of a route")
 
     @property
@@ -102,6 +102,7 @@ class Route:
 
     async def _watch(self) -> None:
         flow = self._flow
+        self._loops = [start_later(self._run(each), "route") for each in flow.loops()]
         while not flow.stopping.is_set():
             flow.show()
             if namespace := self._table.lost_namespace:
