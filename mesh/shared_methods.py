@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from mesh.base.durations import to_seconds
 from mesh.work.agents.extension import CALL_S
+from mesh.work.agents.waiting import current_holder
 
 if TYPE_CHECKING:
     from mesh.consensus.recipes.keys import KeyValues
@@ -220,7 +221,7 @@ class Work:
         """
         from mesh.consensus.recipes.lock import Lock
 
-        return Lock(self._consensus("lock"), "lock", name, ttl, timeout, value)
+        return Lock(self._consensus("lock"), "lock", name, ttl, timeout, value, current_holder)
 
     def leader(
         self, name: str, ttl: float | timedelta = 10.0, *, timeout: float | timedelta | None = None, value: Any = None
@@ -229,11 +230,11 @@ class Work:
 
         The next caller takes over at once when the leader leaves the block or stops, and after ``ttl`` when it dies.
         ``await node.leader(name).holder()`` returns who leads now. The arguments and errors are those of ``lock``, but
-        a lock of the same name is another thing.
+        a lock of the same name is another thing. Without a ``timeout`` it also waits through an outage of the voters.
         """
         from mesh.consensus.recipes.lock import Lock
 
-        return Lock(self._consensus("leader"), "leader", name, ttl, timeout, value)
+        return Lock(self._consensus("leader"), "leader", name, ttl, timeout, value, current_holder)
 
     def kv(self, name: str, *, values: Any = Any, timeout: float | timedelta = 5.0) -> KeyValues:
         """The linearizable keys ``name``. They need voters, or an etcd cluster.

@@ -33,6 +33,10 @@ class CoordinationExtension(Extension):
             context.spawn(_close_at_end(self._service.backend), "connections of consensus")
         return self._service
 
+    async def _after_drain(self, grace_s: float) -> None:
+        if self._service is not None:
+            await self._service.finish_blocks(grace_s)
+
     async def hand_over(self, deadline: float) -> None:
         """Running steps have had their grace period, and the voters have not handed over yet."""
         if self._service is not None:

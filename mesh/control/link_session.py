@@ -43,6 +43,10 @@ class LinkSession(Session):
         link.on_writable = self._flush
         link.on_close = self._end
 
+    @property
+    def has_missed_ping(self) -> bool:
+        return self._silent > 1
+
     def send(self, number: int, kind: Kind, value: Any) -> None:
         raw = pack((number, kind, value))
         if not self.is_open:

@@ -5,7 +5,7 @@ and waits for its result. A result that is bound to the loop gets a proxy, too (
 needs no code here. ``blocking_types.pyi`` has the signatures for type checkers.
 
 A class can depart from this in two ways. ``_blocking_NAME(do, …)`` replaces the method ``NAME``, and runs in the
-caller's thread. ``_enter_as`` and ``_exit_as`` replace those of ``async with``, and receive the caller's thread.
+caller's thread. ``_enter_block`` replaces ``__aenter__``, and receives a ``Block`` around the caller.
 """
 
 from __future__ import annotations
@@ -25,7 +25,9 @@ from msgspec import Struct
 
 from crdt import Event, Set, Table
 from crdt.types.handle import Handle
+from mesh.base.blocks import enter_block
 from mesh.base.errors import Closed
+from mesh.core.interruptions import give_back, take
 from mesh.core.reserved_loop import is_reserved, reserve, run_reserved
 from mesh.transport.errors import Misuse
 from mesh.transport.system import LoopThread
@@ -285,17 +287,15 @@ def _next(self: Blocking) -> Any:
 
 
 def _enter(self: Blocking) -> Any:
-    if hasattr(type(self._live), "_enter_as"):
-        return self._do(self._live._enter_as, self._thread.caller())
-    return self._do(self._live.__aenter__)
+    live = self._live
+    enter = partial(live._enter_block, enter_block()) if hasattr(type(live), "_enter_block") else live.__aenter__
+    return take(self._do, enter, lambda _: live.__aexit__(None, None, None))
 
 
 def _exit(self: Blocking, *error: Any) -> Any:
     if self._thread.has_ended:
         return None
-    if hasattr(type(self._live), "_exit_as"):
-        return self._do(self._live._exit_as, self._thread.caller())
-    return self._do(self._live.__aexit__, *error)
+    return give_back(self._do, partial(self._live.__aexit__, *error))
 
 
 def _enter_atomic(self: Blocking) -> Any:

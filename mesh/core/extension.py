@@ -152,6 +152,9 @@ class Extension:
     async def drain(self, grace_s: float) -> None:
         """The node will stop: take no new work, and let running work finish within ``grace_s``."""
 
+    async def _after_drain(self, grace_s: float) -> None:
+        """The same for what the running work of other extensions has needed, within the rest of that period."""
+
     async def hand_over(self, deadline: float) -> None:
         """All extensions have drained: give what this node holds to other members, by ``deadline`` of the clock. The
         other extensions do so at the same time."""

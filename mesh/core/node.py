@@ -301,8 +301,8 @@ class CoreNode(SharedState, Messenger, Membership):
         """Leave the mesh: other members see ``left``, all writes are on disk, and links, port and data directory are
         released.
 
-        Running steps of tasks first get ``grace`` seconds to finish (default: ``config.grace_s``, 10). Then tasks,
-        blobs and quota rights are handed over to the members that stay.
+        Running steps of tasks and blocks of locks first get ``grace`` seconds to finish (default: ``config.grace_s``,
+        10). Then tasks, blobs and quota rights are handed over to the members that stay.
 
         Everyone who calls this waits until that is done; repeated calls are safe. A handler of the node may call it,
         and continues afterwards: its caller gets ``AnswerLost``, and a durable message counts as handled. A start that
@@ -340,8 +340,11 @@ class CoreNode(SharedState, Messenger, Membership):
         that stay. All extensions drain at the same time, and then all hand over: the slowest may need the whole period,
         and a service manager waits for each period only once."""
         assert self._context is not None
+        grace_ends = self._context.clock() + grace_s
         busy = [each for each in reversed(self._extensions.values()) if not each.is_idle]
         await asyncio.gather(*(_contained(each, each.drain, grace_s, within_s=grace_s + HAND_OVER_S) for each in busy))
+        for extension in [*self._extensions.values()]:
+            await extension._after_drain(grace_ends - self._context.clock())
         deadline = self._context.clock() + HAND_OVER_S
         if self._context.is_new() and any(map(_has_data, self._extensions.values())):
             await self._context.catch_up()  # else it would take itself for the last member

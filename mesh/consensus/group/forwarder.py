@@ -283,7 +283,7 @@ class Forwarder:
                     missing.append(voter)
                     words.append(f"{directory.name(voter)} {problem}")
             why = ", ".join(words) or "all answer this node, but no leader has reached a majority in time"
-        return no_quorum(
+        error = no_quorum(
             what,
             map(directory.name, missing),
             nodes=map(node_of, missing),
@@ -291,3 +291,6 @@ class Forwarder:
             remedy=remedy,
             may_take_effect=may_take_effect,
         )
+        if not directory.groups and not self._context.joining.misses_mesh():
+            error._has_no_voters = True
+        return error

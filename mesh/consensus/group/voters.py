@@ -25,7 +25,6 @@ T = TypeVar("T")
 VOTERS_MAX = 9  # each further voter makes every write dearer
 CHANGE_S = 30.0
 ASK_S = 1.0  # for the answer of one member
-MEET_S = 2.0  # a founding waits this long for members that are just starting
 AGAIN_S = 0.05
 
 
@@ -78,8 +77,9 @@ class Voters:
         self._recovery: Recovery | None = None
 
     async def found(self, *names: str | NodeId, force: bool = False, timeout: float | timedelta = CHANGE_S) -> None:
-        """Make these members the voters, and wait for their first leader. All must be online, and have a disk.
+        """Make these members the voters, and wait for their first leader. All need a disk.
 
+        It waits for members that are not online yet, and raises ``UnknownMember`` for one that it has never met.
         Nothing happens if they are the voters already. ``force`` replaces voters that are all lost, without their data.
         """
         until, directory = self._deadline(timeout), self._directory
@@ -101,8 +101,10 @@ class Voters:
         await self._change("founding", until)
 
     async def _found(self, names: tuple[str | NodeId, ...], force: bool, until: float) -> None:
-        directory, patience = self._directory, min(until, self._context.clock() + MEET_S)
-        while self._context.clock() < patience and not all(map(self._is_present, names)):  # noqa: ASYNC110
+        directory = self._directory
+        while self._context.clock() < until and not all(map(self._is_present, names)):
+            if directory.groups and not force:
+                break
             await asyncio.sleep(AGAIN_S)
         if directory.groups and not force:
             return

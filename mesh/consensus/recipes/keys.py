@@ -173,7 +173,7 @@ class KeyValues:
         service = self._service()
         compare = [Compare(self._key(key), "modified", _version("a version", it)) for key, it in versions.items()]
         if lease is not None:
-            compare.append(condition_of(lease))
+            compare.append(await condition_of(lease))
         timeout_s = self._timeout_s
         if service.watches_starting:  # a watch sees what its program writes after it has called ``watch``
             deadline = service.clock() + timeout_s
@@ -188,7 +188,7 @@ class KeyValues:
             held = (
                 await service.backend.read(Range.of_key(compare[-1].key), timeout=self._timeout_s) if versions else None
             )
-            if held is None or not held.entries:
+            if held is None or not held.entries or held.entries[0].modified != compare[-1].revision:
                 raise await refusal_of(lease, service, self._timeout_s)
         for key, expected in versions.items():
             found = outcome.found[0] if otherwise else await self._read(key)

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import timedelta
+from typing import Any
 
+from mesh.base.blocks import open_blocks
 from mesh.base.durations import to_seconds
 from mesh.base.errors import Closed, MeshError
 from mesh.consensus.base.backend import TIMEOUT_S, Compare
 from mesh.consensus.base.errors import ConsensusRefused, LeaseLost
 from mesh.consensus.base.events import LeaseExpired, LeaseNotReleased
 from mesh.consensus.recipes.service import Service, wait_for_all
+from mesh.core.interruptions import give_back
 from mesh.transport.upkeep import Upkeep
 
 TRUSTED = 0.9  # of the time to live; the rest is for clocks that drift, and for the holder to stop its work
@@ -21,6 +24,7 @@ RENEW_AFTER = 1 / 3  # of the time to live
 AGAIN_S = 0.1  # between attempts that fail
 RELEASE_AGAIN_S = 0.5  # the same for a release, which no caller waits for
 ENDED = "it has expired, or was ended by an eviction or a recovery"
+GAP = "it ended while its task was interrupted, so what the block has read may be out of date"
 
 
 class LostEvent(asyncio.Event):
@@ -87,19 +91,24 @@ class Lease:
             with suppress(MeshError):
                 await self._service().backend.revoke(self._claim.id, timeout=TIMEOUT_S)
 
+    def _blocking_release(self, do: Callable[..., Any], /) -> None:
+        give_back(do, self.release)
+
     def __repr__(self) -> str:
         state = "held" if self.remaining else "lost" if self.lost.is_set() else "released"
         return f"<Lease {self.name!r}, token {self.token}, {state}>"
 
 
-def condition_of(lease: Lease) -> Compare:
+async def condition_of(lease: Lease) -> Compare:
     """What holds in a transaction as long as the voters consider ``lease`` the holder. Raises ``TypeError``, and
     ``LeaseLost`` if it has ended: the voters keep the key of a lost lease for the rest of its time to live."""
     if not isinstance(lease, Lease):
         raise TypeError(f"if_held is the lease that `async with node.lock(…)` gives, not {lease!r:.80}")
+    if lease._claim.is_replayed and lease.remaining:
+        await lease._claim.before_write()
     if lease._process == os.getpid() and not lease.remaining:  # a forked process does not see the renewals
         raise _not_written(lease)
-    return Compare(lease._claim.key, "created", lease.token)
+    return Compare(lease._claim.key, "modified", lease._claim.version)
 
 
 async def refusal_of(lease: Lease, writer: Service, timeout_s: float) -> MeshError:
@@ -126,6 +135,10 @@ def _not_written(lease: Lease) -> LeaseLost:
     return LeaseLost(lease.name, f"{lease._claim.why_ended}, and nothing was written")
 
 
+async def _nothing() -> None:
+    pass
+
+
 class Claim:
     """The lease of one caller of a lock, from before it waits until its release. ``token`` is 0 while it waits."""
 
@@ -134,26 +147,37 @@ class Claim:
         self.lost = LostEvent(self._refresh)
         self.id = service.rng.randrange(1, 2**63)
         self.key = b"%s%016x" % (prefix, self.id)
+        self.version = 0  # of its key, which changes when another process takes the hold over
+        self.blocks = open_blocks()
+        self.block = self.blocks[-1]  # its own
+        self.is_in_with = False  # its block is a ``with`` statement
+        self.delays_stop = False
+        self.is_replayed = False  # it shows a recorded token, and has no lease of its own yet
+        self.shared_until = 0.0  # another process may believe for this long that it holds the lock
+        self.before_write: Callable[[], Awaitable[None]] = _nothing  # while it ``is_replayed``
+        self.before_release: Callable[[], Awaitable[None]] = _nothing
         self.on_lost: Callable[[], None] = lambda: None
         self._service, self._ttl_s = service, ttl_s
         self._renewed = service.lease_clock()  # when the last request was sent that the voters have confirmed
         self._cause = ""  # why it was lost
-        self._ended = asyncio.Event()  # lost or released
+        self.ended = asyncio.Event()  # lost or released
         self._wake = asyncio.Event()  # ends the wait for the next renewal
         self._is_granted = False
         self.was_renewed = False  # in time, at least once
         self._release: asyncio.Event | None = None
-        service.on_close[self._on_close] = None
+        service.claims[self] = None
 
     def remaining(self) -> float:
         """See ``Lease``."""
         self._refresh()
-        return 0.0 if self._ended.is_set() else max(0.0, self._time_left())
+        if self.ended.is_set():
+            return 0.0
+        return TRUSTED * self._ttl_s if self.is_replayed else max(0.0, self._time_left())
 
     def check(self) -> None:
         """See ``Lease``."""
         self._refresh()
-        if self._ended.is_set():
+        if self.ended.is_set():
             raise LeaseLost(self.name, self.why_ended)
 
     @property
@@ -163,7 +187,12 @@ class Claim:
 
     async def release(self) -> None:
         """See ``Lease``."""
-        done = self.abandon()
+        try:
+            await self.before_release()
+        finally:
+            if not self.is_in_with:
+                self.block.is_open = False
+            done = self.abandon()
         if not self._cause:
             await wait_for_all({done: None}, TIMEOUT_S)
 
@@ -173,7 +202,7 @@ class Claim:
         self._is_granted = True
         self._service.spawn(self._keep_alive(), "renewal of a lease")
 
-    async def begin(self, token: int, timeout_s: float) -> None:
+    async def begin(self, token: int, version: int, timeout_s: float) -> None:
         """It is first in the queue. Raises ``LeaseLost``.
 
         That news may be old, and the lease may have expired since (Jepsen's report on etcd 3.4.3). So it counts only
@@ -185,7 +214,9 @@ class Claim:
             self.lose("its renewal took longer than its time to live")
         self.check()
         self.token = token
-        self._service.evictions.add(self._wake, token)
+        self.version = version
+        self.is_replayed = False
+        self._service.evictions.add(self._wake, version)
         self._service.spawn(self._expire(), "expiry of a lease")
 
     async def is_confirmed(self, timeout_s: float) -> bool:
@@ -201,7 +232,7 @@ class Claim:
 
     def lose(self, cause: str) -> None:
         """Mark it as lost. The voters are not asked to end it, so the holder has the rest of its time to stop."""
-        if not self._ended.is_set():
+        if not self.ended.is_set():
             self.end()
             self._report_loss(cause)
 
@@ -214,22 +245,44 @@ class Claim:
 
     def end(self) -> None:
         """Stop renewing it."""
-        self._ended.set()
+        self.ended.set()
         self._wake.set()
         self._service.evictions.discard(self._wake)
 
     def abandon(self) -> asyncio.Event:
         """Release it in the background, which no cancellation of the caller interrupts. The event is set after that."""
+        if self._service.clock() < self.shared_until or (self.is_replayed and not self._is_granted):
+            self._let_expire()
         if self._release is None:
             self._refresh()
             self.end()
             if self._is_granted:
                 self._service.unreleased[self.id] = LeaseNotReleased(self.name, self.token, self._ttl_s)
             self._release = asyncio.Event()
-            self._service.on_close.pop(self._on_close)
+            del self._service.claims[self]
             self._service.releases[self._release] = None
             self._service.spawn(self._revoke(self._release), "release of a lease")
         return self._release
+
+    def leave_to_successor(self) -> None:
+        """Give it up without a release, so that another process can take the hold over."""
+        if not self.ended.is_set():
+            self._cause = "its task has moved"
+            self.lost.set()
+        self._let_expire()
+
+    def _let_expire(self) -> None:
+        if self._release is None:
+            self._refresh()
+            self.end()
+            del self._service.claims[self]
+            self._release = asyncio.Event()
+            self._release.set()
+
+    def on_stop(self) -> None:
+        """Its node or client stops."""
+        self.lose("its node or client has stopped")
+        self.abandon()
 
     # -- in the background -------------------------------------------------------------------------------------------
 
@@ -238,22 +291,18 @@ class Claim:
 
     def _refresh(self) -> None:
         """A caller that still waits has nothing to give up, and keeps its place for as long as the voters do."""
-        if self.token and self._time_left() <= 0:
+        if self.version and self._time_left() <= 0:
             self.lose("no majority has renewed it in time")
-
-    def _on_close(self) -> None:
-        self.lose("its node or client has stopped")
-        self.abandon()
 
     async def _has_ended_within(self, seconds: float, wake: asyncio.Event) -> bool:
         with Upkeep(lease=self.id):
             await wait_for_all({wake: None}, seconds)
         self._refresh()
-        return self._ended.is_set()
+        return self.ended.is_set()
 
     async def _renew(self, timeout_s: float) -> None:
         sent = self._service.lease_clock()
-        await self._service.backend.keep_alive(self.id, key=self.key if self.token else b"", timeout=timeout_s)
+        await self._service.backend.keep_alive(self.id, key=self.key if self.version else b"", timeout=timeout_s)
         self._refresh()  # a late answer revives nothing
         self._renewed = max(self._renewed, sent)
         self.was_renewed |= self._time_left() > 0
@@ -274,7 +323,7 @@ class Claim:
 
     async def _expire(self) -> None:
         """Set ``lost`` in time, also while a renewal hangs."""
-        while not await self._has_ended_within(max(self._time_left(), 0.001), self._ended):
+        while not await self._has_ended_within(max(self._time_left(), 0.001), self.ended):
             pass
 
     async def _revoke(self, done: asyncio.Event) -> None:
@@ -285,7 +334,7 @@ class Claim:
             while True:
                 try:
                     had_ended = not await self._service.backend.revoke(self.id, timeout=TIMEOUT_S)
-                    if had_ended and self.token and not self._cause and self._service.lease_clock() < certain_until:
+                    if had_ended and self.version and not self._cause and self._service.lease_clock() < certain_until:
                         self._report_loss(ENDED)  # neither its time nor an earlier attempt has ended it
                     break
                 except MeshError as error:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncGenerator
 
 import msgspec
@@ -13,9 +14,13 @@ from mesh.consensus.base.errors import Compacted, NoQuorum, no_quorum
 from mesh.consensus.control import ChangeLease, ReadKeys, WatchKeys, WriteKeys
 from mesh.consensus.recipes.service import Service
 from mesh.control.client.connection import Attempt, Connection
+from mesh.control.link_session import LinkSession
+from mesh.control.session import Channel, Lost
 from mesh.transport.base import SECOND
 from mesh.transport.system import SystemEnv, uptime_s
 from mesh.transport.upkeep import skipped_ns
+
+RENEWAL_S = 2.0  # a lease cannot wait until a silent member counts as failed, so its renewal goes to another one
 
 log = escaping_logger("gossamer.client")
 
@@ -30,6 +35,7 @@ def service_of(connection: Connection, name: str) -> Service:
         skipped_s=lambda: skipped_ns(env) / SECOND,
         rng=env.rng("leases"),
         spawn=env.spawn,
+        is_cut_off=connection.is_cut_off,
         emit=lambda event: log.warning("%s", event.line()),
     )
 
@@ -82,7 +88,21 @@ class RemoteBackend(Backend):
         await self._connection.ask(ChangeLease("grant", lease, timeout, ttl_s))
 
     async def keep_alive(self, lease: int, *, key: bytes = b"", timeout: float) -> None:
-        await self._connection.ask(ChangeLease("keep_alive", lease, timeout, key=key))
+        attempt = Attempt()
+        while True:
+            with attempt:
+                session = await self._connection.session()
+                async with self._connection.open(ChangeLease("keep_alive", lease, timeout, key=key)) as channel:
+                    timer = asyncio.get_running_loop().call_later(RENEWAL_S, self._on_late_renewal, session, channel)
+                    try:
+                        await channel.answer()
+                    finally:
+                        timer.cancel()
+                return
+
+    def _on_late_renewal(self, session: LinkSession, channel: Channel) -> None:
+        if self._connection.leave_if_silent(session):
+            channel.fail(Lost())
 
     async def revoke(self, lease: int, *, timeout: float) -> bool:
         return bool(await self._connection.ask(ChangeLease("revoke", lease, timeout)))

@@ -176,6 +176,19 @@ class Failover:
                     await self._changed.wait()
         return session.is_leaving or not session.is_open
 
+    def is_cut_off(self, error: MeshError) -> bool:
+        """Whether ``error`` means that it has lost its member, and may find one again."""
+        return isinstance(error, MeshUnreachable) and self._session is not None and not self._is_hopeless
+
+    def leave_if_silent(self, session: LinkSession) -> bool:
+        """Send new requests elsewhere if this member has missed a ping, and return whether it has. Requests under way
+        still wait for it."""
+        if not session.has_missed_ping or _alive(self.members.values()) < 2:
+            return False
+        session.is_leaving = True
+        session.on_leaving()
+        return True
+
     def _is_chosen(self, session: LinkSession) -> bool:
         """Whether the program has named only this member."""
         return self._given == (session.link.remote,)

@@ -17,6 +17,7 @@ from mesh.base.dispatch import Handled
 from mesh.base.errors import AccessDenied, Closed, MeshError
 from mesh.base.messages import Abandon, Reply, Send, StreamOpen
 from mesh.base.messages import Request as RequestMessage
+from mesh.base.voter_names import REQUESTS as VOTER_REQUESTS
 from mesh.messaging.calls.answers import Answers
 from mesh.messaging.calls.idempotency import Slot
 from mesh.messaging.calls.registry import Registry
@@ -52,6 +53,7 @@ from mesh.transport.identity import NodeId
 
 HANDLERS_MAX = 1024  # at once for all peers; the next question is answered "busy", the next message dropped
 OF_ONE_PEER_MAX = 512  # so that one that asks without end leaves room for others
+POLLS_MAX = 32_768  # requests to a voter have this limit instead, since each idle watch waits in one
 BYTES_MAX, BYTES_LEAST = 128 << 20, 1 << 20  # of what others said, while it is worked on: half for one peer alone …
 STREAMED = 512 << 10  # … a streamed body counted as its window and one item more
 CALLED_OFF_MAX = 4096  # questions called off that did not come yet, or were over: the oldest are forgotten
@@ -80,6 +82,7 @@ class Handlers:
         self._held = held
         self._running: dict[tuple[NodeId, int], Timer] = {}
         self._sizes: dict[tuple[NodeId, int], int] = {}
+        self._polls: set[tuple[NodeId, int]] = set()  # those of ``_running`` that count as no handler
         self._of_peer: Counter[NodeId] = Counter()
         self._keyed: dict[tuple[NodeId, int], Slot] = {}  # who waits for an answer under a key
         self._called_off: dict[tuple[NodeId, int], None] = {}  # its word for that may overtake a question
@@ -149,6 +152,8 @@ class Handlers:
             self._tell(peer, Reply(number, NO_HANDLER, NONE))
         elif handler is not None and handler.is_stream:
             self._tell(peer, Reply(number, MANY, NONE))
+        elif message.name == VOTER_REQUESTS and slot is None:
+            self._start_poll(peer, number, partial(self._answer, peer, message, handler, context), size)
         elif self._is_full(peer, size) or (slot is not None and self._answers.fault is not None):
             self._tell(peer, Reply(number, BUSY, NONE))
         elif slot is None:
@@ -169,7 +174,7 @@ class Handlers:
 
     def fill(self) -> tuple[int, int]:
         """The running handlers, and their limit."""
-        return len(self._running), HANDLERS_MAX
+        return len(self._running) - len(self._polls), HANDLERS_MAX
 
     def peer_fill(self) -> tuple[int, int]:
         """The most handlers that run for one peer, and their limit."""
@@ -177,14 +182,23 @@ class Handlers:
 
     def _is_full(self, peer: NodeId, size: int) -> bool:
         """Whether nothing of so many bytes can be begun for ``peer``."""
-        is_crowded = len(self._running) >= HANDLERS_MAX or self._of_peer[peer] >= OF_ONE_PEER_MAX
+        running, _ = self.fill()
+        is_crowded = running >= HANDLERS_MAX or self._of_peer[peer] >= OF_ONE_PEER_MAX
         return self._is_over or is_crowded or not self._held.has_room(peer, size)
+
+    def _start_poll(self, peer: NodeId, number: int, work: Callable[[], Awaitable[None]], size: int) -> None:
+        if self._is_over or len(self._polls) >= POLLS_MAX or not self._held.has_room(peer, size):
+            self._tell(peer, Reply(number, BUSY, NONE))
+        else:
+            self._polls.add((peer, number))
+            self._start(peer, number, work, size)
 
     def _start(self, peer: NodeId, number: int | None, work: Callable[[], Awaitable[None]], size: int) -> None:
         """Run ``work`` on ``size`` bytes; one that a peer may call off goes by its ``number``."""
         self._number += 1
         task = (peer, -self._number if number is None else number)
-        self._of_peer[peer] += 1
+        if task not in self._polls:
+            self._of_peer[peer] += 1
         self._sizes[task] = size
         self._held.take(peer, size)
         self._running[task] = self._env.spawn(self._until_done(task, work), f"handler {task[1]}")
@@ -199,7 +213,10 @@ class Handlers:
         """It is no longer among those at work."""
         if (timer := self._running.pop(task, None)) is not None:
             self._held.take(task[0], -self._sizes.pop(task))
-            self._of_peer[task[0]] -= 1
+            if task in self._polls:
+                self._polls.remove(task)
+            else:
+                self._of_peer[task[0]] -= 1
             if not self._of_peer[task[0]]:
                 del self._of_peer[task[0]]
         return timer

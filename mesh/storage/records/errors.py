@@ -18,6 +18,8 @@ class NoQuorum(KeepersUnreachable):
     write, so it can still count. Repeating a call for a task is harmless.
     """
 
+    _has_no_voters = False  # none were founded, so this is no outage
+
     def __init__(
         self, record: str, missing: Mapping[NodeId, str], what: str, *, may_take_effect: bool, are_full: bool = False
     ) -> None:

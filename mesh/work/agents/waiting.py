@@ -13,13 +13,21 @@ class SlotHolder(Protocol):
     async def without_slot(self, work: Coroutine[Any, Any, T]) -> T:
         """Wait for ``work``, and then for a slot."""
 
+    async def acquire_lock(self, lock: Any) -> Any:
+        """Acquire a lock whose lease belongs to the task."""
+
 
 HOLDER: ContextVar[Callable[[], SlotHolder | None] | None] = ContextVar("gossamer.slot", default=None)
 """A weak reference to the attempt whose function is running."""
 
 
+def current_holder() -> SlotHolder | None:
+    """The attempt whose function is running, if there is one."""
+    reference = HOLDER.get()
+    return None if reference is None else reference()
+
+
 def without_slot(work: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
     """``work``. If the function of a task awaits it, the task holds no slot for it meanwhile."""
-    reference = HOLDER.get()
-    holder = None if reference is None else reference()
+    holder = current_holder()
     return work if holder is None else holder.without_slot(work)

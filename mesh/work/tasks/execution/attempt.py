@@ -21,7 +21,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, S
 from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar, Token, copy_context
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from msgspec import Raw
 
@@ -39,6 +39,11 @@ from mesh.work.tasks.execution.turnstile import Ticket, Turnstile
 from mesh.work.tasks.journal.entries import TIMER, AnyEntry, BackingOff, Busy, Cleared, Overdue, StateChanged, large_of
 from mesh.work.tasks.journal.errors import TookTooLong
 from mesh.work.tasks.journal.status import Outcome, Status
+
+if TYPE_CHECKING:
+    from mesh.consensus.recipes.lease import Claim
+    from mesh.consensus.recipes.lock import Lock
+    from mesh.work.tasks.execution.leases import Leases
 
 CLEANUP_S = 10.0  # for ``finally`` blocks after a cancel or a timeout, and for a ``once`` that outlives its attempt
 UNWIND_S = 1.0  # for a function that may run no further step
@@ -105,6 +110,7 @@ class Attempt:
         self.activity = Activity()
         self.reuse = NameReuse(self.names)
         self.forgotten = ForgottenCalls()
+        self.leases: Leases | None = None  # from the first lock that the function asks for
         self.backoffs = 0  # steps that pause before their next try, or as a ``once`` until there is a majority
         self._decisions = 0  # open writes that only a majority can finish
         self._branches: dict[Operation, asyncio.Task[Any]] = {}  # the open operations, each with its caller
@@ -182,6 +188,8 @@ class Attempt:
                 await self._end_branches()
         finally:
             self._close()
+            if self.leases is not None:
+                self.leases.close()
             for task in (main, *self._branches.values()):
                 task.cancel()
             if not main.done():
@@ -561,6 +569,8 @@ class Attempt:
         if operation.order is not None:
             operation.order.end(operation)
         self._leave_turnstile(operation)
+        if self.leases is not None and operation.name:
+            self.leases.on_outcome(operation)
         del self._branches[operation]
         self.activity.change(operation, is_open=False)
         self.update()
@@ -667,6 +677,15 @@ class Attempt:
             # If the operation was refused, Python would warn that ``work`` was never awaited.
             work.close()
 
+    async def acquire_lock(self, lock: Lock) -> Claim:
+        """Acquire ``lock`` for the function, or give it the lease that it had at this place."""
+        from mesh.work.tasks.execution.leases import Leases
+
+        if self.is_closed or asyncio._get_running_loop() is not self._loop:
+            return await lock._claim()
+        self.leases = self.leases or Leases(self)
+        return await self.leases.acquire(lock, STEP.get())
+
     @contextmanager
     def _unrecorded(self) -> Iterator[Operation]:
         if threads.waiting_thread() is not None:
@@ -759,6 +778,8 @@ class Attempt:
 
     def on_checkpoint(self) -> None:
         """Note that a new checkpoint is recorded."""
+        if self.leases is not None:
+            self.leases.on_checkpoint()
         for order in self._open_orders():
             order.pace.checkpoint()
 
@@ -783,6 +804,8 @@ class Attempt:
         is_new = is_repeated or operation.name not in self.status.outcomes
         if is_new:
             await self.safe_point(operation)
+            if self.leases is not None:
+                await self.leases.guard(operation)
             self.is_replaying = False
             # In a clean-up it stays, so that the task's error can report that the replay fell short.
             if not operation.is_cleanup:

@@ -672,6 +672,8 @@ async def checkpoint(attempt: Attempt, operation: Operation, raw: bytes) -> int:
         # A second entry would drop the sleeps that are recorded behind the first, and they would begin anew.
         entry = None
     else:
+        if attempt.leases is not None:
+            await attempt.leases.guard(operation)
         attempt.unreached = ""
         attempt.is_replaying = False
         entry = Checkpoint(Raw(raw), attempt.reuse.take())

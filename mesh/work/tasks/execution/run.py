@@ -387,6 +387,8 @@ class Run:
         verdict = attempt.errors.judge(
             error, self.status, retries=function.retries, now_ms=now_ms, rng=self._context.rng("tasks"), trace=trace
         )
+        if attempt.leases is not None:
+            verdict = attempt.leases.judge(error, verdict)
         if not verdict.step and attempt.too_long is not None:
             verdict = replace(verdict, step=attempt.running_step[:STEP_CHARS_MAX])
         if isinstance(verdict, Ended) and attempt.why == "timeout":

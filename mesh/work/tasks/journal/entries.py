@@ -379,6 +379,25 @@ class Cleared(Entry, frozen=True, tag="cleared"):
     reason: str = ""
 
 
+class Leased(Entry, frozen=True, tag="leased"):
+    """``operation`` runs in a block of ``lock``, under the lease with this ``key`` and ``token``."""
+
+    lock: str
+    step: str  # the step whose function has the block, or "" for the task's own function
+    number: int  # counts the blocks of this lock in that function, since the last checkpoint
+    key: bytes
+    token: int
+    operation: str  # "" for a checkpoint
+    is_direct: bool  # that function itself has called it, and before any loss of the lease
+
+
+class LeaseEnded(Entry, frozen=True, tag="lease ended"):
+    """The function has left the block of the lease with this token."""
+
+    token: int
+    is_lost: bool
+
+
 class Checkpoint(Entry, frozen=True, tag="checkpoint"):
     """The function has saved the value from which a long loop continues on replay."""
 
@@ -517,6 +536,8 @@ AnyEntry: TypeAlias = (
     | Cancelled
     | Called
     | Cleared
+    | Leased
+    | LeaseEnded
     | Checkpoint
     | StateChanged
     | Paced

@@ -40,6 +40,8 @@ from mesh.work.tasks.journal.entries import (
     KeyAwaited,
     KeySearch,
     KeySettled,
+    Leased,
+    LeaseEnded,
     Migrated,
     OnceStarted,
     Overdue,
@@ -63,6 +65,7 @@ from mesh.work.tasks.journal.entries import (
 )
 from mesh.work.tasks.journal.errors import AlreadyAnswered, NotAsked, NotUncertain, TaskOver
 from mesh.work.tasks.journal.head import WAITING, Head, State
+from mesh.work.tasks.journal.lease_records import LOST_LEASE, LeaseRecords
 from mesh.work.tasks.journal.timeline import CAUSES, ENTRIES_MAX, TIMED, TimelineEntry, command_text, timeline
 
 KEEP_MS = 7 * 86_400_000  # how long a task stays after its end, unless it has ``keep=``
@@ -143,6 +146,7 @@ class Status:
     ``retries``, ``failed_tries``, ``timed``, ``omitted``, ``omitted_owner``, ``is_joining``, ``is_stale``,
     ``digests``, ``is_backing_off``, ``is_queued``, ``retry_text``, ``overdue``, ``paces``, ``held_from``,
     ``is_resumable``,
+    ``leases``, ``is_repeatable``,
     ``is_withheld``, ``onces``, ``results``, ``is_key_settled``, ``key_obstacle``, ``may_lose_key``.
     """
 
@@ -175,6 +179,7 @@ class Status:
     unnamed: dict[str, None] = field(default_factory=dict)  # an ordered set of the waits that ``is_unnamed`` accepts
     failed_tries: dict[str, FailedTries] = field(default_factory=dict)  # by the name of an open step
     child_records: ChildRecords = field(default_factory=ChildRecords)
+    leases: LeaseRecords = field(default_factory=LeaseRecords)
     # The importer compares journals by the next two counts. Unlike ``begun`` and ``outcomes``, they never decrease.
     onces: int = 0  # starts of a ``once``
     results: int = 0  # finished steps, answers and checkpoints
@@ -483,6 +488,12 @@ class Status:
         outcome = self.outcomes.get(operation)
         return outcome is None or operation in self.cancelled or isinstance(outcome.entry, StepFailed | TimedOut)
 
+    def is_repeatable(self, operation: str) -> bool:
+        """Return whether ``operation`` is a step with an outcome, and no ``once``."""
+        outcome = self.outcomes.get(operation)
+        is_step = outcome is not None and isinstance(outcome.entry, StepCompleted | StepFailed)
+        return is_step and operation not in self.begun
+
     def is_withheld(self, operation: str) -> bool:
         """Return whether the task is canceled, and a pause or the cancel came before the outcome of ``operation``.
 
@@ -592,7 +603,12 @@ class Status:
                 self._on_paced(entry)
             case Cleared():
                 self._on_cleared(entry)
+            case Leased():
+                self.leases.add(entry)
+            case LeaseEnded():
+                self.leases.end(entry)
             case Checkpoint():
+                self.leases.on_checkpoint()
                 self._on_checkpoint(entry)
             case Progress():
                 self._on_progress(entry)
@@ -715,6 +731,8 @@ class Status:
             elif entry.cause == "timeout" and former_owner:
                 # A silent node may only be cut off. Its id lets the coordinator check whether it has returned.
                 self.silent = (*self.silent, former_owner)
+        if self.released is None and entry.cause not in ("closed", "lost"):
+            self.leases.on_silent_owner()
         self._leave_attempt()
         text = self.retry_text if self.is_retried else CAUSES.get(entry.cause, entry.cause)
         self.epoch = (entry.epoch, entry.node)
@@ -902,6 +920,8 @@ class Status:
         With ``with_children``, the waits for children among them are repeated too.
         """
         for operation in operations:
+            if operation.startswith(LOST_LEASE):
+                self._forget_block(int(operation.removeprefix(LOST_LEASE)))
             self._forget_cancel(operation)
             # A ``once`` that has begun may have had its effect, so its failure stays until a person resolves it.
             if operation in self.begun or operation not in self.outcomes:
@@ -923,6 +943,14 @@ class Status:
         for operation in operations:
             if operation not in self.begun and operation not in self.child_records:
                 self._forget_wait(operation)
+
+    def _forget_block(self, token: int) -> None:
+        """Let the steps run again that ran under a lost lease."""
+        for operation in self.leases.forget(token):
+            if self.is_repeatable(operation):
+                self._forget_wait(operation)
+                self.filled.pop(operation, None)
+        self.frontier = ""
 
     def _forget_cancel(self, operation: str) -> None:
         cancel = self.cancelled.pop(operation, None)

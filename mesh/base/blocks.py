@@ -1,0 +1,26 @@
+"""The blocks of locks that the running code is inside. An asyncio task inherits those of the code that starts it, and
+a blocking call those of its thread."""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+
+_BLOCKS: ContextVar[tuple[Block, ...]] = ContextVar("gossamer.blocks", default=())
+
+
+class Block:
+    """The code between the request for a lock and its release."""
+
+    is_open = True
+
+
+def open_blocks() -> tuple[Block, ...]:
+    """Return the blocks around the caller, the innermost last."""
+    return tuple(block for block in _BLOCKS.get() if block.is_open)
+
+
+def enter_block() -> Block:
+    """Begin a block around the caller. Any task or thread may end it, by clearing ``is_open``."""
+    block = Block()
+    _BLOCKS.set((*open_blocks(), block))
+    return block

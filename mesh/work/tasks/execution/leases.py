@@ -1,0 +1,304 @@
+"""The locks of one attempt. Law: no new work in a block follows from a result that was recorded under another lease.
+
+Each operation in the block of a lock is recorded with the lease. A block without operations records nothing, and is
+ordinary code. When a replay comes to a recorded block, it gets the same token:
+
+- If the block was open, it takes the lease over.
+- If the block had ended, it passes through without the lock. It needs the lease again only for new work, as in a retry.
+- If another caller may have had the lock since, the lease is lost after the last recorded outcome, and each new
+  operation in the block raises ``LeaseLost``.
+
+If that error ends the attempt, the block begins anew under a new lease. Its finished steps run again, since they may
+have read what has changed. But one of them may have been the write, so that takes a ``retry``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Coroutine
+from contextvars import copy_context
+from dataclasses import dataclass, field
+from functools import partial
+from itertools import count
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from msgspec.structs import replace
+
+from mesh.base.blocks import open_blocks
+from mesh.consensus.base.errors import LeaseLost
+from mesh.consensus.recipes.lease import GAP, Claim
+from mesh.transport.tasks import start_later
+from mesh.work.tasks.execution.call_order import SCOPE
+from mesh.work.tasks.execution.replay import Operation
+from mesh.work.tasks.journal import failures
+from mesh.work.tasks.journal.entries import TIMER, AttemptFailed, Ended, Leased, LeaseEnded
+from mesh.work.tasks.journal.lease_records import LOST_LEASE, LeaseRecord
+
+if TYPE_CHECKING:
+    from mesh.consensus.recipes.lock import Lock
+    from mesh.work.tasks.execution.attempt import Attempt
+
+WITH_SLOT_S = 1.0  # a longer wait for a lock needs no slot, since its holder may be a task that waits for one
+RECORD_END_S = 5.0  # a release waits this long for the keepers
+
+T = TypeVar("T")
+
+
+@dataclass(eq=False, slots=True)
+class Hold:
+    """One block of a lock in this attempt. ``step`` has asked for it, in the asyncio task ``caller``."""
+
+    lock: Lock
+    claim: Claim
+    step: Operation | None
+    number: int
+    caller: asyncio.Task[Any] | None
+    record: LeaseRecord | None = None  # if it is replayed
+    unreplayed: set[str] = field(default_factory=set)  # outcomes that the function saw while it had the lease
+    operations: list[str] = field(default_factory=list)  # that it has called since the last checkpoint
+    stale_tokens: set[int] = field(default_factory=set)  # the leases from which its replayed outcomes are, if lost
+    takeover: asyncio.Task[None] | None = None
+    is_recorded: bool = False  # as held
+    has_checkpoint: bool = False
+
+    def encloses_caller(self) -> bool:
+        # If a helper has acquired it, as for ``wait_for`` or a thread, any branch may be the one that uses it.
+        has_no_branch = not self.claim.is_in_with and (self.caller is None or self.caller.done())
+        return has_no_branch or self.claim.block in open_blocks()
+
+
+class Leases:
+    """Acquires the locks that the function of ``attempt`` asks for."""
+
+    def __init__(self, attempt: Attempt) -> None:
+        self._attempt = attempt
+        self._open: list[Hold] = []
+        self._lost: list[Hold] = []  # since the last checkpoint
+        self._numbers: defaultdict[object, set[int]] = defaultdict(set)  # in use, by lock and try of a step
+
+    # -- the beginning of a block ------------------------------------------------------------------------------------
+
+    async def acquire(self, lock: Lock, step: Operation | None) -> Claim:
+        """Return the recorded lease of this call, or else a new one. Raises what ``Lock.acquire`` raises."""
+        numbers = self._numbers_of(lock, step)
+        number = next(number for number in count(1) if number not in numbers)
+        numbers.add(number)
+        record = self._record_of(lock, step, number)
+        try:
+            if record is not None:
+                claim = lock._replayed_claim(record.key, record.token)
+            else:
+                claim = await self._new_claim(lock)
+        except BaseException:
+            # How often a loop has asked in vain differs between runs, so those calls do not count.
+            numbers.discard(number)
+            raise
+        hold = Hold(lock, claim, step, number, asyncio.current_task(), record)
+        claim.before_release = partial(self._end, hold)
+        self._open.append(hold)
+        if record is not None:
+            try:
+                await self._replay(hold, record)
+            except BaseException:
+                await claim.release()
+                raise
+        return claim
+
+    def _numbers_of(self, lock: Lock, step: Operation | None) -> set[int]:
+        current_try = None if step is None else (step.name, step.try_began)
+        return self._numbers[lock._id, current_try]
+
+    def _record_of(self, lock: Lock, step: Operation | None, number: int) -> LeaseRecord | None:
+        status = self._attempt.status
+        record = status.leases.by_call.get((lock._id, step.name if step else "", number))
+        if record is None or record.state != "released":
+            return record
+        # If an error has ended the block before any outcome, nothing depends on that lease.
+        has_outcome = any(self._has_outcome(operation) for operation in record.operations)
+        return record if has_outcome else None
+
+    def _has_outcome(self, operation: str) -> bool:
+        status = self._attempt.status
+        return operation in status.outcomes or operation in status.cancelled
+
+    async def _new_claim(self, lock: Lock) -> Claim:
+        acquiring = _start(lock._claim())
+        try:
+            return await self._result(acquiring)
+        except BaseException:
+            if not acquiring.cancel() and not acquiring.cancelled() and acquiring.exception() is None:
+                acquiring.result().abandon()
+            raise
+
+    async def _result(self, task: asyncio.Task[T]) -> T:
+        await _start(asyncio.wait([task], timeout=WITH_SLOT_S))
+        if not task.done():
+            await self._attempt.without_slot(asyncio.wait([task]))
+        return task.result()
+
+    async def _replay(self, hold: Hold, record: LeaseRecord) -> None:
+        def is_first() -> bool:
+            rivals = (other.claim for other in self._open if other.lock._id == record.lock)
+            return not any(rival.token < record.token and rival.remaining() for rival in rivals)
+
+        hold.is_recorded = record.state == "held"
+        hold.has_checkpoint = record.has_checkpoint
+        direct = (operation for operation, is_direct in record.operations.items() if is_direct)
+        hold.unreplayed = {operation for operation in direct if self._has_outcome(operation)}
+        hold.claim.before_write = partial(self._require, hold)
+        # Branches that share a lock may rely on it for their variables too.
+        await self._attempt.own.wait(is_first)
+        if record.state == "lost":
+            hold.stale_tokens.add(record.token)
+        elif record.state == "held":
+            await self._take_over(hold)
+        self._show_loss(hold)
+
+    async def _take_over(self, hold: Hold) -> None:
+        """Make a replayed lease a real one, or find that it is lost. All branches of the block share one try."""
+
+        async def run(record: LeaseRecord) -> None:
+            # An owner that was replaced must not take the lease from its successor.
+            await asyncio.shield(self._attempt.journal.write(None, decision=True))
+            if not await hold.lock._take_over(hold.claim, is_shared=record.has_silent_owner):
+                hold.stale_tokens.add(record.token)
+
+        if hold.record is not None and hold.claim.is_replayed and not hold.stale_tokens:
+            hold.takeover = hold.takeover or _start(run(hold.record))
+            await self._result(hold.takeover)
+
+    # -- inside a block ----------------------------------------------------------------------------------------------
+
+    async def guard(self, operation: Operation) -> None:
+        """Record the leases under which a new operation runs. Raises ``LeaseLost``."""
+        holds = self._enclosing()
+        for hold in holds:
+            # The clean-up of a canceled task has no second chance, and can look at ``lease.lost``.
+            if not operation.is_cleanup:
+                await self._take_over(hold)
+                await self._refuse_new_code(hold, operation.name)
+                await self._require(hold)
+        for hold in holds:
+            self._record(hold, operation)
+
+    def _enclosing(self) -> list[Hold]:
+        return [hold for hold in self._open if hold.encloses_caller()]
+
+    async def _require(self, hold: Hold) -> None:
+        await self._take_over(hold)
+        if hold.stale_tokens:
+            hold.claim.lose(GAP)
+            raise LeaseLost(hold.lock.name, GAP)
+
+    async def _refuse_new_code(self, hold: Hold, name: str) -> None:
+        """Hold the task if a deploy has added a call to a block that it has left behind, which must not begin anew."""
+        attempt = self._attempt
+        record = hold.record
+        if not hold.stale_tokens or record is None or record.state != "released" or name in record.operations:
+            return
+        if not attempt.status.attempts and record.step == "":
+            attempt.unfit = f"{name!r} is new in a block of {record.lock} that has ended: give it a block of its own"
+            await attempt.stop_here("moved")
+
+    def _record(self, hold: Hold, operation: Operation) -> None:
+        claim = hold.claim
+        step = hold.step.name if hold.step else ""
+        is_direct = operation.parent is hold.step and not claim.lost.is_set()
+        self._attempt.add(Leased(hold.lock._id, step, hold.number, claim.key, claim.token, operation.name, is_direct))
+        hold.is_recorded = True
+
+    def on_outcome(self, operation: Operation) -> None:
+        """Note that a call of the function has ended."""
+        name = operation.name
+        tokens = self._attempt.status.leases.tokens
+        for hold in self._enclosing():
+            hold.operations.append(name)
+            hold.unreplayed.discard(name)
+            # A deploy or a timeout can change the numbers of blocks. The law does not depend on them.
+            token = tokens.get((hold.lock._id, name), hold.claim.token)
+            if token != hold.claim.token and not self._attempt.status.has_failed(name):
+                hold.stale_tokens.add(token)
+            self._show_loss(hold)
+
+    def _show_loss(self, hold: Hold) -> None:
+        # A replay that saw the loss earlier than the first run could leave the recorded path.
+        if hold.claim.token in hold.stale_tokens and not hold.unreplayed:
+            hold.claim.lose(GAP)
+
+    def on_checkpoint(self) -> None:
+        """Count blocks from the beginning, as a run will that is restored from this checkpoint."""
+        self._numbers.clear()
+        self._lost.clear()
+        for hold in self._open:
+            hold.number = 1
+            hold.has_checkpoint = True
+            hold.operations.clear()
+            self._numbers_of(hold.lock, hold.step).add(1)
+
+    # -- the end of a block ------------------------------------------------------------------------------------------
+
+    async def _end(self, hold: Hold) -> None:
+        attempt = self._attempt
+        if hold not in self._open:
+            return
+        if attempt.why in ("moved", "fenced"):
+            self._pass_on(hold)
+            return
+        self._remove(hold)
+        if hold.has_checkpoint and not hold.operations:
+            # The checkpoint has ended a round of a loop, so a replay begins with the block of the next round.
+            self._numbers_of(hold.lock, hold.step).discard(hold.number)
+        is_lost = hold.claim.lost.is_set()
+        if is_lost:
+            self._lost.append(hold)
+            # A function that catches the error repeats the block, with the same names.
+            for name in hold.operations:
+                if not name.startswith(TIMER) and attempt.status.is_repeatable(name):
+                    attempt.names.fail(name)
+        is_new_loss = is_lost and hold.record is not None and hold.record.state != "lost"
+        if (hold.is_recorded or is_new_loss) and not attempt.is_closed:
+            # If a crash lost this entry, the replay would take the next holder for a gap in this block.
+            written = attempt.journal.write(LeaseEnded(hold.claim.token, is_lost))
+            await _start(asyncio.wait([written], timeout=RECORD_END_S))
+
+    def _remove(self, hold: Hold) -> None:
+        self._open.remove(hold)
+        if hold.takeover is not None:
+            hold.takeover.cancel()
+        self._attempt.own.notify()
+
+    def _pass_on(self, hold: Hold) -> None:
+        self._remove(hold)
+        if hold.is_recorded:
+            hold.claim.leave_to_successor()
+
+    def close(self) -> None:
+        """The attempt has ended. If the task moves, so do the leases of blocks that are still open, as in a thread."""
+        if self._attempt.why in ("moved", "fenced"):
+            for hold in [*self._open]:
+                self._pass_on(hold)
+
+    def judge(self, error: BaseException, verdict: AttemptFailed | Ended) -> AttemptFailed | Ended:
+        """Return ``verdict``, changed so that a block begins anew if the loss of its lease has led to ``error``."""
+        status = self._attempt.status
+        names = {link.name for link in failures.chain(error) if isinstance(link, LeaseLost)}
+        # The function has dealt with earlier losses of the same lock.
+        last_lost = {hold.lock._id: hold for hold in (*self._lost, *self._open) if hold.claim.lost.is_set()}
+        causes = [hold for hold in last_lost.values() if hold.lock.name in names]
+        tokens = {token for hold in causes for token in (hold.claim.token, *hold.stale_tokens)}
+        clears = (*verdict.clears, *(f"{LOST_LEASE}{token}" for token in sorted(tokens)))
+        inside = dict.fromkeys(name for (_, name), token in status.leases.tokens.items() if token in tokens)
+        finished = [name for name in inside if not status.has_failed(name)]
+        if not finished and not any(hold.has_checkpoint for hold in causes):
+            return replace(verdict, clears=clears)
+        repeated = ", ".join(repr(name) for name in finished if status.is_repeatable(name)) or "no finished step"
+        text = f"{verdict.error}. A retry takes a new lease, and repeats {repeated:.1000}"
+        return Ended("failed", verdict.at_ms, error=text, clears=clears, step=verdict.step, traceback=verdict.traceback)
+
+
+def _start(work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    """Run ``work`` beside the function, so that a replay does not take its timers for those of the function."""
+    context = copy_context()
+    context.run(SCOPE.set, None)
+    return start_later(work, "lock of a task", context=context)

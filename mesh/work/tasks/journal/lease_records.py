@@ -1,0 +1,86 @@
+"""What a journal says about the locks that its task has held. ``execution/leases`` has the rules of their replay."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Literal
+
+from mesh.work.tasks.journal.entries import TIMER, Leased, LeaseEnded
+
+LOST_LEASE = f"{TIMER}lease/"  # with a token, in ``clears``: the block of that lease begins anew
+
+
+@dataclass(slots=True)
+class LeaseRecord:
+    """One hold of a lock. The first fields are as in ``Leased``."""
+
+    lock: str
+    step: str
+    number: int
+    key: bytes
+    token: int
+    operations: dict[str, bool] = field(default_factory=dict)  # since the checkpoint, each with its ``is_direct``
+    state: Literal["held", "released", "lost"] = "held"
+    has_checkpoint: bool = False  # the last checkpoint is inside its block
+    has_silent_owner: bool = False  # a former owner of the task may still believe that it holds the lock
+
+
+@dataclass(slots=True)
+class LeaseRecords:
+    """The holds since the last checkpoint."""
+
+    by_token: dict[int, LeaseRecord] = field(default_factory=dict)
+    by_call: dict[tuple[str, str, int], LeaseRecord] = field(default_factory=dict)  # by lock, step and number
+    tokens: dict[tuple[str, str], int] = field(default_factory=dict)  # by lock, and an operation that has a value
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the task is inside the block of a lock. It then needs an owner that renews the lease."""
+        return any(record.state == "held" for record in self.by_call.values())
+
+    def add(self, entry: Leased) -> None:
+        record = self.by_token.get(entry.token)
+        if record is None:
+            record = LeaseRecord(entry.lock, entry.step, entry.number, entry.key, entry.token)
+            self._insert(record)
+        if record.state == "released":
+            record.state = "held"
+        if entry.operation:
+            record.operations[entry.operation] = entry.is_direct
+            if not entry.operation.startswith(TIMER):
+                self.tokens[entry.lock, entry.operation] = entry.token
+
+    def end(self, entry: LeaseEnded) -> None:
+        record = self.by_token.get(entry.token)
+        if record is not None:
+            record.state = "lost" if entry.is_lost else "released"
+
+    def on_silent_owner(self) -> None:
+        for record in self.by_token.values():
+            record.has_silent_owner |= record.state == "held"
+
+    def on_checkpoint(self) -> None:
+        """A replay begins here, so a block that is open is the first of its lock."""
+        held = [record for record in self.by_call.values() if record.state == "held"]
+        self.by_token.clear()
+        self.by_call.clear()
+        for record in held:
+            record.number = 1
+            record.has_checkpoint = True
+            record.operations.clear()
+            self._insert(record)
+
+    def forget(self, token: int) -> list[str]:
+        """Forget a hold, and return the operations of its block."""
+        operations = []
+        for (lock, operation), used in list(self.tokens.items()):
+            if used == token:
+                del self.tokens[lock, operation]
+                operations.append(operation)
+        self.by_token.pop(token, None)
+        self.by_call = {call: record for call, record in self.by_call.items() if record.token != token}
+        return operations
+
+    def _insert(self, record: LeaseRecord) -> None:
+        self.by_token[record.token] = record
+        self.by_call[record.lock, record.step, record.number] = record
