@@ -19,6 +19,7 @@ MESSAGE_BYTES_MAX = 255 << 10  # a body has 256 KiB
 WAITING_BYTES_MAX = 64 << 20  # for one member; beyond it, a question fails with ``Busy`` at once
 ANSWERED_S = 10.0
 RELAYED_S = 1.5  # a relayed request is sent again after this long, since a loss on its way is not reported
+LINGER_S = 0.05  # how long a deferred question waits for another one to the same member
 LATER = 7  # the code of an answer that did not fit into the reply: its question is asked again
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -70,6 +71,8 @@ class Batcher(Generic[Q, A]):
 
     ``name`` is the request that other members answer, ``here`` answers for this node, ``decode`` reads a reply. A
     question may be delivered twice, so it must be idempotent.
+
+    ``notify`` may send a batch that needs no answers in a cheaper way, and returns whether it has.
     """
 
     def __init__(
@@ -78,10 +81,13 @@ class Batcher(Generic[Q, A]):
         name: str,
         here: Callable[[list[Q], NodeId], Awaitable[list[A]]],
         decode: Callable[[bytes], list[A]],
+        notify: Callable[[NodeId, Sequence[Q]], bool] = lambda member, questions: False,
     ) -> None:
+        self._notify = notify
         self._context, self._name, self._here, self._decode = context, name, here, decode
         self._queues: dict[NodeId, Queue] = {}
-        self._answered = 0.0  # when the latest answered request was sent
+        self._lingering: dict[NodeId, asyncio.TimerHandle] = {}  # the queues that have only deferred questions
+        self._prompt: set[NodeId] = set()  # the members that answered their last request well within ``LINGER_S``
 
     def ask(self, member: NodeId, question: Q, raw: bytes = b"") -> asyncio.Future[A | MeshError]:
         """Like ``send``, but return a future for the answer or the error; it never raises."""
@@ -90,21 +96,54 @@ class Batcher(Generic[Q, A]):
         return answer
 
     def send(
-        self, member: NodeId, question: Q, raw: bytes = b"", on_answer: Callable[[A | MeshError], object] | None = None
+        self,
+        member: NodeId,
+        question: Q,
+        raw: bytes = b"",
+        on_answer: Callable[[A | MeshError], object] | None = None,
+        *,
+        is_deferred: bool = False,
     ) -> None:
         """Queue a question. ``on_answer`` is called with the answer of ``member`` or the error, perhaps at once.
 
-        ``raw`` is the encoded question, if the caller already has it.
+        ``raw`` is the encoded question, if the caller already has it. One that ``is_deferred`` waits up to ``LINGER_S``
+        for a request that is sent anyway.
         """
         queue = self._queues.get(member)
         if queue is None:
             queue = self._queues[member] = Queue(since=asyncio.get_running_loop().time())
-            self._context.spawn(self._work(member, queue), "questions to a keeper")
+            if is_deferred:
+                self._lingering[member] = asyncio.get_running_loop().call_later(LINGER_S, self.flush, member)
+            else:
+                self._start(member)
+        elif not is_deferred:
+            self.flush(member)
         raw = raw or _encode(question)
         if queue.size + len(raw) <= WAITING_BYTES_MAX:
             queue.add((question, raw, on_answer))
         elif on_answer is not None:
             on_answer(Busy(member, self._name))
+
+    def flush(self, member: NodeId) -> None:
+        """Send the deferred questions to ``member`` now."""
+        timer = self._lingering.pop(member, None)
+        if timer is not None:
+            timer.cancel()
+            self._start(member)
+
+    def _start(self, member: NodeId) -> None:
+        self._context.spawn(self._work(member, self._queues[member]), "questions to a keeper")
+
+    def close(self) -> None:
+        """Drop the deferred questions."""
+        while self._lingering:
+            member, timer = self._lingering.popitem()
+            timer.cancel()
+            self._queues.pop(member).fail(Closed("what was asked of keepers"))
+
+    def is_prompt(self, member: NodeId) -> bool:
+        """Return whether ``member`` is likely to answer before a deferred question to another one is sent."""
+        return member in self._prompt and self.lag_s(member) < LINGER_S
 
     async def ask_unqueued(self, member: NodeId, question: Q) -> A | MeshError:
         """Like ``ask``, but bypass the queue. Use it only for a question that changes nothing."""
@@ -132,9 +171,14 @@ class Batcher(Generic[Q, A]):
                     size += len(waiting[0][1])
                     batch.append(queue.take())
                 questions, raws, _ = zip(*batch, strict=True)
+                if member != self._context.id and self._notify(member, questions):
+                    queue.in_flight = []
+                    continue
                 outcomes = await self._outcomes(member, questions, raws)
-                if not isinstance(outcomes[0], MeshError):
-                    self._answered = max(self._answered, queue.since)
+                if isinstance(outcomes[0], MeshError) or loop.time() - queue.since > LINGER_S / 2:
+                    self._prompt.discard(member)
+                else:
+                    self._prompt.add(member)
                 later = [len(batch) > 1 and not isinstance(it, MeshError) and it.code == LATER for it in outcomes]
                 is_stalled, queue.in_flight = all(later), []
                 for each, outcome, is_later in zip(batch, outcomes, later, strict=True):

@@ -8,9 +8,9 @@ from functools import partial
 
 from mesh.base.errors import Closed, MeshError, NotReached, UnknownMember
 from mesh.storage.batcher import Batcher
-from mesh.storage.records.log import Answers, best_of, copies_in, is_majority
-from mesh.storage.records.members import Members
-from mesh.storage.records.wire import Answer, Code, Question, Read, encode, id_of
+from mesh.storage.records.log import Answers, best_of, code_of, copies_in, is_majority
+from mesh.storage.records.members import COPIES, Members
+from mesh.storage.records.wire import Answer, Code, Config, Question, Read, encode, id_of
 from mesh.transport.identity import NodeId
 
 GRACE_S = 0.25  # once enough have answered, the others get this long (guess: a busy disk takes 50 ms)
@@ -50,13 +50,17 @@ class Client:
         enough: Callable[[Answers], object] | None = None,
         *,
         with_grace: bool = False,
+        reserve: bytes | None = None,
     ) -> Answers:
         """Return the answers of ``members`` when all requests have ended, or as soon as the answers are ``enough``.
 
-        ``with_grace`` gives the remaining members ``GRACE_S`` more. Raises ``Closed``.
+        ``with_grace`` gives the remaining members ``GRACE_S`` more. The question to the member ``reserve`` is deferred,
+        unless another member refuses. Raises ``Closed``.
         """
         raw = encode(question)
         poll = _Poll(enough, self._is_late if with_grace else None)
+        if reserve is not None:
+            poll.on_refusal = partial(self._batcher.flush, NodeId(reserve))
         asked = []
         for member in members:
             node = self._node_if_present(member)
@@ -65,7 +69,7 @@ class Client:
                 poll.pending.append(member)
         # A send can fail at once. That would end the poll if the other members were not pending yet.
         for member, node in asked:
-            self._batcher.send(node, question, raw, partial(poll.on_answer, member))
+            self._batcher.send(node, question, raw, partial(poll.on_answer, member), is_deferred=member == reserve)
         if asked:
             await poll.done
         if self.is_closed:
@@ -98,6 +102,19 @@ class Client:
                     # The record may have moved. Replacements are chosen in the same order as the keepers of a new one.
                     members = self.members.place(id_of(key))
 
+    def reserve_of(self, config: Config) -> bytes | None:
+        """Return a keeper without which the others should soon be a majority, if there is one."""
+        members = self.members
+        keepers = config.keepers
+        if len(keepers) != COPIES or config.joining or not members.are_able(keepers):
+            return None
+        # This node's copy costs no request, and the first keeper assigns the task by its copy.
+        reserve = keepers[1] if keepers[2] == members.me else keepers[2]
+        for keeper in keepers:
+            if keeper != reserve and not self._batcher.is_prompt(keeper):  # type: ignore[arg-type]
+                return None
+        return reserve
+
     def _is_late(self, member: bytes) -> bool:
         return self._batcher.lag_s(NodeId(member)) > GRACE_S
 
@@ -112,7 +129,7 @@ def _is_conclusive(answers: Answers) -> bool:
 class _Poll:
     """One question under way to several members. Without ``is_late`` it has no grace period."""
 
-    __slots__ = ("_enough", "_is_late", "_timer", "answers", "done", "pending")
+    __slots__ = ("_enough", "_is_late", "_timer", "answers", "done", "on_refusal", "pending")
 
     def __init__(self, enough: Callable[[Answers], object] | None, is_late: Callable[[bytes], bool] | None) -> None:
         self._enough = enough
@@ -121,6 +138,7 @@ class _Poll:
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.pending: list[bytes] = []
         self.answers: Answers = {}
+        self.on_refusal: Callable[[], object] | None = None
 
     def on_answer(self, member: bytes, outcome: Answer | MeshError) -> None:
         if self.done.done():
@@ -131,6 +149,8 @@ class _Poll:
         elif isinstance(outcome, NotReached | UnknownMember):
             # This member has stored nothing for certain. After another error it may have, so it gets no answer.
             self.answers[member] = NOT_SENT
+        if self.on_refusal is not None and code_of(member, self.answers) is not Code.DONE:
+            self.on_refusal()
         if not self.pending:
             self._end()
         elif self._timer is None and self._enough is not None and self._enough(self.answers):

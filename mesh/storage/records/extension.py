@@ -10,12 +10,14 @@ from mesh.base.errors import Closed
 from mesh.core.extension import Context, Extension
 from mesh.core.metrics import EMPTY
 from mesh.messaging.content.received import Request
+from mesh.transport.identity import NodeId
 
 if TYPE_CHECKING:
     from mesh.storage.records.keeper import Keeper
     from mesh.storage.records.records import Records
 
 ASK, LIST, STORE = "mesh/records/3", "mesh/records/3/list", "mesh.records.3"  # 3: the format that introduced them
+NOTICES = "mesh/records/notices"
 
 
 class RecordsExtension(Extension):
@@ -30,6 +32,8 @@ class RecordsExtension(Extension):
     def open(self, context: Context) -> None:
         super().open(context)
         context.serve(ASK, self._answer)
+        if context.namespace is None:
+            context.listen(NOTICES, self._on_notices)
         context.metrics.computed(
             "counter",
             "tasks_evicted_total",
@@ -75,6 +79,10 @@ class RecordsExtension(Extension):
         with suppress(Closed):
             return await self.records.answer(request)
         return b""  # this node stops, as the asker sees soon
+
+    def _on_notices(self, sender: NodeId, body: bytes) -> None:
+        if self._records is not None:
+            self._records.on_notices(sender, body)
 
     @property
     def has_data(self) -> bool:

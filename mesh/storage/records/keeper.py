@@ -23,6 +23,7 @@ from mesh.storage.records.index import FIRST
 from mesh.storage.records.log import extended, refusal, truncated
 from mesh.storage.records.members import Members
 from mesh.storage.records.store import RecordStore
+from mesh.storage.records.unique import shows_unused
 from mesh.storage.records.watches import Watches
 from mesh.storage.records.wire import (
     CREATED,
@@ -199,6 +200,8 @@ class Keeper:
                 return self._on_claim(row, question.ballot)
             case Note():
                 return self._on_note(row, question)
+            case Withdraw(unless_claimed=True) if row.header.promised:
+                return Answer(Code.FENCED)
             case Withdraw():
                 self.store.remove(row)
                 return DONE
@@ -314,11 +317,15 @@ class Keeper:
             return Answer(Code.GONE)
         header = Header(new.key, new.config)
         if new.is_unique:
-            # A keeper votes for one record under an id, so that only one can get a majority of these keepers. This one
-            # may still lose, so its writer gets no first ballot, and has to claim.
-            if await self.store.find(header.id):
+            # A keeper votes for one record under an id, so that only one can get a majority of these keepers.
+            search = await self._on_find(header.id)
+            if search.found:
                 return Answer(Code.OTHER)
-        elif new.config.keepers[0] == self._members.me:
+            if new.is_search and not shows_unused(search):
+                return REFUSED
+        # The writer of a record that may still lose its id gets no first ballot, and has to claim.
+        may_lose = new.is_unique and not new.is_seconded
+        if not may_lose and new.config.keepers[0] == self._members.me:
             self.grantable.add(new.key)
         self.store.put(None, extended(header, new.lines, new.head), new.lines)
         return DONE

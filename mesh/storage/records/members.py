@@ -14,7 +14,7 @@ from mesh.base import placement
 from mesh.core.extension import Context, Peer
 from mesh.storage.errors import KeepersUnreachable
 from mesh.storage.records.log import is_majority, is_majority_of
-from mesh.storage.records.wire import Config
+from mesh.storage.records.wire import FEWER_ROUNDS_SINCE, Config
 from mesh.transport.identity import NodeId
 
 COPIES = 3
@@ -99,6 +99,11 @@ class Members:
         """Whether it is known to have one."""
         peer = self.peer(member)
         return peer is not None and peer.has_disk
+
+    def is_upgraded(self, member: bytes) -> bool:
+        """Whether it is known to understand the questions that 0.3 lacks."""
+        peer = self.peer(member)
+        return peer is not None and peer.version >= FEWER_ROUNDS_SINCE
 
     # -- texts for errors --------------------------------------------------------------------------------------------
 

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import NamedTuple
 
+from msgspec import DecodeError
 from msgspec.structs import replace
 
 from mesh.base.callbacks import Callbacks
@@ -22,7 +23,7 @@ from mesh.storage.records.clock import SharedClock
 from mesh.storage.records.duplicates import DuplicateCheck
 from mesh.storage.records.electorate import awaited
 from mesh.storage.records.errors import NoQuorum, NotWritten
-from mesh.storage.records.extension import ASK, STORE
+from mesh.storage.records.extension import ASK, NOTICES, STORE
 from mesh.storage.records.keeper import Keeper
 from mesh.storage.records.listing import Listing
 from mesh.storage.records.log import (
@@ -40,9 +41,10 @@ from mesh.storage.records.log import (
     rank,
     stamp_of,
 )
-from mesh.storage.records.members import Members
+from mesh.storage.records.members import COPIES, Members
 from mesh.storage.records.reader import Reader
 from mesh.storage.records.repair import Repair
+from mesh.storage.records.unique import create_in_turn
 from mesh.storage.records.watches import Watches
 from mesh.storage.records.wire import (
     CREATED,
@@ -66,7 +68,10 @@ from mesh.storage.records.wire import (
     Time,
     Withdraw,
     decode_answers,
+    decode_notices,
     decode_questions,
+    encode,
+    needs_answers,
 )
 from mesh.storage.records.writer import Writer
 from mesh.transport.backoff import Backoff
@@ -131,7 +136,7 @@ class Records:
         self._backoff_rng = context.rng("backoff")
         self.namespace = context.namespace  # the private one whose records these are
         self.members = Members(context)
-        self.batcher = Batcher(context, ASK, self._ask, decode_answers)
+        self.batcher = Batcher(context, ASK, self._ask, decode_answers, self._send_notices)
         self._client = Client(self.batcher, self.members)
         self._watches = Watches(self._client)
         self.keeper = Keeper(context, context.store(STORE), self.members, self._watches, has_old)
@@ -153,6 +158,7 @@ class Records:
     def close(self) -> None:
         """End all background work, and wake the readers so that they raise ``Closed``."""
         self._client.is_closed = True
+        self.batcher.close()
         self._watches.wake_all()
         self.members.close()
         self.repair.close()
@@ -183,6 +189,21 @@ class Records:
             if self.keeper.store.buffer.has_ended:
                 raise Closed("the records of this node") from None
             return [Answer(Code.REFUSED)] * len(questions)
+
+    def _send_notices(self, member: NodeId, questions: Sequence[Question]) -> bool:
+        """Send these questions as one message without a reply, if that is possible. Return whether it was done."""
+        if needs_answers(questions):
+            return False
+        # Relays may lose a message, and only requests are confined to a private namespace.
+        is_direct = self.namespace is None and self._context.is_linked(member)
+        return is_direct and self.members.is_upgraded(member) and self._context.send(member, NOTICES, encode(questions))
+
+    def on_notices(self, sender: NodeId, body: bytes) -> None:
+        """Pass the notices of another node to the keeper."""
+        if self._context.allows(sender, WRITE_RECORDS):
+            with suppress(DecodeError):
+                for notice in decode_notices(body):
+                    self._client.send(self.members.me, notice)
 
     def reader(self, header: Header) -> Reader:
         """Return a reader at the beginning of that record."""
@@ -349,6 +370,23 @@ class Records:
                 if self._context.clock() > deadline:
                     raise self.no_quorum(id, chosen.keepers, "a new task", may_take_effect=True) from None
             await self.members.changed(backoff.next_s())
+
+    def may_create_unsearched(self, keepers: tuple[bytes, ...]) -> bool:
+        """Whether the mesh is healthy enough for ``create_unsearched`` on these keepers."""
+        members = self.members
+        if len(keepers) != COPIES or members.away() or members.last_disks() or self._context.joining.insists():
+            return False
+        return all(keeper in members.usable for keeper in keepers) and all(map(members.is_upgraded, members.present()))
+
+    async def create_unsearched(
+        self, place: Place, bodies: Sequence[tuple[Kind, bytes]], head: bytes
+    ) -> Created | None:
+        """Try to check an id and to create its record at once. After None, use ``find`` and ``create``."""
+        lines, *further_pages = pages([Line(CREATED, kind, body) for kind, body in bodies])
+        if further_pages or self._may_have_ended(place):
+            return None
+        created = await create_in_turn(self._client, place, lines, head)
+        return None if created is None else Created(*created)
 
     def place(self, id: str, keepers: tuple[bytes, ...] = ()) -> Place:
         """Choose a key and keepers for a new record. Raises ``KeepersUnreachable``."""

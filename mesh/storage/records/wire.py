@@ -7,6 +7,7 @@ All structures are encoded as arrays. So the tags and the order of the fields ar
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from enum import IntEnum
 from typing import Annotated, NamedTuple, TypeAlias
 
@@ -18,6 +19,7 @@ LINE_BYTES_MAX = 160 << 10
 LINE_OVERHEAD_BYTES = 48  # at most, of an encoded line beside its body
 HEAD_BYTES_MAX = 32 << 10
 NOTES_BYTES_MAX = 16 << 10  # of all notes of a record
+FEWER_ROUNDS_SINCE = 3  # the version of the protocol that has ``unique``, ``bulk`` and notices
 SUCCESSORS_MAX = 8  # as many as ``Answer.successors`` can carry
 
 Number: TypeAlias = Annotated[int, Meta(ge=0)]
@@ -165,6 +167,8 @@ class Create(Struct, array_like=True, frozen=True, tag=1, gc=False):
     head: Head
     is_unique: bool = False  # refuse it if another record has the same id
     is_repeat: bool = False  # a majority may have stored it before, so refuse it if it may have been removed since
+    is_search: bool = False  # you were sent no ``Find``, so refuse it unless one would show that the id is unused
+    is_seconded: bool = False  # another of its three keepers has stored it, so with you it has won its id
 
 
 class Claim(Struct, array_like=True, frozen=True, tag=2, gc=False):
@@ -246,6 +250,7 @@ class Withdraw(Struct, array_like=True, frozen=True, tag=12, gc=False):
     """Remove this record. Its creator sends this when no majority has stored it."""
 
     key: Key
+    unless_claimed: bool = False  # repair may have given it a majority since, and its task may run
 
 
 class Time(Struct, array_like=True, frozen=True, tag=11, gc=False):
@@ -263,9 +268,27 @@ class Lacks(Struct, array_like=True, frozen=True, tag=14, gc=False):
     is_refill: bool = False  # the asker is not stopping, so records that were evicted do not count
 
 
+Notice: TypeAlias = Append | Commit | Changed
+"""The questions that can be sent without a reply. They may then be lost or overtaken."""
+
 Question: TypeAlias = (
     Create | Withdraw | Claim | Append | Commit | Read | Find | Fetch | Offer | Note | Changed | Time | Stays | Lacks
 )
+
+
+def needs_answers(questions: Sequence[Question]) -> bool:
+    """Whether a caller may be waiting for the answer to one of these questions."""
+    committed: dict[tuple[str, Term], int] = {}
+    for question in reversed(questions):
+        if isinstance(question, Commit):
+            committed.setdefault((question.key, question.term), question.seq)
+        elif isinstance(question, Append):
+            # A writer commits only after a majority has answered, and ignores the remaining keeper.
+            if question.after >= committed.get((question.key, question.lines[0].term), 0):
+                return True
+        elif not isinstance(question, Changed):
+            return True
+    return False
 
 
 class Code(IntEnum):
@@ -299,6 +322,7 @@ class Answer(Struct, array_like=True, frozen=True, gc=False):
 
 encode = msgspec.msgpack.Encoder().encode
 decode_questions = msgspec.msgpack.Decoder(list[Question]).decode
+decode_notices = msgspec.msgpack.Decoder(list[Notice]).decode
 decode_answers = msgspec.msgpack.Decoder(list[Answer]).decode
 decode_headers = msgspec.msgpack.Decoder(list[Header]).decode
 decode_config = msgspec.msgpack.Decoder(Config).decode

@@ -105,10 +105,18 @@ class Writer(Reader):
             raise NotWritten
         self.own_term = provisional_term(self.header, self._next_ballot())
 
-    async def append(self, bodies: Sequence[tuple[Kind, bytes]], head: bytes = b"", *, with_grace: bool = False) -> int:
+    async def append(
+        self,
+        bodies: Sequence[tuple[Kind, bytes]],
+        head: bytes = b"",
+        *,
+        with_grace: bool = False,
+        is_thrifty: bool = False,
+    ) -> int:
         """Add lines, and return how many keepers have them: a majority, or for a provisional writer at least one.
 
-        ``with_grace`` gives the other keepers ``client.GRACE_S`` to answer too. Raises ``NotWritten``.
+        ``with_grace`` gives the other keepers ``client.GRACE_S`` to answer too. If it ``is_thrifty``, only a majority
+        gets the lines at once, and the third keeper with its next request. Raises ``NotWritten``.
         """
         term = self.own_term
         # After a failure or a cancellation some keepers may have these lines. Other lines with the same numbers and
@@ -119,11 +127,14 @@ class Writer(Reader):
         # The head describes all of the lines, so only the last page carries it.
         for page in earlier_pages:
             await self._append_page(page, b"", with_grace=False)
-        copies = await self._append_page(last_page, head, with_grace=with_grace)
+        reserve = self._client.reserve_of(self.header.config) if is_thrifty and not with_grace else None
+        copies = await self._append_page(last_page, head, with_grace=with_grace, reserve=reserve)
         self.own_term = term
         return copies
 
-    async def _append_page(self, lines: list[Line], head: bytes, *, with_grace: bool) -> int:
+    async def _append_page(
+        self, lines: list[Line], head: bytes, *, with_grace: bool, reserve: bytes | None = None
+    ) -> int:
         header = extended(self.header, lines, head)
         question = Append(header.key, self.seq, self.term, lines, head)
         config = header.config
@@ -140,8 +151,11 @@ class Writer(Reader):
             return is_majority(config, accepted)
 
         for pause in CATCH_UP_S:
-            answers = await self._client.poll(receivers, question, is_enough, with_grace=with_grace)
+            answers = await self._client.poll(receivers, question, is_enough, with_grace=with_grace, reserve=reserve)
             if is_enough(answers):
+                # The first lines can overtake the creation. A repeat costs less than the fetch that would follow.
+                for keeper in members_with(Code.MISSING, answers):
+                    self._client.send(keeper, question)
                 self.header = header
                 self._sources = members_with(Code.DONE, answers)
                 self.move_to(header.seq, header.term)

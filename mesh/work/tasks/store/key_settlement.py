@@ -42,7 +42,11 @@ class KeySettlement:
         self._members = records.members
         self._journal = journal
         self._journal_of = journal_of
+        self._is_uncontested = False
         journal.on_unanimous = self._settle_if_uncontested
+        if journal.status.count:
+            # The first ballot was granted, so the record has won its id on these keepers: see ``records.unique``.
+            self._settle_if_uncontested()
 
     def _settle_if_uncontested(self) -> None:
         """Settle the key without a search if the mesh is healthy. The entry is sent with the start of the task.
@@ -57,9 +61,14 @@ class KeySettlement:
         has_usual_keepers = journal.config.keepers == members.place(journal.status.id)
         if has_usual_keepers and set(members.usable).issuperset(electors(self._context)):
             journal.add(KeySettled())
+            self._is_uncontested = True
 
     async def settle(self) -> None:
         """Return when the key is settled. If the record is dropped instead, its journal is lost. Raises ``Closed``."""
+        if self._is_uncontested:
+            await self._journal.write(None, decision=True)
+            if self._journal.status.is_key_settled:
+                return
         backoff = Backoff(AGAIN_S, AGAIN_MAX_S, self._context.rng("journals"))
         recorded = ""
         while obstacle := await self._try():

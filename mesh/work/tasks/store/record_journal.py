@@ -28,6 +28,7 @@ from mesh.work.tasks.journal.entries import (
     Cancelled,
     Ended,
     Large,
+    OnceStarted,
     Started,
     StepCompleted,
     StepFailed,
@@ -354,7 +355,9 @@ class RecordJournal(Journal):
         self._head = encode(self.status.head())
         self.has_sent = True
         with_grace = any(write.with_grace for write in writes)
-        copies = await writer.append(bodies, self._head, with_grace=with_grace)
+        # The third copy of a ``once`` or a command is not delayed: it may be all that is left after two disks are lost.
+        is_thrifty = self._is_owner and not any(_is_of_once(write, self.status) for write in writes)
+        copies = await writer.append(bodies, self._head, with_grace=with_grace, is_thrifty=is_thrifty)
 
         if writer.is_provisional:
             # These lines may be replaced, so the writes stay unconfirmed, and no caller may act on a decision yet.
@@ -409,6 +412,10 @@ def _was_given_up(write: Write) -> bool:
     if isinstance(write.entry, TimedOut):
         return write.done is not None and write.done.done()
     return isinstance(write.entry, Cancelled)
+
+
+def _is_of_once(write: Write, status: Status) -> bool:
+    return isinstance(write.entry, OnceStarted) or _ends_once(write, status)
 
 
 def _ends_once(write: Write, status: Status) -> bool:

@@ -17,7 +17,7 @@ from mesh.storage.blobs.extension import BlobsExtension
 from mesh.storage.errors import KeepersUnreachable, UnknownRecord
 from mesh.storage.records.electorate import electors
 from mesh.storage.records.labels import Query
-from mesh.storage.records.records import CREATE_S, Found, Records
+from mesh.storage.records.records import CREATE_S, Created, Found, Records
 from mesh.storage.records.wire import CREATED, Header, Place
 from mesh.transport.backoff import Backoff
 from mesh.transport.identity import NodeId
@@ -25,7 +25,7 @@ from mesh.trust.policy import WRITE_RECORDS, Need
 from mesh.work.tasks.journal.audit_entries import audit_command
 from mesh.work.tasks.journal.entries import Command, KeySearch, Requested, Submitted, encode
 from mesh.work.tasks.journal.head import Head, decode_head
-from mesh.work.tasks.journal.interface import Source, prepare
+from mesh.work.tasks.journal.interface import Source, Write, prepare
 from mesh.work.tasks.journal.status import Status
 from mesh.work.tasks.store.failed_tasks import FailedTasks
 from mesh.work.tasks.store.forwarding import Steer, forward
@@ -266,6 +266,17 @@ class TaskStore:
             keepers = ()
         needs_settling = bool(entry.fingerprint) and registry is None
         records = self.records
+        # All nodes submit the run of a schedule at the same moment, so most of them would lose a race.
+        is_contended = needs_settling and (is_scheduled or is_made_up)
+        tried = None
+        if is_unique and registry is None and not is_contended:
+            tried = self._place_without_search(id, place, keepers, needs_settling=needs_settling)
+        if tried is not None:
+            first = prepare(replace(entry, key_search=KeySearch.COMPLETE)) if needs_settling else write
+            bodies, head = _first_lines(id, first)
+            if created := await records.create_unsearched(tried, bodies, head):
+                return self._new_task(created, bodies)
+
         deadline = self._context.clock() + CREATE_S
         backoff = Backoff(AGAIN_S, AGAIN_MAX_S, self._rng)
 
@@ -285,7 +296,8 @@ class TaskStore:
                     continue
                 source = self._source(found.header)
                 await source.poll()
-                return Stored(source, copies, is_new=False)
+                is_own = place is None and tried is not None and found.header.key == tried.key
+                return Stored(source, copies, is_new=is_own)
 
             if found is not None and found.sole_holders and not is_scheduled:
                 can_wait = found.lacks_only_successors and needs_settling and self._all_settle_keys()
@@ -302,10 +314,7 @@ class TaskStore:
 
             if found is not None and needs_settling:
                 write = prepare(replace(entry, key_search=self._extent_of(found, is_scheduled=is_scheduled)))
-            bodies: Bodies = []
-            status = Status(id)
-            status.apply(add_lines(bodies, write, 0, CREATED))
-            head = encode(status.head())
+            bodies, head = _first_lines(id, write)
             created = await records.create(id, bodies, head, is_unique=is_unique, place=place, keepers=keepers)
             if created is None:
                 # Another submitter was first, and the next search finds its task.
@@ -314,9 +323,25 @@ class TaskStore:
             if found is not None and found.silent:
                 # The other side of a partition may have used the key too, which must at least be reported.
                 records.duplicates.check_later(created.header.key, found.silent)
-            source = self._source(created.header)
-            source.begin(bodies)
-            return Stored(source, created.copies, is_new=True)
+            return self._new_task(created, bodies)
+
+    def _place_without_search(
+        self, id: str, place: Place | None, keepers: tuple[bytes, ...], *, needs_settling: bool
+    ) -> Place | None:
+        """Return where a task can be created while its id is checked, or None if a search has to come first."""
+        records = self.records
+        keepers = place.keepers if place is not None else keepers or records.members.place(id)
+        if not records.may_create_unsearched(keepers):
+            return None
+        # Two keepers settle the key in this way, so they must be a majority of the electors.
+        if needs_settling and not set(keepers).issuperset(electors(self._context)):
+            return None
+        return place or records.place(id, keepers)
+
+    def _new_task(self, created: Created, bodies: Bodies) -> Stored:
+        source = self._source(created.header)
+        source.begin(bodies)
+        return Stored(source, created.copies, is_new=True)
 
     async def _search_before_creating(self, id: str) -> Found:
         """Search all members."""
@@ -421,3 +446,11 @@ class TaskStore:
             return False
         finally:
             journal.close()
+
+
+def _first_lines(id: str, submitted: Write) -> tuple[Bodies, bytes]:
+    """Return the lines and the head of a new record."""
+    bodies: Bodies = []
+    status = Status(id)
+    status.apply(add_lines(bodies, submitted, 0, CREATED))
+    return bodies, encode(status.head())
