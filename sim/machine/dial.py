@@ -79,17 +79,18 @@ class Dial:
         except ValueError as wrong:
             process.soon(partial(self._fail, DialFault.INVALID, str(wrong)))
             return
-        # Members that are off are dialed nearly all the time.
-        process.at(loop.now + timeout_ns, UpkeepCall(self._fail, DialFault.TIMEOUT, "no answer"))
+        # Members that are off are dialed nearly all the time. A socket's timers are the app's own.
+        call = UpkeepCall if origin is None else partial
+        self._timers.append(process.at(loop.now + timeout_ns, call(self._fail, DialFault.TIMEOUT, "no answer")))
         if target is None:
-            process.at(loop.now + 3 * SECOND, UpkeepCall(self._fail, DialFault.UNREACHABLE, f"no host {host}"))
+            process.at(loop.now + 3 * SECOND, call(self._fail, DialFault.UNREACHABLE, f"no host {host}"))
             return
         self._loopback = host in LOOPBACK_HOSTS or target is process.machine
         self._there = network.path(process.machine, target)
         self._back = network.path(target, process.machine)
         for wait in SYN_AT_NS:
             if wait < timeout_ns:
-                loop.at(loop.now + wait, UpkeepCall(self._attempt), self._there.source)
+                self._timers.append(loop.at(loop.now + wait, call(self._attempt), self._there.source))
 
     def cancel(self) -> None:
         self._on_done = None
