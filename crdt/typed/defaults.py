@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Any, NamedTuple
 
@@ -20,21 +20,26 @@ class Made(NamedTuple):
     value: Any
 
 
-def made_parts(given: Any, built: Any, keys: Keys = ()) -> Iterator[tuple[Keys, Made]]:
-    """The parts of ``built`` that factories made when it was converted from the plain value ``given``."""
+def made_parts(
+    given: Any, built: Any, keys: Keys = (), makers: Callable[[type], dict[str, Any]] = factories_of
+) -> Iterator[tuple[Keys, Made]]:
+    """The parts of ``built`` that factories made when it was converted from the plain value ``given``.
+
+    ``makers`` returns the fields of a class that count, each with its factory.
+    """
     cls = type(built)
     if cls in SCALARS:
         return
     fields = fields_of(built)
     pairs: Any
     if getattr(cls, "__pydantic_root_model__", False):
-        yield from made_parts(given, built.root, keys)
+        yield from made_parts(given, built.root, keys, makers)
         return
     if fields is not None and isinstance(given, dict):
         names = keys_of(cls)
         pairs = [(key, given[key], fields[name]) for key in given if (name := names.get(key)) in fields]
         present = {names.get(key) for key in given}
-        for name, factory in factories_of(cls).items():
+        for name, factory in makers(cls).items():
             if name in fields and name not in present:
                 key = name if names.get(name) == name else next(key for key in names if names[key] == name)
                 if factory is type(fields[name]) and fields_of(fields[name]) is not None:
@@ -53,7 +58,7 @@ def made_parts(given: Any, built: Any, keys: Keys = ()) -> Iterator[tuple[Keys, 
         return
     for key, one, other in pairs:
         if type(other) not in SCALARS:
-            yield from made_parts(one, other, (*keys, key))
+            yield from made_parts(one, other, (*keys, key), makers)
 
 
 def _has_factories(value: Any) -> bool:

@@ -43,8 +43,8 @@ class Parameters:
     """
 
     __slots__ = (
-        "_call", "_defaults", "_fields", "_is_custom", "_names", "_single", "_types", "_wrapper", "description",
-        "result", "schema",
+        "_call", "_defaults", "_fields", "_is_custom", "_names", "_single", "_types", "_wrapper", "defaults",
+        "description", "result", "schema",
     )  # fmt: skip
 
     def __init__(self, function: Callable[..., Any], given: type = Call) -> None:
@@ -71,6 +71,7 @@ class Parameters:
             else:
                 fields.append((name, wanted | msgspec.UnsetType if wanted is not Any else Any, UNSET))
         self._names = [name for name, *_ in fields]
+        self.defaults = {name: parameters[name].default for name, _, *has_default in fields if has_default}
         self._types = {name: hints.get(name, Any) for name in self._names}
         self._single = len(fields) == 1 and is_structure(fields[0][1])
         self._fields = Converter(
@@ -111,6 +112,22 @@ class Parameters:
     def has_structures(self) -> bool:
         """Whether an argument may be a dataclass or a model, or contain one."""
         return self._single or self._fields.has_nested_structures
+
+    @property
+    def names(self) -> list[str]:
+        """The parameters that callers supply."""
+        return self._names
+
+    def by_name(self, arguments: Any) -> dict[str, Any]:
+        """Return plain ``arguments`` by the name of their parameter, in whichever form they were given."""
+        shaped = self._shaped(arguments, arguments)
+        if self._single:
+            return {self._names[0]: shaped}
+        return shaped if isinstance(shaped, dict) else {"": shaped}
+
+    def from_names(self, named: dict[str, Any]) -> Any:
+        """Return the result of ``by_name`` in a form that ``read`` takes."""
+        return named[self._names[0]] if self._single else named
 
     def build(self, arguments: Any) -> Any:
         """``arguments`` with their types, in a form that ``read`` takes again. Raises ``ArgumentsRefused``."""

@@ -16,6 +16,7 @@ from crdt.typed.differences import differences
 from crdt.typed.plain import plain
 from mesh.base.callbacks import log
 from mesh.base.durations import to_seconds
+from mesh.work.agents.digests import code_fingerprint
 from mesh.work.agents.parameters import Parameters
 from mesh.work.agents.records import TITLE_CHARS_MAX, Capability
 
@@ -33,7 +34,7 @@ class BaseTaskContext:
 @dataclass(frozen=True, slots=True)
 class TaskFunction:
     """A function that runs as a task. ``limit`` caps concurrent runs on one node; ``offer`` is its directory entry.
-    ``arguments`` are those of its scheduled runs, as plain values."""
+    ``arguments`` are those of its scheduled runs, as plain values. ``code`` is the fingerprint of its code."""
 
     name: str
     call: Callable[..., Any]
@@ -47,6 +48,7 @@ class TaskFunction:
     cron: Cron | None = None
     exclusive: bool = False
     arguments: Any = None
+    code: bytes = b""
 
 
 def declare(
@@ -95,6 +97,7 @@ def declare(
         call=function,
         parameters=parameters,
         offer=offer.described(function, parameters),
+        code=code_fingerprint(function),
         version=text,
         timeout=timeout,
         stalled=stalled,

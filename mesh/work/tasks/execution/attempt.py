@@ -30,10 +30,12 @@ from mesh.transport.tasks import start_later
 from mesh.work.agents.waiting import HOLDER
 from mesh.work.tasks.execution.call_order import SCOPE, CallOrder
 from mesh.work.tasks.execution.forgotten import ForgottenCalls
+from mesh.work.tasks.execution.loop_timers import due_times
 from mesh.work.tasks.execution.name_reuse import NameReuse
 from mesh.work.tasks.execution.ownership import Ownership
 from mesh.work.tasks.execution.pace import SAME_MS
 from mesh.work.tasks.execution.replay import STEP_CHARS_MAX, Activity, Errors, Interruption, Names, Operation
+from mesh.work.tasks.execution.replay_check import ReplayCheck
 from mesh.work.tasks.execution.time_limits import TimeLimits
 from mesh.work.tasks.execution.turnstile import Ticket, Turnstile
 from mesh.work.tasks.journal.entries import TIMER, AnyEntry, BackingOff, Busy, Cleared, Overdue, StateChanged, large_of
@@ -83,9 +85,14 @@ class Finally(Generic[T]):
 
 
 class Attempt:
-    """Runs a task's function once. ``retries`` are those of the task, and the default for its steps."""
+    """Runs a task's function once. ``retries`` are those of the task, and the default for its steps.
 
-    def __init__(self, own: Ownership, timeout: float | None, stalled: float | None, *, retries: int) -> None:
+    ``code`` is the fingerprint of the function.
+    """
+
+    def __init__(
+        self, own: Ownership, timeout: float | None, stalled: float | None, *, retries: int, code: bytes
+    ) -> None:
         status = own.journal.status
         self.own = own
         self.journal = own.journal
@@ -141,6 +148,7 @@ class Attempt:
         self.unsure = status.begun - status.outcomes.keys()  # each ``once`` that has begun and has no outcome
 
         # Replay.
+        self.replay_check = ReplayCheck(self.journal, code)
         self.is_replaying = bool(status.outcomes) or status.checkpoint is not None  # until new work begins
         self.unreached = status.frontier  # the last recorded operation; "" once the function has called it again
         self.is_standing = False  # a branch of a replay for the clean-up has come to new work
@@ -159,6 +167,15 @@ class Attempt:
     @property
     def status(self) -> Status:
         return self.journal.status
+
+    @property
+    def open_operations(self) -> list[Operation]:
+        return list(self._branches)
+
+    @property
+    def has_timer(self) -> bool:
+        """Whether the function, or a step with open calls, has a pending timer of asyncio."""
+        return any(due_times(SCOPE, order.scope) for order in self._open_orders())
 
     # -- the function ------------------------------------------------------------------------------------------------
 
@@ -722,8 +739,19 @@ class Attempt:
     def _is_held_by_pause(self, operation: Operation) -> bool:
         return self.status.request.do == "pause" and self._is_held(operation)
 
+    async def _stop_for_differences(self, operation: Operation) -> None:
+        """End the attempt before any work follows from an outcome that was recorded for another call."""
+        if self.why in WITH_CLEANUP:
+            self.interrupt("moved")
+        elif self.why is None:
+            self._replay_soon()
+            await self._block_until_end(operation)
+        raise asyncio.CancelledError("the attempt has ended")
+
     async def safe_point(self, operation: Operation) -> None:
         """Return when new work may begin. Raises ``CancelledError`` if the attempt ends first."""
+        if self.replay_check.differences and not operation.is_in_once:
+            await self._stop_for_differences(operation)
         if self._canceled_at is not None and self.why is None:
             # A replay for the clean-up must do no new work. The branch stays here until it is interrupted.
             self.is_standing = True
@@ -793,6 +821,7 @@ class Attempt:
         With ``is_repeated`` it is performed even if it has an outcome.
         """
         assert operation.order is not None
+        self.replay_check.compare(operation)
         cancelled = self.status.cancelled.get(operation.name)
         if cancelled is not None:
             # An earlier run cancelled this call, so any other outcome would change the path. The wait returns only if
@@ -911,7 +940,8 @@ class Attempt:
         if has_held_outcome and operation.is_abandoned:
             # A recorded cancel would override the outcome, which the next try of the step has to get.
             return
-        was_held_up = (operation.was_paused or self._must_replay) and not operation.is_in_once
+        is_off_path = self._must_replay or bool(self.replay_check.differences)
+        was_held_up = (operation.was_paused or is_off_path) and not operation.is_in_once
         # The engine may have used up the time of a ``wait_for``. A replay gives the function all of it again.
         needs_replay = self.why is None and (has_held_outcome or was_held_up)
         if not needs_replay:

@@ -5,9 +5,12 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, ParamSpec, TypeVar, cast, overload
+from uuid import UUID, uuid4
+
+from msgspec.structs import replace
 
 from mesh.base import durations
 from mesh.base.loggers import escaping_logger
@@ -25,9 +28,10 @@ from mesh.work.tasks.execution.name_reuse import digest_of
 from mesh.work.tasks.execution.operations import Step
 from mesh.work.tasks.execution.progress import ProgressReports
 from mesh.work.tasks.execution.replay import Operation
+from mesh.work.tasks.execution.replay_check import child_call, once_call, question_call
 from mesh.work.tasks.execution.step_options import DEFAULT, Policy, StepOptions, policy_of
 from mesh.work.tasks.journal import submission, values
-from mesh.work.tasks.journal.entries import EMPTY_NAME, INLINE_BYTES_MAX, PRIORITIES, TIMER, Priority
+from mesh.work.tasks.journal.entries import EMPTY_NAME, INLINE_BYTES_MAX, PRIORITIES, TIMER, CallDigested, Priority
 from mesh.work.tasks.journal.errors import NotAwaited, TooFewCopies, UnfitValue
 from mesh.work.tasks.journal.interface import BACKLOG_BYTES_MAX
 from mesh.work.tasks.journal.status import Status
@@ -287,7 +291,8 @@ class TaskContext(BaseTaskContext):
             handle = ChildHandle[Any](children, operation.name, returns, join, record)
             return Blocking(handle, threads.RunningLoop()) if is_in_thread else handle
 
-        return self._operate(prepared.name if name is None else name, submit, arguments, is_child=True)
+        call = child_call(prepared.name, arguments)
+        return self._operate(prepared.name if name is None else name, submit, arguments, call)
 
     def _join(self, child: str, prepared: Submission, returns: Any) -> Pending:
         def work(operation: Operation) -> Pending:
@@ -309,6 +314,44 @@ class TaskContext(BaseTaskContext):
         handled = thread.handled if thread else sys.exception()
         is_cleanup = attempt.why is not None and attempt.is_cleanup(handled)
         return self._run(lambda: attempt.names.join(name, STEP.get()), work, is_cleanup)
+
+    def now(self, name: str | None = None) -> Coroutine[Any, Any, datetime]:
+        """Return the current time in UTC, and record it. A replay gets the same time.
+
+        Calls without a ``name`` are identified by their order. Give one in a parallel branch, and between reading
+        ``restored`` and a loop with checkpoints.
+        """
+
+        async def read_clock() -> str:
+            now_ms = await self._attempt.own.clock.now_ms()
+            return datetime.fromtimestamp(now_ms / 1000, UTC).isoformat()
+
+        return self._sample("now", name, read_clock, datetime.fromisoformat)
+
+    def uuid(self, name: str | None = None) -> Coroutine[Any, Any, UUID]:
+        """Return a random UUID, and record it. A replay gets the same one. ``name`` is as for ``now``."""
+
+        async def make_id() -> str:
+            return uuid4().hex
+
+        return self._sample("uuid", name, make_id, UUID)
+
+    def _sample(
+        self, kind: str, name: str | None, make: Callable[[], Awaitable[str]], parse: Callable[[str], Any]
+    ) -> Pending:
+        attempt = self._attempt
+        # Until it reads its checkpoint, a function makes the same calls in every run.
+        is_lasting = not self._is_restored_read
+
+        def make_name() -> str:
+            if name is not None:
+                return attempt.names.use(f"{kind}({name})", STEP.get(), is_timer=True)
+            return attempt.names.sample(kind, STEP.get(), is_lasting=is_lasting)
+
+        async def work(operation: Operation) -> Any:
+            return parse(await operations.sample(attempt, operation, make))
+
+        return self._operate(make_name, work)
 
     def checkpoint(self, value: Any, replicas: int = 2, *, strict: bool = False) -> Coroutine[Any, Any, int]:
         """Save ``value`` as the point from which a long loop continues. ``restored`` has the last saved value.
@@ -417,7 +460,7 @@ class TaskContext(BaseTaskContext):
         def work(operation: Operation) -> Pending:
             return operations.ask(self._attempt, operation, question, data, returns, seconds)
 
-        answer = self._operate(name or question, work, data)
+        answer = self._operate(name or question, work, data, question_call(question, data))
         return answer if self._attempt.is_plain else _Answer(answer)
 
     # -- for watchers ------------------------------------------------------------------------------------------------
@@ -498,25 +541,27 @@ class TaskContext(BaseTaskContext):
         def work(operation: Operation) -> Pending:
             return Step(self._attempt, operation, function, arguments, named, policy).result(is_once=is_once)
 
-        return self._operate(name, work, (arguments, named))
+        call = once_call(function, arguments, named) if is_once else None
+        return self._operate(name, work, (arguments, named), call)
 
     def _operate(
         self,
         name: str | Callable[[], str],
         work: Callable[[Operation], Pending],
         arguments: Any = None,
-        *,
-        is_child: bool = False,
+        call: CallDigested | None = None,
     ) -> Pending:
         """Return the coroutine of an operation. In the thread of a plain task, run it and return its result.
 
-        ``name`` may be a function, which makes the name when the operation begins.
+        ``name`` may be a function, which makes the name when the operation begins. A replay compares ``call``.
         """
         attempt = self._attempt
         loop = asyncio._get_running_loop()
         # Only a function that has read its checkpoint can skip the first use of a name: see ``name_reuse``.
         digest = digest_of(arguments) if self._is_restored_read else None
-        run = partial(self._run, name, work, digest=digest, is_child=is_child)
+        if call is not None and sys.exception() is not None:
+            call = replace(call, handles_error=True)
+        run = partial(self._run, name, work, digest=digest, call=call)
         # This is decided now: the coroutine may run in another asyncio task, which sees no exception being handled.
         is_cleanup = attempt.why is not None and attempt.is_cleanup(sys.exception())
         if not attempt.is_plain:
@@ -546,7 +591,7 @@ class TaskContext(BaseTaskContext):
         work: Callable[[Operation], Pending],
         is_cleanup: bool,
         digest: int | None = None,
-        is_child: bool = False,
+        call: CallDigested | None = None,
     ) -> Any:
         """Give an operation its name in the journal, and return the result of ``work``."""
         attempt = self._attempt
@@ -562,12 +607,13 @@ class TaskContext(BaseTaskContext):
         if callable(name):
             key = name()
         elif digest is not None and STEP.get() is None:
-            key = attempt.reuse.use(name, digest, attempt.status, is_child=is_child)
+            key = attempt.reuse.use(name, digest, attempt.status, is_child=call is not None and call.kind == "child")
         else:
             key = attempt.names.use(name, STEP.get())
         if len(attempt.names) == STEPS_WARNED:
             log.warning("the task %s has %d steps: a checkpoint now and then costs less", self.id, STEPS_WARNED)
         with attempt.operation(key, is_cleanup=is_cleanup) as operation:
+            operation.call = call
             try:
                 return await attempt.recorded(operation, work(operation))
             except BaseException:

@@ -21,6 +21,7 @@ from mesh.transport.tasks import start_later
 from mesh.work.tasks.execution.attempt import STEP, Attempt
 from mesh.work.tasks.execution.call_order import SCOPE
 from mesh.work.tasks.execution.forgotten import is_unstarted
+from mesh.work.tasks.execution.new_calls import admit_call
 from mesh.work.tasks.execution.replay import Operation, bounded_names
 from mesh.work.tasks.execution.step_options import Policy
 from mesh.work.tasks.execution.tracebacks import log_fields, traceback_of
@@ -35,6 +36,7 @@ from mesh.work.tasks.journal.entries import (
     Filled,
     OnceStarted,
     Reading,
+    Sampled,
     StepCompleted,
     StepFailed,
     TimedOut,
@@ -223,6 +225,7 @@ class Step:
         """Call the function unless it may have run before, and record the outcome."""
         attempt = self._attempt
         operation = self._operation
+        await admit_call(attempt, operation)
         await attempt.wait_for_key(operation)
         # Only a majority can commit the start. And the timeout of an enclosing step waits for each running ``once``,
         # so new ones could put it off for ever.
@@ -542,6 +545,7 @@ async def _wait_for_answer(attempt: Attempt, operation: Operation, question: Ask
     name = operation.name
     loop = asyncio.get_running_loop()
     ends = None
+    await admit_call(attempt, operation)
     # A question that was asked before keeps its deadline, or each restart would extend it.
     asked = attempt.status.questions.get(name)
     if asked is None:
@@ -606,6 +610,22 @@ async def sleep(attempt: Attempt, operation: Operation, seconds: float, place: s
         await attempt.deliver(operation, outcome)
     finally:
         attempt.names.wake(operation.name)
+
+
+async def sample(attempt: Attempt, operation: Operation, make: Callable[[], Awaitable[str]]) -> str:
+    """Record the time or the id that ``make`` returns, or replay it."""
+
+    async def perform() -> Outcome:
+        await attempt.write(operation, Sampled(operation.name, await make()))
+        return await outcome_of(attempt, operation)
+
+    try:
+        outcome = await attempt.outcome(operation, perform)
+        await attempt.deliver(operation, outcome)
+    finally:
+        attempt.names.wake(operation.name)
+    assert isinstance(outcome.entry, Sampled)
+    return outcome.entry.value
 
 
 async def command(attempt: Attempt, operation: Operation, give: Callable[[], Awaitable[object]]) -> None:

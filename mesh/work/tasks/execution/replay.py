@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias
 from mesh.base import error_texts
 from mesh.transport.backoff import pause_after
 from mesh.work.tasks.journal import failures
-from mesh.work.tasks.journal.entries import NAMED, TIMER, AttemptFailed, Ended, StepFailed, TimerStarted
+from mesh.work.tasks.journal.entries import NAMED, TIMER, AttemptFailed, CallDigested, Ended, StepFailed, TimerStarted
 from mesh.work.tasks.journal.errors import Fatal, NameInUse
 from mesh.work.tasks.journal.status import Status
 
@@ -32,6 +32,8 @@ POLL_S = 1.0  # how often a replay checks whether a recorded call can still come
 POLL_MAX_S = 60.0  # the same in a long wait
 IDLE_POLLS = 5  # it gives up after this many in a row have found nothing to wait for
 JOIN = f"{TIMER}child/"  # the prefix of a wait for a child
+SAMPLE = f"{TIMER}sample/"  # the prefix of a time or an id that the next checkpoint ends
+LASTING_SAMPLE = f"{TIMER}{NAMED}{SAMPLE}"  # of one that outlasts checkpoints
 
 Interruption: TypeAlias = Literal["canceled", "timeout", "moved", "fenced"]
 """Why the engine ends an attempt. After the first two, steps in ``finally`` blocks may still run."""
@@ -56,6 +58,8 @@ class Operation:
     is_abandoned: bool = False  # the try that called it has failed
     order: CallOrder | None = None  # of the function that has called it
     inner_order: CallOrder | None = None  # of the calls of its current try
+    call: CallDigested | None = None  # its arguments, if a replay compares them
+    awaits_branches: bool = False  # see ``new_calls``
     try_began: float = 0.0
     number: int = 0  # operations are numbered from 1 as they begin
     waits: int = 0  # above 0 while it waits for something other than its own function
@@ -235,9 +239,9 @@ class Names:
         """Free the names that ``step`` has used, since its next try repeats those calls."""
         self._used.difference_update(step.names)
         self._failed.difference_update(step.names)
-        joins = [name for name in step.names if name.startswith(JOIN)]
+        counted = [name for name in step.names if name.startswith((JOIN, SAMPLE, LASTING_SAMPLE))]
         # The waits of the next try need the same names, to find their recorded cancels and order.
-        for wait in (*step.sleeps, *joins):
+        for wait in (*step.sleeps, *counted):
             self._used_waits.discard(wait)
             prefix = wait.rpartition("/")[0] + "/"
             self._wait_counts.pop(prefix, None)
@@ -278,6 +282,17 @@ class Names:
         self._take(operation, parent)
         return operation
 
+    def sample(self, kind: str, parent: Operation | None, *, is_lasting: bool) -> str:
+        """Return a name for a time or an id. Unless it ``is_lasting``, it is counted from the last checkpoint."""
+        prefix = LASTING_SAMPLE if is_lasting else SAMPLE
+        operation = self._next_wait(f"{prefix}{kind}/{parent.name if parent else ''}/")
+        if not is_lasting:
+            self.slept += 1
+        self._open_waits.add(operation)
+        if parent is not None:
+            self._take(operation, parent)
+        return operation
+
     def _is_taken(self, wait: str) -> bool:
         # A wait in another branch can stay open across a checkpoint, and keeps its name.
         return wait in self._used_waits or wait in self._open_waits
@@ -312,7 +327,8 @@ class Names:
         self.slept = 0
         self.repeated.clear()
         self._used_waits.clear()
-        self._wait_counts.clear()
+        counts = self._wait_counts.items()
+        self._wait_counts = {prefix: count for prefix, count in counts if prefix.startswith(LASTING_SAMPLE)}
         self._recorded_sleeps = None
 
 

@@ -10,7 +10,7 @@ import asyncio
 import traceback
 from collections.abc import Awaitable, Sequence
 from functools import lru_cache
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, TypeVar
 
 from msgspec import Raw
 from msgspec.structs import replace
@@ -27,6 +27,7 @@ from mesh.storage.errors import KeepersUnreachable, UnknownRecord
 from mesh.transport.backoff import pause_after
 from mesh.work.agents.parameters import ArgumentsRefused
 from mesh.work.agents.task_function import TaskFunction, choose
+from mesh.work.tasks.execution.arguments import read_arguments
 from mesh.work.tasks.execution.attempt import CATCH_UP_S, CLEANUP_S, SLOW_WRITE_S, Attempt
 from mesh.work.tasks.execution.children import BACKOFF_STREAM, Children
 from mesh.work.tasks.execution.context import TaskContext
@@ -38,8 +39,8 @@ from mesh.work.tasks.journal import failures, values
 from mesh.work.tasks.journal.audit_entries import audit_end
 from mesh.work.tasks.journal.end_log import log_end
 from mesh.work.tasks.journal.entries import (
-    NOTHING,
     AttemptFailed,
+    Defaulted,
     Ended,
     Filled,
     Released,
@@ -62,12 +63,13 @@ REOPEN_S = 1.0  # between tries to read a journal whose keepers are unreachable
 NAMES_SHOWN = 5  # steps that the error of a task lists
 REASON_CHARS_MAX = 3000  # of the reason for a release, which may quote the application's data
 REJECTED_WITHIN_MS = 30_000  # a task that has waited longer may have been valid for the code of its time
-EMPTY_DICT = b"\x80"  # in MessagePack
+SECOND_REPLAY_S = 1.0  # between two replays that are compared, so that a time in whole seconds differs
 
 # Reasons for a release, as users see them.
 NODE_IS_LEAVING = "its node takes no tasks"
 MAJORITY_LOST = "its node lost the majority"
 HELD_UP = "it is replayed, since it was held up"
+SECOND_REPLAY = "it is replayed once more, to find the arguments that vary between runs"
 
 T = TypeVar("T")
 
@@ -195,7 +197,8 @@ class Run:
         self._journal.is_exclusive = function.exclusive
         try:
             recorded = await self._load(self.status.filled.get("", self.status.task.stored))
-            filled = _check_arguments(function, recorded)
+            defaults = None if self.status.defaults is None else await self._load(self.status.defaults)
+            filled = read_arguments(function, recorded, defaults)
         except Fatal as expired:
             await self._finish(self._failed(expired))
             return
@@ -203,7 +206,9 @@ class Run:
             await self._finish(self._refuse(refusal, function))
             return
         await self._record_start(function, must_wait=must_record_start)
-        if filled.has_new_defaults:
+        if filled.defaults is not None:
+            self._journal.add(Defaulted(Raw(filled.defaults)))
+        if filled.is_filled:
             # A default factory may give another value in each run. A ``once`` that is named after it would run twice.
             await self._wait_for_keepers(self._journal.write(Filled("", Raw(filled.encoded))))
         if self.status.child_records:
@@ -225,6 +230,7 @@ class Run:
             version=function.version,
             epoch=self.own.epoch,
             node=self._me,
+            code=function.code,
             keep_ms=function.offer.keep_ms,
         )
         # The epoch of an exclusive task is a fencing token. Until a majority has it, another owner could get it too.
@@ -318,7 +324,7 @@ class Run:
             return Released(NODE_IS_LEAVING)
         # A canceled task is replayed only for its ``finally`` blocks. Its end must not wait for other tasks.
         own.request_slot(force=True)
-        attempt = Attempt(own, function.timeout, function.stalled, retries=function.retries)
+        attempt = Attempt(own, function.timeout, function.stalled, retries=function.retries, code=function.code)
         self.attempt = attempt
         context = TaskContext(attempt, self.children, restored)
         began = self._context.clock()
@@ -333,7 +339,23 @@ class Run:
         if attempt.why == "fenced" or self._journal.is_lost:
             # This node may write no more, and a write to a lost journal would never return.
             raise asyncio.CancelledError
+        if attempt.replay_check.differences and attempt.why != "canceled":
+            return await self._release_for_differences(attempt)
         return self._judge(function, attempt, main)
+
+    async def _release_for_differences(self, attempt: Attempt) -> Released:
+        """Hold a task whose replay differs from its recorded calls, or have it replayed a second time."""
+        check = attempt.replay_check
+        if not check.is_certain:
+            self.own.give_slot()
+            await self.own.wait(lambda: self.own.is_leaving, SECOND_REPLAY_S)
+            return Released(SECOND_REPLAY)
+        reason = (
+            f"it is held, and waits for fitting code: {check.summary}. Deploy code that makes the recorded calls, or "
+            f"cancel the task. `gossamer task resolve {self.status.id} --accept` continues it with this code: recorded "
+            "calls keep their outcomes, and new ones run"
+        )
+        return replace(self._release_for_other_code(reason), is_held=True)
 
     async def _back_off(self, failed: AttemptFailed) -> None:
         """Record a failed attempt, and wait until the next one is due, or the task has to end or move."""
@@ -502,25 +524,6 @@ class Run:
         elif self._task is not None:
             # The run may be waiting for a write, which now stays pending for ever.
             self._task.cancel()
-
-
-class _Arguments(NamedTuple):
-    """The arguments of a task, with the defaults that their types have made."""
-
-    encoded: bytes
-    has_new_defaults: bool  # the journal lacks some of them
-
-
-def _check_arguments(function: TaskFunction, recorded: bytes) -> _Arguments:
-    """Return the arguments for ``function``. Raises ``ArgumentsRefused`` and ``ValueUnfit``."""
-    parameters = function.parameters
-    if not parameters.has_structures:
-        parameters.read(values.decode(recorded), None)
-        return _Arguments(recorded, has_new_defaults=False)
-    if recorded == bytes(NOTHING):
-        recorded = EMPTY_DICT
-    filled = values.with_defaults(recorded, lambda raw: parameters.build(values.decode(raw)))
-    return _Arguments(filled, has_new_defaults=filled is not recorded)
 
 
 def _check_result(function: TaskFunction, result: Any) -> None:

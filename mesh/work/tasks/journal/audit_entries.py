@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from mesh.audit.extension import AuditExtension
-from mesh.work.tasks.journal.entries import Answered, Command, Ended, Requested
+from mesh.work.tasks.journal.entries import Accepted, Answered, Command, Ended, Requested
 from mesh.work.tasks.journal.status import Status
 
 
@@ -20,6 +20,9 @@ def audit_command(audit: AuditExtension, status: Status, command: Command) -> No
     if isinstance(command, Requested):
         event = "task.requested"
         fields["request"] = command.do
+    elif isinstance(command, Accepted):
+        event = "task.requested"
+        fields["request"] = "accept"
     elif isinstance(command, Answered):
         # The name of the question is left out. By default it is the question's text, which may quote data.
         event = "task.answered"

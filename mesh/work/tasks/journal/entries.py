@@ -33,6 +33,7 @@ Priority: TypeAlias = Literal["high", "normal", "low"]
 # - "plain": the annotation is ignored.
 # - "unchecked": it is read as "strict" if it fits, and otherwise as "loose".
 Reading: TypeAlias = Literal["strict", "loose", "plain", "unchecked"]
+CallKind: TypeAlias = Literal["once", "question", "child"]
 
 INLINE_BYTES_MAX = 96 << 10  # a larger value is stored apart from its entry, and read only when it is needed
 EMPTY_NAME = '""'  # is recorded for a step that is named "", since "" stands for the task's own function
@@ -147,6 +148,7 @@ class Started(Entry, frozen=True, tag="began"):
     epoch: int = 0  # increases with each owner
     node: str = ""
     keep_ms: int = 0  # the ``keep`` option of that function
+    code: bytes = b""  # the fingerprint of its code
 
 
 class StepCompleted(Entry, frozen=True, tag="step"):
@@ -168,6 +170,37 @@ class Filled(Entry, frozen=True, tag="filled"):
 
     name: str  # the question or the step; "" for the arguments; for a child, its id and the type of its result
     stored: Raw
+
+
+class Defaulted(Entry, frozen=True, tag="defaulted"):
+    """The constant defaults of the arguments, which the task keeps if a deploy changes them. See ``arguments``."""
+
+    stored: Raw
+
+
+class CallDigested(Entry, frozen=True, tag="digested"):
+    """The arguments of a ``once``, a question or a child that is about to begin. See ``replay_check``."""
+
+    name: str
+    kind: CallKind
+    digests: dict[str, bytes]
+    target: str = ""  # the name of its function or task
+    steps: tuple[str, ...] = ()  # that enclose it
+    handles_error: bool = False  # it was called while an exception was being handled
+
+
+class CallDiffered(Entry, frozen=True, tag="differed"):
+    """A replay has made a recorded call with other arguments."""
+
+    name: str
+    digests: dict[str, bytes]
+
+
+class Sampled(Entry, frozen=True, tag="sampled"):
+    """The outcome of ``ctx.now`` or ``ctx.uuid``."""
+
+    operation: str
+    value: str
 
 
 class StepFailed(Entry, frozen=True, tag="failed"):
@@ -467,6 +500,7 @@ class Released(Entry, frozen=True, tag="left"):
     next_ms: int | None = None  # if it is set, the task does not continue earlier
     delay_ms: int = 0  # the length of that delay
     at_ms: int = 0
+    is_held: bool = False  # its replay differs from the recorded calls, which a person may accept
 
 
 class Ended(Entry, frozen=True, tag="ended"):
@@ -493,6 +527,7 @@ class Requested(Entry, frozen=True, tag="requested"):
     id: str = ""
     number: int = 0  # its position among the requests to an imported task
     is_resumable: bool = False  # the failure of its parent cancels the task, so a retry may let it continue
+    from_step: str | None = None  # a retry runs this step again, and those that have ended after it
 
 
 class Resolved(Entry, frozen=True, tag="resolved"):
@@ -505,11 +540,18 @@ class Resolved(Entry, frozen=True, tag="resolved"):
     id: str = ""
 
 
+class Accepted(Entry, frozen=True, tag="accepted"):
+    """A person lets a held task continue, although its replay differs from the recorded calls."""
+
+    by: str = ""
+    id: str = ""
+
+
 class Migrated(Entry, frozen=True, tag="migrated"):
     """0.3 has imported the entries before this one. Members that run 0.3 recognize a duplicate import by it."""
 
 
-Command: TypeAlias = Answered | Requested | Resolved
+Command: TypeAlias = Accepted | Answered | Requested | Resolved
 """Entries that any node may write. The others are written by the owner, or for a task that has none."""
 
 AnyEntry: TypeAlias = (
@@ -517,6 +559,10 @@ AnyEntry: TypeAlias = (
     | Started
     | StepCompleted
     | Filled
+    | Defaulted
+    | CallDigested
+    | CallDiffered
+    | Sampled
     | StepFailed
     | TryFailed
     | KeyAwaited

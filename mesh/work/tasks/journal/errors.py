@@ -129,6 +129,8 @@ class TaskOver(MeshError):
 
     def __init__(self, task: str, state: str, do: str) -> None:
         text = f"the task {task} is {state}: there is nothing to {do}; nothing changed"
+        if do == "accept":
+            text += ". Only a task whose reason offers `--accept` takes it: see `gossamer task show`"
         if state == "failed" and do in ("retry", "resolve"):
             text = (
                 f"it is too late to {do} the failed task {task}: its `keep` is over, or its keepers hold too many or "

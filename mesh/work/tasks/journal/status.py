@@ -11,13 +11,18 @@ from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple, TypeAlias
 
 from msgspec import Raw
+from msgspec.structs import replace
 
+from gossamer.root import UsageError
 from mesh.base.errors import MeshError
+from mesh.work.tasks.journal import rewind
+from mesh.work.tasks.journal.call_records import CallRecords
 from mesh.work.tasks.journal.child_records import Child, ChildRecords, ChildTask
 from mesh.work.tasks.journal.entries import (
     CANCEL,
     NOTHING,
     TIMER,
+    Accepted,
     Answered,
     AnyEntry,
     Asked,
@@ -25,6 +30,8 @@ from mesh.work.tasks.journal.entries import (
     Awaited,
     BackingOff,
     Busy,
+    CallDiffered,
+    CallDigested,
     Called,
     Cancelled,
     Checkpoint,
@@ -34,6 +41,7 @@ from mesh.work.tasks.journal.entries import (
     ChildStarted,
     Cleared,
     Command,
+    Defaulted,
     Ended,
     Filled,
     Joined,
@@ -51,6 +59,7 @@ from mesh.work.tasks.journal.entries import (
     Released,
     Requested,
     Resolved,
+    Sampled,
     Started,
     StateChanged,
     StepCompleted,
@@ -110,7 +119,9 @@ class Attempt:
     traceback: str = ""
 
 
-OutcomeEntry: TypeAlias = StepCompleted | StepFailed | Answered | TimedOut | TimerFired | ChildCreated | Joined
+OutcomeEntry: TypeAlias = (
+    StepCompleted | StepFailed | Answered | TimedOut | TimerFired | Sampled | ChildCreated | Joined
+)
 EntryWithValue: TypeAlias = Progress | Asked | Answered | Ended  # the event of such an entry carries its value
 
 
@@ -147,6 +158,7 @@ class Status:
     ``digests``, ``is_backing_off``, ``is_queued``, ``retry_text``, ``overdue``, ``paces``, ``held_from``,
     ``is_resumable``,
     ``leases``, ``is_repeatable``,
+    ``defaults``, ``call_records``, ``cancel_positions``, ``checkpoint_position``,
     ``is_withheld``, ``onces``, ``results``, ``is_key_settled``, ``key_obstacle``, ``may_lose_key``.
     """
 
@@ -167,7 +179,10 @@ class Status:
     """The text that the task last reported with its progress."""
     outcomes: dict[str, Outcome] = field(default_factory=dict)  # by operation
     filled: dict[str, Raw] = field(default_factory=dict)  # see ``Filled``
+    defaults: Raw | None = None  # see ``Defaulted``
+    call_records: CallRecords = field(default_factory=CallRecords)
     cancelled: dict[str, Cancelled] = field(default_factory=dict)  # by operation; a cancel overrides an outcome
+    cancel_positions: dict[str, int] = field(default_factory=dict)  # of those entries
     calls: dict[str, dict[str, Called]] = field(default_factory=dict)  # by step and operation, since the checkpoint
     paces: dict[str, Paced] = field(default_factory=dict)  # by step, with all its entries merged into one
     frontier: str = ""  # the last operation recorded since the checkpoint; a replay has caught up when it calls this
@@ -188,6 +203,7 @@ class Status:
     omitted: int = 0  # how many older entries were dropped from ``timed``
     omitted_owner: str = ""  # the owner after the last dropped entry
     checkpoint: Raw | None = None
+    checkpoint_position: int = 0
     digests: dict[str, int] = field(default_factory=dict)  # see ``Checkpoint``
     attempts: list[Attempt] = field(default_factory=list)
     """The failed attempts, each with its ``error``, ``step``, ``traceback`` and wall-clock time ``at_ms``."""
@@ -232,7 +248,8 @@ class Status:
         if self.end is not None:
             return self.end.state
         needs_owner = not self.starts or self.released is not None or self.is_retried
-        if needs_owner:
+        # A held task is replayed now and then. That changes its state only if it gets further.
+        if needs_owner or self.call_records.hold:
             if self.task is UNKNOWN:
                 return "unknown"
             # No owner can confirm a pause with ``StateChanged``, so the request alone counts.
@@ -454,6 +471,11 @@ class Status:
                 return self._answer_refusal(name)
             case Resolved(name=name):
                 return self._resolve_refusal(name)
+            case Accepted():
+                return None if self.call_records.hold else TaskOver(self.id, self.state, "accept")
+            case Requested(do="retry", from_step=str(step)) if self._can_retry():
+                obstacle = rewind.obstacle(self, step)
+                return UsageError(f"the task {self.id} was not retried: {obstacle}") if obstacle else None
             case Requested(do=do):
                 is_allowed = self._can_retry() if do == "retry" else not self.is_over
                 return None if is_allowed else TaskOver(self.id, self.state, do)
@@ -516,7 +538,7 @@ class Status:
     def apply(self, entry: AnyEntry | None) -> None:
         """Apply the next entry. None stands for an entry of a later release, which only takes up a position."""
         self.count += 1
-        if isinstance(entry, Answered | Requested | Resolved):
+        if isinstance(entry, Command):
             # The writer has checked its command, but another entry may have been written first. Checking it again at
             # its position gives every reader the same verdict, and the writer finds that in ``accepted``.
             if self.refusal(entry) is None:
@@ -558,6 +580,8 @@ class Status:
     def _apply(self, entry: AnyEntry | None) -> None:
         """Apply an entry other than a command to a task that has not ended."""
         self._add_to_timeline(entry)
+        if self.call_records.hold and isinstance(entry, OnceStarted | Asked | TimerStarted | Awaited):
+            self.call_records.hold = ""
         match entry:
             case Submitted():
                 self.task = entry
@@ -614,6 +638,13 @@ class Status:
                 self._on_progress(entry)
             case Filled():
                 self.filled[entry.name] = entry.stored
+            case Defaulted():
+                self.defaults = entry.stored
+            case CallDigested() | CallDiffered():
+                self.call_records.apply(entry)
+            case Sampled(operation=operation):
+                self._track_if_unnamed(operation)
+                self._settle(operation, entry)
             case StateChanged():
                 self._on_state_changed(entry)
             case KeyAwaited():
@@ -633,6 +664,7 @@ class Status:
                 self._on_attempt_failed(entry)
             case Released():
                 self.released = entry
+                self._note_hold(entry)
                 self.releases += 1
                 self._event(entry.reason)
             case TryFailed():
@@ -674,7 +706,12 @@ class Status:
                     self._operation_event(f"answered by {by}" if by else "", command)
             case Resolved():
                 self._on_resolved(command)
+            case Accepted():
+                self.call_records.accept()
+                self._end_hold()
             case Requested(do="retry"):
+                if command.from_step is not None:
+                    self._rewind(command.from_step)
                 self._retry(command_text(command))
                 self.request = command
             # No later request replaces a cancel, since the function may have begun to clean up.
@@ -683,6 +720,25 @@ class Status:
                 if self.request.do != "pause":
                     self.held_from = self.count
                 self.request = command
+
+    def _note_hold(self, entry: Released) -> None:
+        if entry.is_held and self.call_records.was_accepted:
+            # The command came while the owner was trying the task again.
+            self._end_hold()
+        else:
+            self.call_records.hold = entry.reason if entry.is_held else ""
+
+    def _end_hold(self) -> None:
+        if self.released is not None:
+            self.released = replace(self.released, next_ms=None, delay_ms=0)
+
+    def _rewind(self, step: str) -> None:
+        for operation in rewind.operations_from(self, step):
+            self._forget_cancel(operation)
+            self._forget_wait(operation)
+            self._forget_call_order(operation)
+            for table in (self.questions, self.filled, *self.calls.values()):
+                table.pop(operation, None)
 
     def _on_resolved(self, command: Resolved) -> None:
         name = command.name
@@ -707,6 +763,7 @@ class Status:
         # The failed waits are forgotten first, since a child keeps its end while a wait refers to it.
         self._forget_failures(self.end.clears, with_children=True)
         self.child_records.reopen()
+        self.call_records.forget_error_path()
         self.end = None
         self.retries += 1
         self.is_retried = True
@@ -737,6 +794,7 @@ class Status:
         text = self.retry_text if self.is_retried else CAUSES.get(entry.cause, entry.cause)
         self.epoch = (entry.epoch, entry.node)
         self.starts += 1
+        self.call_records.start(entry.code)
         self.key_obstacle = ""
         self.began_ms = self.began_ms or entry.at_ms
         self.version = entry.version or self.version or None
@@ -774,11 +832,13 @@ class Status:
         self.backoff = entry
         self.overdue = None
         self._forget_failures(entry.clears)
+        self.call_records.forget_error_path()
         self._event(entry.error)
 
     def _on_ended(self, entry: Ended) -> None:
         self._leave_attempt()
         self.end = entry
+        self.call_records.hold = ""
         # A sealed record takes no entries, so that of a failed task stays open for a retry.
         self.is_final = entry.state != "failed" and not self.is_resumable
         self.keep_ms = entry.keep_ms or self.keep_ms
@@ -809,6 +869,7 @@ class Status:
         self.deaths = 0
         self.silent = ()
         self.releases = 0
+        self.call_records.hold = ""
 
     # -- operations ----------------------------------------------------------------------------------------------------
 
@@ -858,12 +919,14 @@ class Status:
         earlier = self.failed_tries.get(entry.name)
         total = 1 if earlier is None else earlier.total + 1
         self.failed_tries[entry.name] = FailedTries(total, entry)
+        self.call_records.forget_error_path(entry.name)
         self.frontier = entry.name
 
     def _on_cancelled(self, entry: Cancelled) -> None:
         operation = entry.operation
         self._track_if_unnamed(operation)
         self.cancelled[operation] = entry
+        self.cancel_positions[operation] = self.count
         self.frontier = operation
         if entry.after is not None:
             # Other calls were open. A replay must hold their later outcomes until the function has cancelled again.
@@ -901,7 +964,9 @@ class Status:
     def _on_checkpoint(self, entry: Checkpoint) -> None:
         self.results += 1
         self.checkpoint = entry.stored
+        self.checkpoint_position = self.count
         self.digests.update(entry.digests)
+        self.call_records.expected.clear()
         self._reset_lost_owners()
         # A replay continues from the checkpoint, so it would wait in vain for the calls before it.
         self.calls = {}
@@ -954,6 +1019,7 @@ class Status:
 
     def _forget_cancel(self, operation: str) -> None:
         cancel = self.cancelled.pop(operation, None)
+        self.cancel_positions.pop(operation, None)
         if cancel is not None and cancel.step in self.calls:
             # Otherwise a replay would still wait for the function to repeat the cancel.
             self.calls[cancel.step].pop(CANCEL + operation, None)
@@ -963,7 +1029,7 @@ class Status:
         self.paces.pop(step, None)
 
     def _forget_wait(self, operation: str) -> None:
-        for table in (self.outcomes, self.cancelled, self.timers, self.waits, self.unnamed):
+        for table in (self.outcomes, self.cancelled, self.cancel_positions, self.timers, self.waits, self.unnamed):
             table.pop(operation, None)
         for pace in self.paces.values():
             pace.calls.pop(operation, None)

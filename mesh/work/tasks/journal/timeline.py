@@ -9,6 +9,7 @@ from typing import Any, Literal, TypeAlias
 from mesh.work.tasks.journal.entries import (
     NAMED,
     TIMER,
+    Accepted,
     Answered,
     AnswerSeen,
     AnyEntry,
@@ -38,6 +39,7 @@ ENTRIES_MAX = 2000  # a status holds at most this many entries for its timeline,
 # The kinds of entries from which a timeline is computed.
 TIMED = frozenset(
     {
+        Accepted,
         Answered,
         AnswerSeen,
         Asked,
@@ -120,14 +122,17 @@ class TimelineEntry:
         return asdict(self)
 
 
-def command_text(command: Requested | Resolved) -> str:
+def command_text(command: Accepted | Requested | Resolved) -> str:
     """Describe what a command did, and who gave it."""
     by = f" by {command.by}" if command.by else ""
+    if isinstance(command, Accepted):
+        return f"the differences of its replay were accepted{by}"
     if isinstance(command, Resolved):
         verdict = "it runs again" if command.run_again else "it had its effect"
         return f"{command.name!r} was resolved{by}: {verdict}"
     if command.do == "retry":
-        return CAUSES["retry"] + by
+        start = "" if command.from_step is None else f", from the step {command.from_step!r:.200}"
+        return CAUSES["retry"] + by + start
     return "requested" + by
 
 
@@ -166,7 +171,7 @@ class _Builder:
         match entry:
             case Started():
                 self._on_started(entry)
-            case Requested() | Resolved():
+            case Accepted() | Requested() | Resolved():
                 self._on_command(entry)
             case Released():
                 self.add("released", at_ms=entry.at_ms, text=entry.reason)
@@ -219,7 +224,7 @@ class _Builder:
         self._attempt_began_ms = entry.at_ms
         self.add("started", at_ms=entry.at_ms, text=CAUSES.get(cause, cause))
 
-    def _on_command(self, command: Requested | Resolved) -> None:
+    def _on_command(self, command: Accepted | Requested | Resolved) -> None:
         # A command may be written twice, but it was given only once.
         if command.id and command.id in self._command_ids:
             return

@@ -1,0 +1,188 @@
+"""Compares the calls of a replay with the recorded ones, and decides whether the task is held.
+
+A task is held in three cases:
+
+1. Other code makes a recorded ``once``, question or child with other arguments. An argument that also differs between
+   two runs of the same code, such as a time, is only reported. So the first difference leads to a second replay.
+2. A new ``once`` would begin, while one that other code has recorded was not called. It may have been renamed.
+3. A new ``once`` would get the arguments of a recorded one that got others in this replay, as in a loop over a set.
+
+The last two also apply among children. After a difference the replay continues up to its first new work, so that two
+replays are enough for any number of calls.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any
+
+from msgspec.structs import replace
+
+from mesh.base.loggers import escaping_logger
+from mesh.work.tasks.execution.replay import STEP_CHARS_MAX, Operation, bounded_names
+from mesh.work.tasks.journal.call_records import differing, digests_of
+from mesh.work.tasks.journal.entries import CallDiffered, CallDigested, CallKind
+from mesh.work.tasks.journal.interface import Journal
+
+SHOWN_MAX = 3  # calls in a reason, and paths for each
+KINDS: dict[CallKind, str] = {"once": "`once`", "question": "question", "child": "child"}
+
+log = escaping_logger("gossamer.tasks")
+
+
+def once_call(function: Callable[..., Any], arguments: Sequence[Any], named: Mapping[str, Any]) -> CallDigested:
+    """Describe a call of ``once``. Like the next two, it has no name until its operation begins."""
+    while isinstance(function, partial):
+        arguments = (*function.args, *arguments)
+        named = {**function.keywords, **named}
+        function = function.func
+    labeled = {f"argument {label}": value for label, value in (*enumerate(arguments, 1), *named.items())}
+    target = str(getattr(function, "__name__", ""))[:STEP_CHARS_MAX]
+    return CallDigested("", "once", digests_of(labeled), target)
+
+
+def question_call(text: str, data: Any) -> CallDigested:
+    return CallDigested("", "question", digests_of({"text": text, "data": data}))
+
+
+def child_call(task: str, arguments: Any) -> CallDigested:
+    labeled = {"task": task, "arguments": {} if arguments is None else arguments}
+    return CallDigested("", "child", digests_of(labeled), task)
+
+
+def title_of(call: CallDigested) -> str:
+    """Return how messages name a recorded call."""
+    return f"the {KINDS[call.kind]} {call.name!r:.200}"
+
+
+class ReplayCheck:
+    """Checks one attempt, whose code has the fingerprint ``code``."""
+
+    def __init__(self, journal: Journal, code: bytes) -> None:
+        self._journal = journal
+        self._code = code
+        self.differences: list[str] = []  # with one of these, no new work may begin
+        self.is_certain = False  # a second replay cannot remove all of them
+        self._has_reported = False
+        self._called: set[str] = set()
+        # The calls of other code that this replay has not made yet.
+        self._missing = {
+            name: record.entry
+            for name, record in journal.status.call_records.expected.items()
+            if record.code != code and self._has_begun(name)
+        }
+        # The recorded calls that got other arguments, with the paths of those; by each such path and its old digest.
+        self._displaced: dict[tuple[str, bytes], list[tuple[CallDigested, set[str]]]] = {}
+
+    @property
+    def summary(self) -> str:
+        """The differences, as text for people."""
+        text = "; ".join(self.differences[:SHOWN_MAX])
+        more = len(self.differences) - SHOWN_MAX
+        return f"{text}; and {more} more" if more > 0 else text
+
+    def _has_begun(self, name: str) -> bool:
+        status = self._journal.status
+        return name in status.begun or name in status.questions or name in status.child_records
+
+    # -- recorded calls ----------------------------------------------------------------------------------------------
+
+    def compare(self, operation: Operation) -> None:
+        """Note that the function calls ``operation``, and compare its arguments if they are recorded."""
+        name = operation.name
+        if self._missing:
+            self._called.add(name)
+            self._missing.pop(name, None)
+        call = operation.call
+        if call is None or not self._has_begun(name):
+            return
+        records = self._journal.status.call_records
+        if name in records.accepted:
+            self.record(operation)
+        record = records.by_name.get(name)
+        if record is None or record.entry.kind != call.kind:
+            return
+        paths = differing(record.entry.digests, call.digests)
+        if not paths:
+            return
+
+        for path in paths:
+            self._displaced.setdefault((path, record.entry.digests[path]), []).append((record.entry, paths))
+        is_second_run = self._code in record.seen
+        varying = record.varying_with(self._code, call.digests)
+        changed = paths - varying
+        if varying != record.varying or (changed and not is_second_run):
+            self._journal.add(CallDiffered(name, call.digests))
+        shown = ", ".join(sorted(changed or paths)[:SHOWN_MAX])
+        text = f"{title_of(record.entry)} differs from the recorded call in {shown}"
+        if changed:
+            self.differences.append(text)
+            self.is_certain |= is_second_run
+        elif not self._has_reported:
+            self._has_reported = True
+            log.warning(
+                "the task %s continues with a recorded outcome, although %s. Take what varies between runs from a "
+                "step, `ctx.now()` or `ctx.uuid()`",
+                self._journal.status.id,
+                text,
+            )
+
+    def missing(self, kind: CallKind | None = None) -> list[CallDigested]:
+        """Return the calls of other code that this replay has neither made, nor passed inside a finished step."""
+        for name, call in list(self._missing.items()):
+            if any(map(self._has_passed, call.steps)):
+                del self._missing[name]
+        return [call for call in self._missing.values() if kind in (None, call.kind)]
+
+    def _has_passed(self, step: str) -> bool:
+        status = self._journal.status
+        return step in self._called and (step in status.outcomes or step in status.cancelled)
+
+    # -- new calls ---------------------------------------------------------------------------------------------------
+
+    def is_new(self, operation: Operation) -> bool:
+        """Return whether ``operation`` is a ``once``, a question or a child that has not begun before."""
+        return operation.call is not None and not self._has_begun(operation.name)
+
+    def skipped_by(self, operation: Operation) -> list[CallDigested]:
+        """Return the recorded calls that the replay has to make before the new ``operation`` may begin."""
+        assert operation.call is not None
+        # A clean-up leaves the recorded path on purpose, and a running ``once`` has to finish.
+        if operation.call.kind == "question" or operation.is_cleanup or operation.is_in_once:
+            return []
+        return self.missing(operation.call.kind)
+
+    def judge(self, operation: Operation) -> None:
+        """Add a difference if the new ``operation`` may repeat the effect of a recorded call."""
+        assert operation.call is not None
+        call = replace(operation.call, name=operation.name)
+        if skipped := self.skipped_by(operation):
+            text = f"would begin, although the code here has skipped {title_of(skipped[0])}, which is recorded"
+        elif repeated := self._repeated_by(call):
+            text = f"would repeat {title_of(repeated)}, which now gets other arguments, as in a loop over a set"
+        else:
+            return
+        self.differences.append(f"{title_of(call)} {text}")
+        self.is_certain = True
+
+    def _repeated_by(self, call: CallDigested) -> CallDigested | None:
+        if call.kind == "question":
+            return None
+        for part in call.digests.items():
+            for recorded, paths in self._displaced.get(part, ()):
+                is_alike = recorded.kind == call.kind and recorded.target == call.target
+                # Not all of ``paths`` need to match, since one of them may be a time.
+                if is_alike and differing(recorded.digests, call.digests) < paths:
+                    return recorded
+        return None
+
+    def record(self, operation: Operation) -> None:
+        """Record the arguments of ``operation``. The entry is sent with the one that begins it."""
+        assert operation.call is not None
+        steps = []
+        step = operation.parent
+        while step is not None:
+            steps.append(step.name)
+            step = step.parent
+        self._journal.add(replace(operation.call, name=operation.name, steps=bounded_names(reversed(steps))))
