@@ -1,0 +1,150 @@
+"""Skips idle time: after a minute of nothing but upkeep, time jumps to shortly before the next deadline that matters.
+
+All clocks jump. Only the ages of heartbeats and leases leave the skipped time out (``transport.upkeep.skipped_ns``).
+The loop knows nothing of this: it is driven from one look at its calendar to the next, so its steps cost no more.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING
+
+from mesh.transport.base import MILLISECOND, SECOND
+from mesh.transport.upkeep import Upkeep, UpkeepCall
+from sim.base.faults import Fault
+from sim.loop.agenda import SHORT_NS, Mark, jump, read_agenda
+from sim.loop.loop import FOR_EVER, SimLoop
+
+if TYPE_CHECKING:
+    from mesh.core.runtime import Runtime
+
+QUIET_NS = 60 * SECOND  # longer than the retries and back-offs that follow from any work
+LOOK_EVERY_NS = 5 * SECOND
+# Upkeep sends packets and writes to disks, and these have no marks. So a look is repeated until it falls between them.
+RETRY_NS = 67 * MILLISECOND  # in step with no heartbeat
+RETRIES_MAX = 30
+RUN_IN_NS = 2 * SHORT_NS  # simulated after each jump, so that all polls have seen the new time before the app does
+FREE_NS = 2 * RUN_IN_NS  # with a nearer deadline the world is not idle; no deadline passes unseen between two looks
+# Garbage collection takes several rounds. So a long wait has several jumps, each a multiple of the idle time so far.
+JUMP_GROWTH = 4
+FIRST_JUMP_NS = 3600 * SECOND
+JUMP_NS_MAX = 365 * 86_400 * SECOND
+# A machine may stay off. A partition that splits the members is noticed by ``_members_agree``; others are topology.
+LASTING_FAULTS = ("crash", "kill", "partition")
+
+
+class Skipper:
+    """Drives a loop as ``SimLoop.drive`` does, and skips its idle time."""
+
+    def __init__(self, loop: SimLoop, faults: Sequence[Fault]) -> None:
+        self._loop = loop
+        self._faults = faults
+        self._look_at = 0
+        self._retries = 0
+        self._idle_since: int | None = None
+        self._landing = 0  # a jump is under way while this is in the future
+        self._members: list[int] = []  # the versions of all member tables at the last look
+        self._left_at: object = None  # the ``_traces`` at the end of the last drive
+
+    def drive(self, until: int | None, done: Callable[[], bool] | None, goal: int | None = None) -> bool:
+        """``goal`` is the end of the whole wait, if the caller stops at ``until`` only to check a condition."""
+        if self._loop.has_ready or self._left_at != self._traces():
+            self._idle_since = None
+            self._landing = 0
+        end = FOR_EVER if until is None else until
+        try:
+            return self._drive(end, done, goal or end)
+        finally:
+            self._left_at = self._traces()
+
+    def still_until(self) -> int:
+        """Return a time before which no code runs."""
+        if self._loop.has_ready or self._left_at != self._traces():
+            return self._loop.now
+        earliest = self._loop.calendar.earliest()
+        return FOR_EVER if earliest is None else max(earliest, self._landing)
+
+    def _traces(self) -> object:
+        """What changes when the test does something between two drives."""
+        return self._loop.calendar.added, self._loop.steps, [fault.active for fault in self._faults]
+
+    def _drive(self, end: int, done: Callable[[], bool] | None, goal: int) -> bool:
+        loop = self._loop
+        self._landing = min(self._landing, goal - RUN_IN_NS)
+        while True:
+            if self._landing > loop.now:
+                jump(loop, min(self._landing, end))
+                self._look_at = loop.now + RUN_IN_NS
+            earliest = loop.now if loop.has_ready else loop.calendar.earliest()
+            if earliest is None:
+                return loop.drive(None if end == FOR_EVER else end, done)
+            # A world with few events needs no more looks than it has events.
+            if loop.drive(min(end, max(self._look_at, earliest)), done):
+                return True
+            if loop.failures:
+                return False
+            if loop.now >= self._look_at:
+                self._look(goal)
+            if loop.now >= end:
+                return False
+
+    def _look(self, goal: int) -> None:
+        """Note whether the world is idle, and plan a jump if it has been for long enough."""
+        now = self._loop.now
+        self._look_at = now + LOOK_EVERY_NS
+        if any(fault.active and not fault.muted and fault.kind not in LASTING_FAULTS for fault in self._faults):
+            self._idle_since = None
+            return
+        agenda = read_agenda(self._loop, now + FREE_NS)
+        if agenda is None and self._retries < RETRIES_MAX:
+            self._retries += 1
+            self._look_at = now + RETRY_NS
+            return
+        self._retries = 0
+        if agenda is None or not agenda.marks or not _are_leases_renewed(agenda.marks):
+            self._idle_since = None
+            return
+        runtimes = _runtimes(agenda.marks)
+        members = [runtime.stack.members_version for runtime in runtimes]
+        if self._idle_since is None or members != self._members:
+            self._idle_since = now
+            self._members = members
+        idle_ns = now - self._idle_since
+        if idle_ns >= QUIET_NS and _members_agree(runtimes):
+            longest_ns = min(max(FIRST_JUMP_NS, JUMP_GROWTH * idle_ns), JUMP_NS_MAX)
+            self._landing = min(now + longest_ns, agenda.deadline - RUN_IN_NS, goal - RUN_IN_NS)
+            if self._landing == agenda.deadline - RUN_IN_NS:
+                self._idle_since = None
+
+
+def _runtimes(marks: Sequence[Mark]) -> list[Runtime]:
+    """Return all running nodes. Their timers lead to them, however many a program has and wherever it keeps them."""
+    from mesh.core.runtime import Runtime  # late, as a world need not have a mesh
+
+    owners = (getattr(mark.due_in, "__self__", None) for mark in marks)
+    return sorted((owner for owner in owners if isinstance(owner, Runtime)), key=lambda runtime: runtime.identity.id)
+
+
+def _members_agree(runtimes: Sequence[Runtime]) -> bool:
+    """Whether each node knows which of its members run, and has the same logs as those."""
+    digests = {runtime.identity.id: runtime.stack.logs.digest() for runtime in runtimes}
+    for runtime in runtimes:
+        for member in runtime.stack.swim.table:
+            expected = digests[runtime.identity.id] if member.state.is_present else None
+            if digests.get(member.record.node) != expected:
+                return False
+    return True
+
+
+def _are_leases_renewed(marks: Sequence[Mark]) -> bool:
+    """Whether the voters and the holders have the same leases. One without a holder has to age, and to expire."""
+    from mesh.consensus.embedded.machine import KeyValueMachine
+    from mesh.consensus.group.replica import Replica
+
+    renewed = {mark.lease for mark in marks if isinstance(mark, Upkeep) and mark.lease is not None}
+    granted: set[int] = set()
+    for mark in marks:
+        voter = getattr(mark.func, "__self__", None) if isinstance(mark, UpkeepCall) else None
+        if isinstance(voter, Replica) and voter.is_leader and isinstance(voter.state.machine, KeyValueMachine):
+            granted.update(voter.state.machine.store.leases)
+    return granted == renewed

@@ -1,0 +1,82 @@
+"""Sorts the calendar into upkeep and what matters, by the marks of ``transport/upkeep.py``, and postpones the upkeep."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any, NamedTuple
+
+from mesh.transport.base import SECOND
+from mesh.transport.upkeep import CURRENT, Upkeep, UpkeepCall
+from sim.base.occurrence import OWNER, Occurrence
+from sim.loop.calendar import Entry, is_live
+from sim.loop.loop import FOR_EVER, SimLoop
+
+SHORT_NS = 5 * SECOND  # covers Raft's timers, a dial and a long poll
+
+Mark = Upkeep | UpkeepCall
+
+
+class Agenda(NamedTuple):
+    """The marks of all upkeep, and the time of the first thing that matters."""
+
+    marks: list[Mark]
+    deadline: int
+
+
+def read_agenda(loop: SimLoop, free_until: int) -> Agenda | None:
+    """Return the agenda, or None if something that matters is due before ``free_until``."""
+    marks: list[Mark] = []
+    time_limits: list[tuple[int, asyncio.Task[Any]]] = []
+    deadline = FOR_EVER
+    for when, _, _, timer in filter(_will_run, loop.calendar):
+        if (mark := _mark_of(timer)) is not None:
+            marks.append(mark)
+        elif (task := _limited_task(timer)) is not None:
+            time_limits.append((when, task))
+        elif when < free_until:
+            return None
+        else:
+            deadline = min(deadline, when)
+    handlers = {mark.handler for mark in marks if isinstance(mark, Upkeep)}
+    deadline = min([deadline, *(when for when, task in time_limits if task not in handlers)])
+    for mark in marks:
+        if deadline < free_until:
+            break
+        deadline = min(deadline, loop.now + int(min(mark.due_in() * SECOND, FOR_EVER)))
+    return Agenda(marks, deadline) if deadline >= free_until else None
+
+
+def jump(loop: SimLoop, landing: int) -> None:
+    """Set the time to ``landing``, which is at least ``SHORT_NS`` before the agenda's deadline.
+
+    Short timers keep their distances, so a heartbeat still comes before its timeout. Longer ones that were passed over
+    follow them. So each kind of upkeep runs once soon after a jump, and none starves.
+    """
+    entries = sorted(filter(is_live, loop.calendar))
+    loop.calendar.clear()
+    for when, tie, _, timer in entries:
+        postponed = landing + min(when - loop.now, SHORT_NS)
+        loop.calendar.add(max(when, postponed), tie, timer)
+    loop.skipped += landing - loop.now
+    loop.now = landing
+
+
+def _will_run(entry: Entry) -> bool:
+    timer: Any = entry[3]
+    owner = timer.owner if isinstance(timer, Occurrence) else timer._context.get(OWNER)
+    return is_live(entry) and (owner is None or owner.alive)
+
+
+def _mark_of(timer: Any) -> Mark | None:
+    if isinstance(timer, Occurrence):
+        return timer.callback if isinstance(timer.callback, UpkeepCall) else None
+    if isinstance(timer._callback, UpkeepCall):
+        return timer._callback
+    block: Upkeep | None = timer._context.get(CURRENT)
+    return block if block is not None and block.is_open else None
+
+
+def _limited_task(timer: Any) -> asyncio.Task[Any] | None:
+    """Return the task of the ``asyncio.timeout`` that has set this timer, if one has."""
+    limit = None if isinstance(timer, Occurrence) else getattr(timer._callback, "__self__", None)
+    return limit._task if isinstance(limit, asyncio.Timeout) else None  # type: ignore[attr-defined]
