@@ -283,7 +283,7 @@ OLD_PATHS = {
     "mesh.tasks.journal": "mesh.work.tasks.journal.interface",
     "mesh.tasks.key_registry": "mesh.work.tasks.store.key_registry",
     "mesh.tasks.listing": "mesh.work.tasks.store.listing",
-    "mesh.tasks.loop_timers": "mesh.work.tasks.execution.loop_timers",
+    "mesh.tasks.loop_timers": "mesh.work.tasks.execution.loop_hooks",
     "mesh.tasks.metrics": "mesh.work.tasks.scheduling.metrics",
     "mesh.tasks.name_reuse": "mesh.work.tasks.execution.name_reuse",
     "mesh.tasks.operations": "mesh.work.tasks.execution.operations",

@@ -4,10 +4,20 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Coroutine
-from contextvars import Context
+from contextvars import Context, ContextVar, copy_context
 from typing import Any, TypeVar
 
 T = TypeVar("T")
+
+OBSERVER: ContextVar[Any] = ContextVar("gossamer.observer", default=None)
+"""Follows what a function of the application schedules. Work that the node starts meanwhile must not inherit it."""
+
+
+def unobserved_context() -> Context:
+    """Return a copy of the current context without its observer."""
+    context = copy_context()
+    context.run(OBSERVER.set, None)
+    return context
 
 
 def start_later(
@@ -22,6 +32,8 @@ def start_later(
     whole loop, a short task ends inside that call, and its maker then records as running what is over.
     """
     loop = loop or asyncio.get_running_loop()
+    if context is None and OBSERVER.get() is not None:
+        context = unobserved_context()
     if loop.get_task_factory() is None:
         return loop.create_task(work, name=name, context=context)  # the simulator's loop keeps account of its tasks
     return asyncio.Task(work, loop=loop, name=name, context=context)

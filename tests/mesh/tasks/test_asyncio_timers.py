@@ -1,10 +1,9 @@
-"""Asyncio's timers start anew on replay. A function still takes the same path, and waits for no timer that is gone."""
+"""With timers of asyncio a function takes the same path on replay, and waits for no timer that is gone."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from contextvars import ContextVar
 from itertools import count
 
 import pytest
@@ -12,7 +11,6 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from gossamer import Agent, Node, TaskContext, TaskFailed
-from mesh.work.tasks.execution.loop_timers import next_timer
 from sim import World
 from tests.mesh.tasks.test_same_path import OneNode, work
 
@@ -116,6 +114,7 @@ def test_a_time_limit_decides_the_same_on_replay(calls, how, seconds, depth, the
 @example([("step", 9.0, 1.0), ("step", 2.0, 30.0)], 0, "kill", 0)  # a timeout comes before an outcome
 @example([("question", 9.0, 4.0), ("step", 9.0, 30.0), ("sleep", 9.0, 1.0)], 1, "error", 0)
 @example([("named sleep", 0.5, 30.0), ("step", 0.499, 30.0)], 0, "kill", 0)  # a short sleep ends during a write
+@example([("sleep", 0.498, 1.0), ("step", 0.499, 1.0)], 1, "error", 0)  # a sleep has won in the first try
 def test_branches_with_time_limits_end_in_the_same_order_on_replay(branches, depth, fault, seed) -> None:
     orders, effects = [], []
 
@@ -202,9 +201,9 @@ def test_timers_that_began_at_different_times_fire_in_the_same_order_on_replay(
 
     with World(seed) as world:
         one = OneNode(world, job)
-        took = world.run_until(lambda: runs, within=200.0)
+        world.run_until(lambda: runs, within=200.0)
         one.restart()
-        world.run_until(lambda: len(runs) == 2, within=took + 5.0)
+        world.run_until(lambda: len(runs) == 2, within=3.0)
     assert runs == effects * 2
 
 
@@ -220,24 +219,6 @@ def test_a_pause_does_not_make_a_step_late(world: World, calls_again: bool) -> N
     world.run_for(30.0)
     world.run(one.task.resume())
     assert one.result() is True
-
-
-def test_a_replay_keeps_the_pace_only_while_a_timer_runs_that_has_fired(world: World) -> None:
-    runs = []
-
-    async def job(ctx: TaskContext) -> None:
-        async with asyncio.timeout(86_400):
-            for number in range(10):
-                await asyncio.wait_for(ctx.step(str(number), work, None, 7.0), 10.0)
-            await is_in_time("wait_for", asyncio.ensure_future(ctx.ask("late")), 4.0)
-            await ctx.once("act", work, None)
-            runs.append(world.now)
-            await ctx.sleep(60.0)
-
-    one = OneNode(world, job)
-    world.run_until(lambda: runs, within=100.0)
-    one.restart()
-    world.run_until(lambda: len(runs) == 2, within=8.0)
 
 
 @pytest.mark.parametrize("module", ["asyncio", "uvloop"])
@@ -439,20 +420,3 @@ def test_a_long_wait_for_a_second_cancel_is_logged_and_ends(world: World, caplog
     world.run_for(175.0)
     assert "waits for the function to cancel 'book' again" in caplog.text
     assert world.run(node.task.result(), within=45.0) == "booked"
-
-
-@pytest.mark.parametrize("module", ["asyncio", "uvloop"])
-def test_the_timers_of_a_real_loop_are_found(module: str) -> None:
-    owner = ContextVar("owner")
-
-    async def main() -> None:
-        loop, found = asyncio.get_running_loop(), []
-        owner.set("another")
-        loop.call_later(1000, print)
-        owner.set("mine")
-        for timer in [loop.call_later(2000, print), loop.call_later(3000, print)]:
-            assert next_timer(owner, "mine") == timer.when()
-            found.append(timer.cancel())
-        assert len(found) == 2 and next_timer(owner, "mine") == float("inf")
-
-    pytest.importorskip(module).run(main())

@@ -21,23 +21,25 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, S
 from contextlib import AbstractContextManager, contextmanager, suppress
 from contextvars import ContextVar, Token, copy_context
 from dataclasses import dataclass
+from math import inf
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from msgspec import Raw
 
 from mesh.core import function_threads as threads
-from mesh.transport.tasks import start_later
+from mesh.transport.tasks import OBSERVER, start_later
 from mesh.work.agents.waiting import HOLDER
-from mesh.work.tasks.execution.call_order import SCOPE, CallOrder
+from mesh.work.tasks.execution.call_order import CallOrder
 from mesh.work.tasks.execution.forgotten import ForgottenCalls
-from mesh.work.tasks.execution.loop_timers import due_times
 from mesh.work.tasks.execution.name_reuse import NameReuse
 from mesh.work.tasks.execution.ownership import Ownership
 from mesh.work.tasks.execution.pace import SAME_MS
 from mesh.work.tasks.execution.replay import STEP_CHARS_MAX, Activity, Errors, Interruption, Names, Operation
 from mesh.work.tasks.execution.replay_check import ReplayCheck
+from mesh.work.tasks.execution.scheduler import Scheduler, Scope
 from mesh.work.tasks.execution.time_limits import TimeLimits
 from mesh.work.tasks.execution.turnstile import Ticket, Turnstile
+from mesh.work.tasks.journal import failures
 from mesh.work.tasks.journal.entries import TIMER, AnyEntry, BackingOff, Busy, Cleared, Overdue, StateChanged, large_of
 from mesh.work.tasks.journal.errors import TookTooLong
 from mesh.work.tasks.journal.status import Outcome, Status
@@ -55,7 +57,6 @@ SLOW_WRITE_S = 1.0  # a write that takes longer counts as a wait
 CATCH_UP_S = 60.0  # a canceled task is replayed up to its last recorded operation, for at most this long,
 REPLAY_S = 1.0  # and from there until it has called nothing for this long,
 STANDING_S = 0.1  # or for this long once a branch has come to new work
-CANCEL_TURNS = 64  # of the loop, for a cancel to reach a branch: each ``TaskGroup`` or ``wait_for`` around it takes one
 WITH_CLEANUP = ("canceled", "timeout")  # the interruptions after which the function gets ``CLEANUP_S``
 
 T = TypeVar("T")
@@ -124,10 +125,11 @@ class Attempt:
         self._cancel_write: asyncio.Future[int] | None = None  # the write of the last ``Cancelled``
 
         # The order of their outcomes.
+        self.scheduler = Scheduler(status.id)
         self._turnstile = self._new_turnstile()
         self._inner_turnstile: Turnstile | None = None  # for operations inside steps
         self._tickets: dict[Operation, Ticket] = {}
-        self._order = CallOrder(self.journal, self.add, object(), began)
+        self._order = CallOrder(self.journal, self.add, Scope(self.scheduler, ""))
 
         # The state of the task, as this attempt last wrote it.
         self._is_busy = False
@@ -175,7 +177,14 @@ class Attempt:
     @property
     def has_timer(self) -> bool:
         """Whether the function, or a step with open calls, has a pending timer of asyncio."""
-        return any(due_times(SCOPE, order.scope) for order in self._open_orders())
+        return any(order.scope.next_timer() < inf for order in self._open_orders())
+
+    @property
+    def has_own_work(self) -> bool:
+        """Whether the function has a timer of asyncio, or has started a branch that is in no call of the context."""
+        in_calls = set(self._branches.values())
+        scopes = [order.scope for order in self._open_orders()]
+        return any(scope.next_timer() < inf or scope.branches - in_calls for scope in scopes)
 
     # -- the function ------------------------------------------------------------------------------------------------
 
@@ -207,6 +216,7 @@ class Attempt:
             self._close()
             if self.leases is not None:
                 self.leases.close()
+            self._order.scope.close()
             for task in (main, *self._branches.values()):
                 task.cancel()
             if not main.done():
@@ -221,11 +231,17 @@ class Attempt:
         if self._is_held(None):
             with self.operation("", is_cleanup=False) as operation:
                 await self.safe_point(operation)
-        SCOPE.set(self._order.scope)
+        OBSERVER.set(self._order.scope)
         try:
             return await self.call("", function, (), named)
         except Exception as error:  # noqa: BLE001 - it is the attempt's outcome
             self.error = error
+            self.clear_timeout(self._order, error)
+
+    def clear_timeout(self, order: CallOrder | None, error: Exception) -> None:
+        """Give work outside of steps its time again in the next run, if its timeout has led to ``error``."""
+        if order is not None and self.errors.is_own_timeout(error):
+            order.clear_timeout(failures.chain(error))
 
     async def call(
         self, name: str, function: Callable[..., Any], arguments: Sequence[Any], named: Mapping[str, Any]
@@ -234,7 +250,8 @@ class Attempt:
         thread_ends: list[asyncio.Future[None]] = []
         on_awaitable = None if name else self._on_awaitable
         try:
-            return await threads.call(function, arguments, named, thread_ends.append, on_awaitable)
+            work = threads.call(function, arguments, named, thread_ends.append, on_awaitable)
+            return await self.scheduler.stopwatch.timed(name, work)
         finally:
             if thread_ends and not thread_ends[0].done():
                 # A cancel does not stop a thread, so it counts towards ``max_concurrency`` until it returns.
@@ -351,6 +368,7 @@ class Attempt:
         else:
             # The function itself may be the caller, and its context cannot be entered while it runs.
             self._loop.call_soon(self._cancel_main)
+            self.scheduler.on_callback()
         self._end_timer = self._loop.call_later(seconds, self._on_time_over)
         self.own.notify()
 
@@ -574,8 +592,8 @@ class Attempt:
         if name == self.unreached:
             self.unreached = ""
         self._extend_replay()
-        # A replay waits for the function's timers. Those that the engine starts in this call must not count as such.
-        scope = SCOPE.set(None)
+        # The timers that the engine starts in this call are not the function's.
+        scope = OBSERVER.set(self.scheduler)
         if name:
             operation.order = self._order_in(operation.parent)
             # A replay makes the calls of a clean-up only after its own interruption, so it must not wait for them.
@@ -596,13 +614,14 @@ class Attempt:
             self.own.notify()
         # The garbage collector may close the coroutine, in a context to which the token does not belong.
         with suppress(ValueError):
-            SCOPE.reset(scope)
+            OBSERVER.reset(scope)
 
     def _order_in(self, step: Operation | None) -> CallOrder:
         if step is None:
             return self._order
         if step.inner_order is None:
-            step.inner_order = CallOrder(self.journal, self.add, step, step.try_began, step.name)
+            assert step.scope is not None
+            step.inner_order = CallOrder(self.journal, self.add, step.scope)
             if self.why is not None:
                 step.inner_order.release_all()
         return step.inner_order
@@ -624,8 +643,7 @@ class Attempt:
         A refusal or an outcome may lead the branch into a ``finally`` block, which a later cancel would end.
         """
         if not self.is_closed and not operation.is_cleanup:
-            for _ in range(CANCEL_TURNS):
-                await asyncio.sleep(0)
+            await self.scheduler.idle()
 
     def _check(self, operation: Operation) -> None:
         # The thread of a plain step outlives its timeout, and must not begin new work.
@@ -862,31 +880,26 @@ class Attempt:
         assert order is not None
         if order.holds(outcome.position):
             await self._hold_back(operation, order.wait(outcome.position))
-        if order.pace.is_early(operation.name, self._loop.time()):
-            await self._hold_back(operation, self._keep_pace(operation, order))
+        if order.pace.is_replaying:
+            await self._hold_back(operation, self._let_timers_fire(operation, order))
         # The slot comes first, since branches that waited for it behind the turnstile could overtake each other.
         await self.resume(operation)
         self._unpause()
         branch = None if self.is_plain else asyncio.current_task()
         is_alone = operation.parent is None and order.has_one_call
-        await self._turnstile_of(operation).enter(self._tickets[operation], branch, order.scope, is_alone=is_alone)
+        await self._turnstile_of(operation).enter(self._tickets[operation], branch, is_alone=is_alone)
         if self.why is not None:
             await self._let_cancel_arrive(operation)
         order.saw(operation)
         self.errors.saw(operation)
 
-    async def _keep_pace(self, operation: Operation, order: CallOrder) -> None:
+    async def _let_timers_fire(self, operation: Operation, order: CallOrder) -> None:
         while True:
-            # The delay depends on the function's timers, which it may start or cancel after each earlier outcome.
+            # The function may start or cancel timers after each earlier outcome.
             await self._turnstile_of(operation).reach_front(self._tickets[operation])
-            seconds = order.pace.wait_s(operation.name, self._loop.time())
-            if not seconds:
+            if order.next_timer() is None:
                 return
-            order.pacing += 1
-            try:
-                await asyncio.sleep(seconds)
-            finally:
-                order.pacing -= 1
+            order.advance()
 
     async def _hold_back(self, operation: Operation, wait: Awaitable[None]) -> None:
         operation.is_held_back = True
@@ -896,7 +909,7 @@ class Attempt:
         operation.is_held_back = False
 
     def _new_turnstile(self) -> Turnstile:
-        return Turnstile(outcome.position for outcome in self.status.outcomes.values())
+        return Turnstile(self.scheduler, (outcome.position for outcome in self.status.outcomes.values()))
 
     def _turnstile_of(self, operation: Operation) -> Turnstile:
         if operation.parent is None:
@@ -963,7 +976,6 @@ class Attempt:
         if self.why is not None and operation.parent is None and not operation.name.startswith(TIMER):
             self.cut_short = operation.name
         self.errors.add(operation, error, "cancel")
-        order.pace.fired(self._loop.time())
         if operation.name not in self.status.cancelled:
             self.own.flush_reports()
             # The cancel need not wait for this write, since ``safe_point`` does before any work follows from it.
@@ -974,5 +986,5 @@ class Attempt:
             await self.resume(operation)
         finally:
             # The outcomes that waited for this cancel must not overtake the function's reaction to it.
-            self._turnstile_of(operation).react(branch, order.scope)
+            self._turnstile_of(operation).react(branch)
             order.pass_cancel(operation.name)

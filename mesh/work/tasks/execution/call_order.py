@@ -5,32 +5,31 @@ is there at once, so the function would take the other branch. Therefore such ca
 outcome that came before it. On replay an outcome is held back until the calls that came before it were made again.
 A cancel beside other open calls counts as such a call, and the cancelled one waits until it is cancelled again.
 
-That may never happen: the code has changed, or an error did not recur. It may also take much longer than it did, since
-a timer of asyncio starts anew while the outcomes come at once. So a wait lasts while the function has such a timer.
-``pace`` keeps such timers in their order.
+The timers that led to them are on record too (see ``pace``), and fire as soon as it is their turn.
+
+A call may never come again: the code has changed, or an error did not recur. It may also take its time, if it follows
+a timer that is not on record. So a wait lasts while the function has a timer.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextvars import ContextVar
+from functools import partial
 from heapq import heapify, heappop, heappush
 from itertools import count
 from math import inf
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from mesh.base.loggers import escaping_logger
-from mesh.work.tasks.execution.loop_timers import due_times, next_timer
-from mesh.work.tasks.execution.pace import SAME_MS, Pace
+from mesh.work.tasks.execution.pace import Pace
 from mesh.work.tasks.execution.replay import POLL_S, Operation, ReplayDeadline
-from mesh.work.tasks.journal.entries import CANCEL, AnyEntry, Called, Cancelled, Cleared
+from mesh.work.tasks.execution.scheduler import Scope, Timer
+from mesh.work.tasks.journal.entries import CANCEL, AnyEntry, Called, Cancelled, Cleared, Paced
 from mesh.work.tasks.journal.interface import Journal
 
+BRANCHES_MAX = 1000  # whose last timer is remembered
 LOGGED_S = 60.0  # a longer wait is logged, since the task seems to hang meanwhile
-
-SCOPE: ContextVar[object] = ContextVar("gossamer.scope", default=None)
-"""The ``scope`` of the function whose own code is running; None inside its calls of the context."""
 
 log = escaping_logger("gossamer.tasks")
 
@@ -51,28 +50,29 @@ class HeldOutcome(NamedTuple):
 
 
 class CallOrder:
-    """Records and replays the order of the calls of one attempt outside of steps, or of one try of ``step``.
+    """Records and replays the order of the calls and timers of ``scope``. ``add`` writes an entry."""
 
-    The function started at the loop time ``began``. ``add`` writes an entry.
-    """
-
-    def __init__(
-        self, journal: Journal, add: Callable[[AnyEntry], object], scope: object, began: float, step: str = ""
-    ) -> None:
+    def __init__(self, journal: Journal, add: Callable[[AnyEntry], object], scope: Scope) -> None:
         status = journal.status
+        step = scope.step
+        scope.listener = self
         self.scope = scope
         self._journal = journal
         self._add = add
-        self._began = began
         self._step = step
         self._loop = asyncio.get_running_loop()
-        self.pace = Pace(step, status.paces.get(step), began, lambda: due_times(SCOPE, scope) or ())
-        self.pacing = 0  # outcomes that wait for their time
+        self.pace = Pace(step, scope.clock, status.paces.get(step), partial(_has_ended, journal))
+
+        # Timers.
+        self._is_advancing = False
+        self._just_fired: dict[int, None] = {}  # the times of the recorded timers to which the function still reacts
+        self._cancelled_by: dict[Operation, tuple[int, ...]] = {}  # the same for calls that are slow to end
+        self._last_timers: dict[asyncio.Task[Any], int] = {}  # the time of each branch's last timer, if it is on record
 
         # This run.
         self._last_outcome = ""  # the operation whose outcome the function saw last
-        self._last_outcome_at = began
-        self._open: dict[Operation, None] = {}
+        self._last_outcome_at = self._loop.time() - self._age_ms() / 1000
+        self._open: dict[Operation, asyncio.Task[Any] | None] = {}  # each call with its branch
         self._alone: Called | None = None  # the only open call, while it is not recorded
 
         # The recorded calls that this run has not repeated yet.
@@ -105,7 +105,7 @@ class CallOrder:
         return round((self._loop.time() - self._last_outcome_at) * 1000)
 
     def _age_ms(self) -> int:
-        return round((self._loop.time() - self._began) * 1000)
+        return self.scope.clock.read(self._loop.time())
 
     def begin(self, operation: Operation, *, is_recorded: bool) -> None:
         """Note that the function calls ``operation``. Without ``is_recorded`` nothing is written."""
@@ -114,15 +114,15 @@ class CallOrder:
         is_expected = name in self._missing
         is_overlapping = bool(self._open)
         call = None if is_expected else Called(name, self._last_outcome, after_ms, self._age_ms(), self._step)
-        self._open[operation] = None
+        self._open[operation] = asyncio.current_task()
         if is_expected:
             del self._missing[name]
             self._release()
-        # If no outcome has just woken the function, one of its timers may have.
-        follows_timer = (is_expected or is_overlapping) and after_ms >= SAME_MS
-        if follows_timer:
-            self.pace.fired(self._loop.time())
+        if is_recorded:
+            # The call may follow from a timer.
+            self._record_pace()
         self.pace.begin(name, self._loop.time())
+        self.advance()
         if not is_overlapping:
             # One call at a time has only one order, so it costs no entry unless another call joins it.
             self._alone = call
@@ -132,8 +132,6 @@ class CallOrder:
         self._alone = None
         for entry in overlapping:
             if is_recorded and entry is not None and not self._is_in_journal(entry):
-                if follows_timer:
-                    self._record_pace()
                 self._add(entry)
 
     def _is_in_journal(self, call: Called) -> bool:
@@ -147,13 +145,16 @@ class CallOrder:
     def end(self, operation: Operation) -> None:
         """Note that the call is over, with or without an outcome."""
         self._open.pop(operation, None)
-        self.pace.end(operation.name)
+        self._cancelled_by.pop(operation, None)
+        self.pace.end(operation.name, self._loop.time())
+        self.advance()
 
     def cancel(self, operation: Operation, at_ms: int) -> Cancelled:
         """Record the pace so far, and return the entry for a call that the function cancels now."""
         # With no other call open, no outcome can overtake the cancel on replay.
         after = None if self.has_one_call else self._last_outcome
-        entry = Cancelled(operation.name, self._age_ms(), at_ms, self.since_outcome_ms(), after, self._step)
+        timers = self._cancelled_by.get(operation, tuple(self._just_fired))
+        entry = Cancelled(operation.name, self._age_ms(), at_ms, self.since_outcome_ms(), after, self._step, timers)
         self._record_pace()
         return entry
 
@@ -162,6 +163,75 @@ class CallOrder:
         self._last_outcome = operation.name
         self._last_outcome_at = self._loop.time()
         self.pace.saw(operation.name, self._last_outcome_at)
+
+    def has_won_race(self, operation: str) -> bool:
+        """Return whether ``operation`` has an outcome, and a call that was open then has a later one."""
+        status = self._journal.status
+        calls = status.calls.get(self._step, {})
+        if operation not in calls or operation not in status.outcomes:
+            return False
+
+        def position(name: str) -> int:
+            return status.outcomes[name].position if name in status.outcomes else 0
+
+        return any(position(call.after) < position(operation) < position(name) for name, call in calls.items())
+
+    # -- timers ------------------------------------------------------------------------------------------------------
+
+    def on_timer_started(self) -> None:
+        self.advance()
+
+    def on_timer_fired(self, timer: Timer) -> None:
+        at_ms = self.pace.fired(timer.start, timer.branch, self._loop.time())
+        if at_ms is not None:
+            if not self._just_fired:
+                self.scope.scheduler.when_idle(self._after_timers)
+            self._just_fired[at_ms] = None
+        if timer.branch is not None:
+            self._last_timers.pop(timer.branch, None)
+            if at_ms is not None:
+                self._last_timers[timer.branch] = at_ms
+            if len(self._last_timers) > BRANCHES_MAX:
+                del self._last_timers[next(iter(self._last_timers))]
+        self.advance()
+
+    def _after_timers(self) -> None:
+        for operation, branch in self._open.items():
+            if branch is not None and branch.cancelling():
+                self._cancelled_by.setdefault(operation, tuple(self._just_fired))
+        self._just_fired.clear()
+
+    def next_timer(self) -> Timer | None:
+        """Return the timer that has to fire before the next outcome, if there is one."""
+        return self.pace.next_timer(self.scope.timers)
+
+    def advance(self) -> None:
+        """Fire that timer when the function is idle."""
+        if self.pace.is_replaying and not self._is_advancing:
+            self._is_advancing = True
+            self.scope.scheduler.when_idle(self._advance)
+
+    def _advance(self) -> None:
+        self._is_advancing = False
+        timer = self.next_timer()
+        if timer is not None:
+            self.scope.fire_early(timer)
+
+    def clear_timeout(self, errors: list[BaseException]) -> None:
+        """Clear the last timer of each branch that has raised one of ``errors``, which end the function.
+
+        It has limited work outside of steps. If it fired at once in the next run, that work could never succeed.
+        """
+
+        def has_raised(branch: asyncio.Task[Any]) -> bool:
+            if not branch.done() or branch.cancelled():
+                return branch is asyncio.current_task()
+            return any(branch.exception() is error for error in errors)
+
+        cleared = [at_ms for branch, at_ms in self._last_timers.items() if has_raised(branch)]
+        if cleared:
+            self._record_pace()
+            self._add(Paced(self._step, calls={}, timers=[], fired=[], cleared=cleared))
 
     # -- outcomes that wait for a call -------------------------------------------------------------------------------
 
@@ -253,18 +323,20 @@ class CallOrder:
         """Return the seconds until the next poll, or None if the call or cancel is no longer expected."""
         now = self._loop.time()
         status = self._journal.status
-        # Thousands of calls may wait at once, so they share one search through the loop's timers.
+        # Thousands of calls may wait at once, so they share one search through the timers.
         if now - self._polled_at >= POLL_S / 2:
             self._polled_at = now
-            has_outcome_coming = self.pacing or any(
-                call.name in status.outcomes and not call.is_held_back for call in self._open
-            )
-            self._next_event = 0.0 if has_outcome_coming else next_timer(SCOPE, self.scope)
+            has_outcome_coming = any(call.name in status.outcomes and not call.is_held_back for call in self._open)
+            self._next_event = 0.0 if has_outcome_coming else self.scope.next_timer()
         if not deadline.is_logged and now - deadline.began >= LOGGED_S:
             deadline.is_logged = True
             text = "the replay of the task %s waits for the function to %s %.200r again, for at most another %.0f s"
             log.warning(text, status.id, verb, operation, deadline.ends - now)
         return deadline.poll(now, self._last_outcome_at, self._next_event)
+
+
+def _has_ended(journal: Journal, operation: str) -> bool:
+    return operation in journal.status.outcomes or operation in journal.status.cancelled
 
 
 def _verb_and_operation(name: str) -> tuple[str, str]:

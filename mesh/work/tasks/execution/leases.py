@@ -17,7 +17,6 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from collections.abc import Coroutine
-from contextvars import copy_context
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
@@ -29,7 +28,6 @@ from mesh.base.blocks import open_blocks
 from mesh.consensus.base.errors import LeaseLost
 from mesh.consensus.recipes.lease import GAP, Claim
 from mesh.transport.tasks import start_later
-from mesh.work.tasks.execution.call_order import SCOPE
 from mesh.work.tasks.execution.replay import Operation
 from mesh.work.tasks.journal import failures
 from mesh.work.tasks.journal.entries import TIMER, AttemptFailed, Ended, Leased, LeaseEnded
@@ -299,6 +297,4 @@ class Leases:
 
 def _start(work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
     """Run ``work`` beside the function, so that a replay does not take its timers for those of the function."""
-    context = copy_context()
-    context.run(SCOPE.set, None)
-    return start_later(work, "lock of a task", context=context)
+    return start_later(work, "lock of a task")

@@ -17,12 +17,12 @@ from crdt.typed.hints import Unresolved
 from mesh.base.loggers import escaping_logger
 from mesh.messaging.content.part import is_parts
 from mesh.messaging.content.spans import Span
-from mesh.transport.tasks import start_later
+from mesh.transport.tasks import OBSERVER, start_later
 from mesh.work.tasks.execution.attempt import STEP, Attempt
-from mesh.work.tasks.execution.call_order import SCOPE
 from mesh.work.tasks.execution.forgotten import is_unstarted
 from mesh.work.tasks.execution.new_calls import admit_call
 from mesh.work.tasks.execution.replay import Operation, bounded_names
+from mesh.work.tasks.execution.scheduler import Scope
 from mesh.work.tasks.execution.step_options import Policy
 from mesh.work.tasks.execution.tracebacks import log_fields, traceback_of
 from mesh.work.tasks.journal import failures, values
@@ -282,7 +282,9 @@ class Step:
         operation.inner_order = None
         operation.is_cut_short = False
         step_token = STEP.set(operation)
-        scope_token = SCOPE.set(operation)
+        scope = Scope(attempt.scheduler, self._name)
+        operation.scope = scope
+        scope_token = OBSERVER.set(scope)
         try:
             with step_span(self._name, is_once=operation.is_once) as self._span:
                 if self._policy.timeout_s is None:
@@ -294,6 +296,7 @@ class Step:
             self._encode(value)
         except Exception as error:  # noqa: BLE001 - it is the step's outcome
             self._error = error
+            attempt.clear_timeout(operation.inner_order, error)
             if cancels_before == self._stale_cancels and isinstance(error, ExceptionGroup):
                 self._stale_cancels = task.cancelling()
         except asyncio.CancelledError as cancel:
@@ -305,10 +308,11 @@ class Step:
             # The cancel came from inside the function. Without an outcome, a replay could take another path.
             self._error = self._error_for_inner_cancel(cancel)
         finally:
+            scope.close()
             # The garbage collector may close the coroutine, in a context to which the tokens do not belong.
             with suppress(ValueError):
                 STEP.reset(step_token)
-                SCOPE.reset(scope_token)
+                OBSERVER.reset(scope_token)
         self._duration_ms = round((loop.time() - operation.try_began) * 1000)
         if task.cancelling() > cancels_before and self._is_attempt_ending():
             # The function has caught the engine's cancel. Its fallback or partial result must not be replayed as done.
@@ -578,7 +582,9 @@ async def sleep(attempt: Attempt, operation: Operation, seconds: float, place: s
     """Sleep, for the rest of the time if it has begun before. In another try of its step it begins anew."""
     name = operation.name.removeprefix(TIMER)
     loop = asyncio.get_running_loop()
-    is_repeated = operation.name in attempt.names.repeated
+    assert operation.order is not None
+    # The outcomes of other calls come at once, so a sleep that began anew would now lose against them.
+    is_repeated = operation.name in attempt.names.repeated and not operation.order.has_won_race(operation.name)
 
     async def perform() -> Outcome:
         timer = None if is_repeated else attempt.status.timers.get(operation.name)

@@ -1,187 +1,290 @@
-"""Lets the timers of asyncio fire on replay as they did before.
+"""Records the timers of asyncio that fire while a function has an open call, and says when to fire them on replay.
 
-On replay outcomes come at once, while timers start anew. So a timer that began later could fire before one that began
-earlier, or before an outcome that once was in time. Therefore a call or a cancel that follows a timer records when the
-function saw its outcomes. While a timer is pending that led to one, a replay delivers them at that pace again. At
-other times it skips ahead, so it takes no longer than those timers do.
+Each call, outcome and fired timer has a time on the function's clock. A replay jumps from one such time to the next,
+so they come in the same order, and it waits for none of them. A timer has no name, so it is recognized by its delay.
+One that is not on record runs in real time: it may limit work that the function does outside of steps.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import Counter, deque
 from collections.abc import Callable, Iterable
-from typing import NamedTuple
+from math import inf
+from typing import NamedTuple, Protocol, TypeVar
 
-from mesh.work.tasks.journal.entries import Paced, is_unnamed
+from mesh.work.tasks.journal.entries import FIRED_TIMERS_MAX, FiredTimer, Paced, is_unnamed
 
-NEAR_MS = 1000  # a timer that is due so near a recorded time counts as the one that fired; a busy loop is late
-SAME_MS = 20  # what follows an outcome or a timer within this time needs no record of its own
-EARLY_MS = 2  # a replayed outcome rather comes before its own time limit than behind it
-OUTCOMES_MAX = 1000  # since the last timer; those before them are not recorded, and are replayed at once
+SAME_MS = 20  # timers that are due within this time fire together
+NEAR_MS = 1000  # 0.3 recorded no delays, and took each timer that is due so near a recorded time for the one that fired
+DEADLINES_MAX = 8  # the last ones, which a later timer may share
+OUTCOMES_MAX = 1000  # since the last timer; those before them are not recorded
+TICKS_MAX = 100  # timers of one branch between two calls, so that a loop with ``asyncio.sleep`` fills no journal
 ENTRY_BYTES_MAX = 40 << 10  # of the calls in one entry
 CALL_OVERHEAD_BYTES = 24  # what a call takes in an entry beside its name
-ENTRY_TIMERS_MAX = 1000
+ENTRY_TIMERS_MAX = 500
 
 
 class CallTimes(NamedTuple):
-    """When the function made a call and saw its outcome, counted from the function's start."""
+    """When the function made a call, and when it saw its outcome or had cancelled it."""
 
     called_ms: int
     seen_ms: int | None  # None: the call was still open at the last timer
 
 
-class Pace:
-    """Records the times of one run of a function, and compares them with those of an earlier run.
+class TimerStart(NamedTuple):
+    """What is known of a timer when it starts. The fields are as in ``FiredTimer``."""
 
-    The function is that of ``step``, and began at ``now``. ``recorded`` has the times of the earlier run. ``timers``
-    returns when the function's timers are due. Arguments and results are seconds of one monotonic clock.
+    due_ms: int
+    delay_ms: int
+    first_delay_ms: int
+    outcome_ms: int
+
+
+class PendingTimer(Protocol):
+    start: TimerStart
+
+
+T = TypeVar("T", bound=PendingTimer)
+
+
+class FunctionClock:
+    """Milliseconds since the start of a function, with those that a replay has skipped. ``now`` is the loop's time."""
+
+    def __init__(self, now: float) -> None:
+        self.outcome_ms = 0  # when the function saw its last outcome
+        self._began = now
+        self._first_delays: dict[int, int] = {}  # by deadline
+
+    def read(self, now: float) -> int:
+        return round((now - self._began) * 1000)
+
+    def set(self, now: float, to_ms: int) -> None:
+        self._began = now - to_ms / 1000
+
+    def start_timer(self, now: float, delay: float) -> TimerStart:
+        """Describe a timer that starts now."""
+        delay_ms = max(0, round(delay * 1000))
+        due_ms = self.read(now + max(0.0, delay))
+        delays = self._first_delays
+        first_delay_ms = delays.get(due_ms) or delays.get(due_ms - 1) or delays.get(due_ms + 1) or delay_ms
+        delays[due_ms] = first_delay_ms
+        if len(delays) > DEADLINES_MAX:
+            del delays[min(delays)]
+        return TimerStart(due_ms, delay_ms, first_delay_ms, self.outcome_ms)
+
+
+class Pace:
+    """Replays ``recorded`` for one run of the function of ``step``, and continues it.
+
+    ``has_ended`` returns whether an operation has an outcome or a cancel on record. A retry clears some of these.
     """
 
-    def __init__(self, step: str, recorded: Paced | None, now: float, timers: Callable[[], Iterable[float]]) -> None:
+    def __init__(
+        self, step: str, clock: FunctionClock, recorded: Paced | None, has_ended: Callable[[str], bool]
+    ) -> None:
         self._step = step
-        self._timers = timers
-        self._began = now
+        self._clock = clock
+        self._has_ended = has_ended
         self._open: dict[str, int] = {}  # when each open call was made
-        # Calls that began after the last timer. They are recorded only if another one fires, so a function without
-        # timers adds nothing to its journal.
-        self._recent_open: dict[str, None] = {}
+        self._call_ms = 0  # of the last call
+        self._fired_ms = -1  # of the last timer
+
+        # What the journal lacks. It is written only after a timer has fired, so most functions write nothing.
+        self._new_timers: list[FiredTimer] = []
+        self._new_calls: dict[str, CallTimes] = {}
+        self._recent_open: dict[str, None] = {}  # calls that began after the last timer
         self._recent_ended: dict[str, CallTimes] = {}
-        self._calls_to_record: dict[str, CallTimes] = {}
-        self._timers_to_record: list[int] = []
-        self._last_fired_ms = -SAME_MS
-        self._is_first_entry = True
-        self._replay_began = now  # the origin of the earlier run's times; it moves back when time is skipped
+        self._ticks = Counter[object]()
+        self._leader: tuple[TimerStart, FiredTimer] | None = None  # the first of the timers that fired together last
+
+        # What the replay has yet to repeat.
         self._earlier_calls: dict[str, CallTimes] = {}
-        self._earlier_timers: list[int] = []
+        self._earlier_timers: deque[FiredTimer] = deque()
+        self._coming: dict[str, int] = {}  # when each open call has ended
+        self._repeated_calls: set[int] = set()  # their times
         if recorded is not None:
-            self._earlier_calls = {name: CallTimes(*times) for name, times in recorded.calls.items()}
-            self._earlier_timers = sorted(recorded.timers)
+            self._read(recorded)
         self._has_unnamed = any(map(is_unnamed, self._earlier_calls))  # if not, a checkpoint need not search for them
+
+    def _read(self, recorded: Paced) -> None:
+        self._earlier_calls = {name: CallTimes(*times) for name, times in recorded.calls.items()}
+        called = sorted(times.called_ms for times in self._earlier_calls.values())
+        for fired in sorted(recorded.fired or (), key=lambda fired: fired.at_ms):
+            if fired.delay_ms is None:
+                index = bisect_left(called, fired.at_ms)
+                fired = fired._replace(call_ms=called[index - 1] if index else 0)
+            self._earlier_timers.append(fired)
+
+    @property
+    def is_replaying(self) -> bool:
+        """Whether recorded timers have yet to fire."""
+        return bool(self._earlier_timers)
 
     def forget(self) -> None:
         """Drop the times of the earlier run, since the function no longer follows it."""
-        self._earlier_calls = {}
-        self._earlier_timers = []
+        self._earlier_calls.clear()
+        self._earlier_timers.clear()
+        self._coming.clear()
+        self._recent_open = dict.fromkeys(self._open)
 
-    # -- this run ----------------------------------------------------------------------------------------------------
+    # -- calls -------------------------------------------------------------------------------------------------------
 
     def begin(self, operation: str, now: float) -> None:
         """Note that the function calls ``operation``."""
-        self._open[operation] = self._elapsed_ms(now)
-        self._recent_open[operation] = None
         self._has_unnamed |= is_unnamed(operation)
-        earlier = self._earlier_calls.get(operation)
-        called_ms = 0 if earlier is None else earlier.called_ms
-        if called_ms > self._replay_ms(now) + NEAR_MS:
-            # A checkpoint has skipped the work before this call. Its time is skipped too, or no timer would match.
-            self._replay_began = now - called_ms / 1000
+        earlier = self._earlier_calls.pop(operation, None)
+        if earlier is None:
+            called_ms = self._time_after_timers(now)
+            self._recent_open[operation] = None
+        else:
+            called_ms = earlier.called_ms
+            self._clock.set(now, called_ms)
+            self._repeated_calls.add(called_ms)
+            if earlier.seen_ms is not None and self._has_ended(operation):
+                self._coming[operation] = earlier.seen_ms
+            elif earlier.seen_ms is not None:
+                self._new_calls[operation] = CallTimes(called_ms, seen_ms=None)
+        self._open[operation] = called_ms
+        self._call_ms = max(self._call_ms, called_ms)
 
     def saw(self, operation: str, now: float) -> None:
         """Note that the function receives the outcome of ``operation``."""
-        times = CallTimes(self._open.get(operation, 0), self._elapsed_ms(now))
-        if operation in self._recent_open:
-            self._recent_ended[operation] = times
-        else:
-            self._calls_to_record[operation] = times
-        if len(self._recent_ended) > OUTCOMES_MAX:
-            oldest = next(iter(self._recent_ended))
-            del self._recent_ended[oldest]
-        seen_ms = self._earlier_seen_ms(operation)
-        if seen_ms is not None:
-            # Both runs are at the same point now, so a timer that starts here is due at its recorded time.
-            self._replay_began = now - seen_ms / 1000
-        self._earlier_calls.pop(operation, None)
+        seen_ms = self._coming.get(operation, inf)
+        # A timer that the function has not started again by now must not be mistaken for a later one.
+        timers = self._earlier_timers
+        while timers and timers[0].at_ms < seen_ms and timers[0].call_ms <= self._call_ms:
+            timers.popleft()
+        self._leader = None
+        self._clock.outcome_ms = self._close(operation, now)
 
-    def end(self, operation: str) -> None:
+    def end(self, operation: str, now: float) -> None:
         """Note that the call has ended, with or without an outcome."""
-        self._open.pop(operation, None)
-        self._recent_open.pop(operation, None)
+        if operation in self._open:
+            self._close(operation, now)
 
-    def fired(self, now: float) -> None:
-        """Note that the function makes a call or a cancel that a timer may have caused."""
-        fired_ms = self._elapsed_ms(now)
-        if fired_ms - self._last_fired_ms < SAME_MS:
-            return
-        self._last_fired_ms = fired_ms
-        self._timers_to_record.append(fired_ms)
-        self._calls_to_record.update(self._recent_ended)
-        for operation in self._recent_open:
-            self._calls_to_record[operation] = CallTimes(self._open[operation], seen_ms=None)
-        self._recent_ended = {}
-        self._recent_open = {}
+    def _close(self, operation: str, now: float) -> int:
+        called_ms = self._open.pop(operation, 0)
+        seen_ms = self._coming.pop(operation, None)
+        if seen_ms is not None:
+            self._clock.set(now, seen_ms)
+            return seen_ms
+        seen_ms = self._time_after_timers(now)
+        if operation in self._recent_open:
+            del self._recent_open[operation]
+            self._recent_ended[operation] = CallTimes(called_ms, seen_ms)
+        else:
+            self._new_calls[operation] = CallTimes(called_ms, seen_ms)
+        if len(self._recent_ended) > OUTCOMES_MAX:
+            del self._recent_ended[next(iter(self._recent_ended))]
+        return seen_ms
+
+    def _time_after_timers(self, now: float) -> int:
+        """Return the time for a call or an outcome. At equal times a timer counts as the later one."""
+        return max(self._clock.read(now), self._fired_ms + 1)
 
     def checkpoint(self) -> None:
         """Drop the times of unnamed waits. They are numbered anew from here, so later ones would get these times."""
         if not self._has_unnamed:
             return
-        for calls in (self._recent_ended, self._calls_to_record, self._earlier_calls):
+        for calls in (self._recent_ended, self._new_calls, self._earlier_calls):
             for operation in [*filter(is_unnamed, calls)]:
-                del calls[operation]
+                if operation not in self._open:
+                    del calls[operation]
         self._has_unnamed = any(map(is_unnamed, self._open))
+
+    # -- timers ------------------------------------------------------------------------------------------------------
+
+    def next_timer(self, pending: Callable[[], Iterable[T]]) -> T | None:
+        """Return the timer that the earlier run saw next, or None if a call or an outcome has to come first."""
+        next_end_ms = min(self._coming.values(), default=inf)
+        for fired in self._timers_reached():
+            if fired.at_ms >= next_end_ms:
+                break
+            for timer in pending():
+                # Many timers can be near a time of 0.3, also one that an outcome came just in time for.
+                if _is_same(timer.start, fired) and (fired.delay_ms is not None or timer.start.due_ms < next_end_ms):
+                    return timer
+        return None
+
+    def _timers_reached(self) -> Iterable[FiredTimer]:
+        """Yield the recorded timers whose last call was repeated. Those that a checkpoint skips never are."""
+        for fired in self._earlier_timers:
+            if fired.call_ms > self._call_ms:
+                return
+            if fired.call_ms in self._repeated_calls:
+                yield fired
+
+    def fired(self, start: TimerStart, branch: object, now: float) -> int | None:
+        """Note that a timer of ``branch`` fires. Return its time if it is on record, or will be."""
+        for earlier in self._timers_reached():
+            if _is_same(start, earlier):
+                if earlier.delay_ms is not None:
+                    self._earlier_timers.remove(earlier)
+                self._clock.set(now, earlier.at_ms if earlier.delay_ms is not None else start.due_ms)
+                self._fired_ms = earlier.at_ms
+                return earlier.at_ms
+        is_full = len(self._new_timers) >= FIRED_TIMERS_MAX or self._ticks[branch] >= TICKS_MAX
+        # Without an open call it races with nothing. And amid a replay it would contradict the recorded order.
+        if not self._open or self._coming or is_full:
+            return None
+        self._ticks[branch] += 1
+        record = self._record_of(start, now)
+        self._fired_ms = record.at_ms
+        self._new_timers.append(record)
+        self._new_calls.update(self._recent_ended)
+        for operation in self._recent_open:
+            self._new_calls[operation] = CallTimes(self._open[operation], seen_ms=None)
+        self._recent_ended = {}
+        self._recent_open = {}
+        return record.at_ms
+
+    def _record_of(self, start: TimerStart, now: float) -> FiredTimer:
+        at_ms = max(self._clock.read(now), self._call_ms, self._clock.outcome_ms)
+        record = FiredTimer(at_ms, start.delay_ms, start.first_delay_ms, start.outcome_ms, self._call_ms)
+        if self._leader is not None:
+            first, first_record = self._leader
+            was_pending = start.due_ms - start.delay_ms < first_record.at_ms
+            if was_pending and abs(start.due_ms - first.due_ms) < SAME_MS:
+                # A replay may start them in another order, so none can wait for what another one has caused.
+                return record._replace(at_ms=first_record.at_ms, call_ms=first_record.call_ms)
+        self._leader = (start, record)
+        return record
 
     def entries(self) -> list[Paced]:
         """Return the entries that the caller has to write. There are none unless a timer has fired since the last."""
-        timers = self._timers_to_record
+        timers = self._new_timers
         if not timers:
             return []
-        entry = Paced(self._step, calls={}, timers=[], is_first=self._is_first_entry)
-        entries = [entry]
+        entries = []
+        calls: dict[str, tuple[int, int | None]] = {}
         entry_bytes = 0
-        for name, times in self._calls_to_record.items():
+        for name, times in self._new_calls.items():
             call_bytes = len(name.encode()) + CALL_OVERHEAD_BYTES
-            if entry.calls and entry_bytes + call_bytes > ENTRY_BYTES_MAX:
-                entry = Paced(self._step, calls={}, timers=[], is_first=False)
-                entries.append(entry)
+            if calls and entry_bytes + call_bytes > ENTRY_BYTES_MAX:
+                entries.append(Paced(self._step, calls, timers=[], fired=[]))
+                calls = {}
                 entry_bytes = 0
-            entry.calls[name] = times
+            calls[name] = times
             entry_bytes += call_bytes
-        entry.timers.extend(timers[:ENTRY_TIMERS_MAX])
-        for start in range(ENTRY_TIMERS_MAX, len(timers), ENTRY_TIMERS_MAX):
-            entries.append(Paced(self._step, calls={}, timers=timers[start : start + ENTRY_TIMERS_MAX], is_first=False))
-        self._calls_to_record = {}
-        self._timers_to_record = []
-        self._is_first_entry = False
+        for start in range(0, len(timers), ENTRY_TIMERS_MAX):
+            fired = timers[start : start + ENTRY_TIMERS_MAX]
+            entries.append(Paced(self._step, calls, timers=sorted({timer.at_ms for timer in fired}), fired=fired))
+            calls = {}
+        self._new_calls = {}
+        self._new_timers = []
+        self._ticks.clear()
         return entries
 
-    def _elapsed_ms(self, now: float) -> int:
-        return round((now - self._began) * 1000)
 
-    # -- the earlier run ---------------------------------------------------------------------------------------------
-
-    def is_early(self, operation: str, now: float) -> bool:
-        """Return whether that outcome came later in the earlier run."""
-        return self._early_by_s(operation, now) > 0
-
-    def wait_s(self, operation: str, now: float) -> float:
-        """Return how long to hold that outcome before asking again. Ask when all earlier ones have been delivered."""
-        next_due = min(filter(self._has_fired_before, self._timers()), default=None)
-        if next_due is None:
-            # The outcome can overtake no timer that matters, so the replay skips ahead.
-            return 0.0
-        # That timer may be the last one, and then the rest of the wait is skipped.
-        until_fired_s = max(0.0, next_due - now) + EARLY_MS / 1000
-        return min(self._early_by_s(operation, now), until_fired_s)
-
-    def _replay_ms(self, now: float) -> int:
-        """Return the time of the earlier run that corresponds to ``now``."""
-        return round((now - self._replay_began) * 1000)
-
-    def _earlier_seen_ms(self, operation: str) -> int | None:
-        """Return when the earlier run saw that outcome, or None if it needs no pacing."""
-        earlier = self._earlier_calls.get(operation)
-        if earlier is None or not self._earlier_timers:
-            return None
-        if earlier.seen_ms is None:
-            # Any time after the last timer keeps the order.
-            return self._earlier_timers[-1] + SAME_MS
-        return earlier.seen_ms
-
-    def _early_by_s(self, operation: str, now: float) -> float:
-        seen_ms = self._earlier_seen_ms(operation) or 0
-        return max(0, seen_ms - EARLY_MS - self._replay_ms(now)) / 1000
-
-    def _has_fired_before(self, due: float) -> bool:
-        """Return whether the earlier run had a timer near ``due``. Only its time identifies a timer across runs."""
-        due_ms = self._replay_ms(due)
-        index = bisect_left(self._earlier_timers, due_ms - NEAR_MS)
-        return index < len(self._earlier_timers) and self._earlier_timers[index] <= due_ms + NEAR_MS
+def _is_same(start: TimerStart, fired: FiredTimer) -> bool:
+    """Return whether a timer of this run is the one on record."""
+    if fired.delay_ms is None:
+        # After a checkpoint the clock jumps at the first call, and a timer around that call has started before.
+        due_times = (start.due_ms, start.due_ms if start.outcome_ms else fired.call_ms + start.delay_ms)
+        return any(abs(due_ms - fired.at_ms) <= NEAR_MS for due_ms in due_times)
+    if start.outcome_ms > fired.outcome_ms:
+        return False
+    # ``asyncio.timeout`` passes a deadline, so its delay is short by the time that has gone by since it read the clock.
+    slack_ms = min(1 + start.delay_ms // 50, NEAR_MS // 4)
+    return any(abs(start.delay_ms - delay_ms) <= slack_ms for delay_ms in (fired.delay_ms, fired.first_delay_ms))

@@ -20,6 +20,7 @@ from mesh.work.tasks.journal.status import Status
 
 if TYPE_CHECKING:
     from mesh.work.tasks.execution.call_order import CallOrder
+    from mesh.work.tasks.execution.scheduler import Scope
 
 NAME_BYTES_MAX = 32 << 10  # a question is its own name
 NAMES_BYTES_MAX = 40 << 10  # of one list in an entry
@@ -60,6 +61,7 @@ class Operation:
     inner_order: CallOrder | None = None  # of the calls of its current try
     call: CallDigested | None = None  # its arguments, if a replay compares them
     awaits_branches: bool = False  # see ``new_calls``
+    scope: Scope | None = None  # of its current try
     try_began: float = 0.0
     number: int = 0  # operations are numbered from 1 as they begin
     waits: int = 0  # above 0 while it waits for something other than its own function
@@ -454,6 +456,12 @@ class Errors:
         return bounded_names(
             raised.operation for raised in self._raised if raised.operation in names and id(raised.error) in chain
         )
+
+    def is_own_timeout(self, error: BaseException) -> bool:
+        """Return whether a timeout has led to ``error``, and no operation has."""
+        chain = _chain_ids(error)
+        is_timeout = any(isinstance(link, TimeoutError) for link in failures.chain(error))
+        return is_timeout and not any(id(raised.error) in chain for raised in self._raised)
 
     def last_cancels(self, step: Operation, error: BaseException) -> list[str]:
         """Return the operations below ``step`` whose cancel is unused, after its try has ended with ``error``."""

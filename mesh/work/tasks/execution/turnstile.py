@@ -7,11 +7,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from heapq import heappop, heappush
 
-from mesh.work.tasks.execution.call_order import SCOPE
-from mesh.work.tasks.execution.loop_timers import has_ready
+from mesh.work.tasks.execution.scheduler import Scheduler
 
-TURNS = 8  # of the event loop, in which an outcome travels through ``gather``, ``wait`` and the like
-MORE_TURNS_MAX = 128  # while the function still has a callback that is ready; each level of those takes up to three
 AT_ONCE_MAX = 200  # outcomes in a row without a turn of the loop, so that a long replay does not block it
 
 
@@ -22,7 +19,6 @@ class Ticket:
     position: int
     turn: asyncio.Future[None] | None = field(default=None, compare=False)
     branch: object = field(default=None, compare=False)
-    scope: object = field(default=None, compare=False)
     stays: bool = field(default=False, compare=False)  # at the front, when its turn comes
     has_left: bool = field(default=False, compare=False)
 
@@ -33,19 +29,18 @@ class Ticket:
 
 
 class Turnstile:
-    """Lets one outcome pass at a time, and the next when the function has had time to react.
+    """Lets one outcome pass at a time, and the next when the function has reacted.
 
     On replay all outcomes are there at once. A function that waits for the first of several must still see the one
     that came first. ``recorded`` has the positions of the outcomes that are in the journal already.
     """
 
-    def __init__(self, recorded: Iterable[int]) -> None:
+    def __init__(self, scheduler: Scheduler, recorded: Iterable[int]) -> None:
+        self._scheduler = scheduler
         self._ahead = sorted(recorded, reverse=True)  # recorded positions that are still to come, the next one last
         self._line: list[Ticket] = []  # a heap
         self._reacting: object = None  # the branch that passed last, while it may still be reacting
-        self._scope: object = None  # of its function
-        self._turns_left = 0  # until the next outcome may pass; above 0 exactly while ``_turn`` is scheduled
-        self._more_turns_left = 0
+        self._is_waiting = False  # for the function to become idle
         self._passed_in_a_row = 0
 
     def join(self, position: int) -> Ticket:
@@ -58,26 +53,24 @@ class Turnstile:
         """Give up the place of ``ticket``, unless it has passed."""
         if not ticket.has_left:
             ticket.has_left = True
-            self._restart_countdown()
+            self._wake_when_idle()
 
-    def react(self, branch: object, scope: object) -> None:
-        """Make other outcomes wait until ``branch`` has had time to react to an outcome or a cancel."""
+    def react(self, branch: object) -> None:
+        """Make other outcomes wait until ``branch`` has reacted to an outcome or a cancel."""
         self._reacting = branch
-        self._scope = scope
-        self._restart_countdown()
+        self._wake_when_idle()
 
     async def reach_front(self, ticket: Ticket) -> None:
         """Return when ``ticket`` would pass. It stays in line."""
         ticket.stays = True
         await self._request_turn(ticket)
 
-    async def enter(self, ticket: Ticket, branch: object, scope: object, *, is_alone: bool) -> None:
+    async def enter(self, ticket: Ticket, branch: object, *, is_alone: bool) -> None:
         """Return when it is the turn of ``ticket``.
 
         ``branch`` is the asyncio task that waits, or None for a thread. ``is_alone`` means that no other call is open.
         """
         ticket.branch = branch
-        ticket.scope = scope
         # An earlier outcome may not be in line yet: on replay because its call is still to come, and otherwise because
         # both were written together and this branch woke up first.
         is_next = ticket.position == self._ahead[-1] if self._ahead else is_alone
@@ -90,8 +83,7 @@ class Turnstile:
 
     def _request_turn(self, ticket: Ticket) -> asyncio.Future[None]:
         ticket.turn = asyncio.get_running_loop().create_future()
-        if not self._turns_left:
-            self._restart_countdown()
+        self._wake_when_idle()
         return ticket.turn
 
     def _pass(self, ticket: Ticket) -> None:
@@ -100,36 +92,18 @@ class Turnstile:
             self._ahead.pop()
         ticket.has_left = True
         self._passed_in_a_row += 1
-        self.react(ticket.branch, ticket.scope)
+        self.react(ticket.branch)
 
-    def _restart_countdown(self) -> None:
-        if not self._turns_left:
-            asyncio.get_running_loop().call_soon(self._turn)
-        self._turns_left = TURNS
-        self._more_turns_left = MORE_TURNS_MAX
+    def _wake_when_idle(self) -> None:
+        if not self._is_waiting:
+            self._is_waiting = True
+            self._scheduler.when_idle(self._on_idle)
 
-    def _turn(self) -> None:
-        """Count one turn of the loop, and let the next outcome pass after the last one."""
-        loop = asyncio.get_running_loop()
-        self._turns_left -= 1
+    def _on_idle(self) -> None:
+        self._is_waiting = False
         self._passed_in_a_row = 0
-        if self._turns_left > 1:
-            loop.call_soon(self._turn)
-        elif self._turns_left == 1:
-            # The simulator runs ready tasks in any order, but all of them before time moves.
-            loop.call_later(1e-6, self._turn)
-        elif self._more_turns_left and self._is_function_ready():
-            # These turns are limited, since a branch that polls with ``sleep(0)`` is always ready.
-            self._turns_left = 1
-            self._more_turns_left -= 1
-            loop.call_soon(self._turn)
-        else:
-            self._reacting = None
-            self._wake_first()
-
-    def _is_function_ready(self) -> bool:
-        # On a loop that hides its callbacks, the further turns are spent only if an outcome could overtake.
-        return self._scope is not None and has_ready(SCOPE, self._scope, if_hidden=bool(self._line))
+        self._reacting = None
+        self._wake_first()
 
     def _wake_first(self) -> None:
         line = self._line
@@ -139,7 +113,7 @@ class Turnstile:
             return
         first = line[0]
         if first.turn is None:
-            # Its holder is not ready, and none may overtake it. The countdown restarts when it enters or leaves.
+            # Its holder is not ready, and none may overtake it. This is called again when it enters or leaves.
             return
         first.turn.set_result(None)
         if first.stays:

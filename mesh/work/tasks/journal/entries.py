@@ -17,7 +17,7 @@ that reopens a failed task.
 from __future__ import annotations
 
 from enum import IntEnum
-from typing import Any, Literal, TypeAlias
+from typing import Any, Literal, NamedTuple, TypeAlias
 
 import msgspec
 from msgspec import Raw
@@ -36,6 +36,7 @@ Reading: TypeAlias = Literal["strict", "loose", "plain", "unchecked"]
 CallKind: TypeAlias = Literal["once", "question", "child"]
 
 INLINE_BYTES_MAX = 96 << 10  # a larger value is stored apart from its entry, and read only when it is needed
+FIRED_TIMERS_MAX = 10_000  # of one function; older ones run in real time on replay
 EMPTY_NAME = '""'  # is recorded for a step that is named "", since "" stands for the task's own function
 NOTHING = Raw(b"\xc0")  # None in MessagePack
 
@@ -370,6 +371,12 @@ class Cancelled(Entry, frozen=True, tag="cancelled"):
     after_ms: int = 0
     after: str | None = None  # None if no other call was open
     step: str = ""
+    timers: tuple[int, ...] | None = None  # the times of the fired timers that may have caused it; see ``Paced``
+
+    @property
+    def timer_times(self) -> tuple[int, ...]:
+        """``timers``. 0.3 recorded a timer at the time of its cancel, unless it had one from the last 20 ms."""
+        return tuple(range(self.age_ms - 20, self.age_ms + 1)) if self.timers is None else self.timers
 
 
 class Called(Entry, frozen=True, tag="called"):
@@ -385,17 +392,30 @@ class Called(Entry, frozen=True, tag="called"):
     step: str = ""  # the step whose function made the call, or "" for the task's own function
 
 
-class Paced(Entry, frozen=True, tag="pace"):
-    """The timing of one run of a function, which lets timers of asyncio fire in the same order on replay.
+class FiredTimer(NamedTuple):
+    """A timer of asyncio that has fired while its function had an open call. Times are as in ``Paced``."""
 
-    All times are milliseconds since the start of that run. See ``pace``.
+    at_ms: int
+    delay_ms: int | None = None  # 0.3 recorded only the time
+    # Of the first timer with the same deadline. No time passes on replay, so all that share it get this delay there.
+    first_delay_ms: int = 0
+    outcome_ms: int = 0  # the time of the last outcome before it started
+    call_ms: int = 0  # the time of the last call before it fired
+
+
+class Paced(Entry, frozen=True, tag="pace"):
+    """Timers of asyncio that have fired in a function, and the calls around them.
+
+    All times are milliseconds on the function's clock. See ``pace``.
     """
 
     step: str  # as in ``Called``
     # For each operation, when it was called and when its outcome was seen. None means after the last of ``timers``.
     calls: dict[str, tuple[int, int | None]]
-    timers: list[int]  # when a timer led to a call or a cancel
-    is_first: bool  # it is the first entry of its run, and replaces those of earlier runs
+    timers: list[int]  # the times of ``fired``, which is all that 0.3 writes and reads
+    is_first: bool = False  # it replaces the earlier entries, as the first one of each run did in 0.3
+    fired: list[FiredTimer] | None = None
+    cleared: list[int] = []  # the times of earlier timers that no longer count
 
 
 class Cleared(Entry, frozen=True, tag="cleared"):

@@ -20,6 +20,7 @@ from mesh.work.tasks.journal.call_records import CallRecords
 from mesh.work.tasks.journal.child_records import Child, ChildRecords, ChildTask
 from mesh.work.tasks.journal.entries import (
     CANCEL,
+    FIRED_TIMERS_MAX,
     NOTHING,
     TIMER,
     Accepted,
@@ -44,6 +45,7 @@ from mesh.work.tasks.journal.entries import (
     Defaulted,
     Ended,
     Filled,
+    FiredTimer,
     Joined,
     KeyAwaited,
     KeySearch,
@@ -940,12 +942,23 @@ class Status:
         calls_of_step[call.operation] = call
 
     def _on_paced(self, entry: Paced) -> None:
-        # Times count from the start of one run of the function, so those of two runs must not be mixed.
         if entry.is_first or entry.step not in self.paces:
-            self.paces[entry.step] = Paced(entry.step, calls={}, timers=[], is_first=True)
+            self.paces[entry.step] = Paced(entry.step, calls={}, timers=[], fired=[])
         merged = self.paces[entry.step]
         merged.calls.update(entry.calls)
-        merged.timers.extend(entry.timers)
+        fired = self._fired_timers(entry.step)
+        fired.extend(map(FiredTimer, entry.timers) if entry.fired is None else entry.fired)
+        del fired[:-FIRED_TIMERS_MAX]
+        if entry.cleared:
+            self._forget_timers(entry.step, set(entry.cleared))
+
+    def _fired_timers(self, step: str) -> list[FiredTimer]:
+        fired = self.paces[step].fired if step in self.paces else None
+        return [] if fired is None else fired
+
+    def _forget_timers(self, step: str, times_ms: set[int]) -> None:
+        fired = self._fired_timers(step)
+        fired[:] = [timer for timer in fired if timer.at_ms not in times_ms]
 
     def _on_cleared(self, entry: Cleared) -> None:
         operation = entry.operation
@@ -1020,7 +1033,11 @@ class Status:
     def _forget_cancel(self, operation: str) -> None:
         cancel = self.cancelled.pop(operation, None)
         self.cancel_positions.pop(operation, None)
-        if cancel is not None and cancel.step in self.calls:
+        if cancel is None:
+            return
+        # The call gets its whole time again, so the timer that has cancelled it must not fire at once.
+        self._forget_timers(cancel.step, set(cancel.timer_times))
+        if cancel.step in self.calls:
             # Otherwise a replay would still wait for the function to repeat the cancel.
             self.calls[cancel.step].pop(CANCEL + operation, None)
 
