@@ -8,6 +8,7 @@ from sim.base.errors import Deadlock, Gone, Livelock, NotSimulated, SimError
 from sim.base.faults import Fault
 from sim.convergence import check_clocks, converged
 from sim.endurance import Survived, survives
+from sim.host import Host
 from sim.node import SimNode
 from sim.scenario import scenario
 from sim.world import NeverFired, NodeFailed, NotReached, World
@@ -16,6 +17,7 @@ __all__ = [
     "Deadlock",
     "Fault",
     "Gone",
+    "Host",
     "Livelock",
     "NeverFired",
     "NodeFailed",

@@ -28,7 +28,7 @@ ID_CHARS = 40  # of a log's text that are its node's
 
 def _spaces(nodes: Iterable[SimNode], space: str) -> list[Row]:
     """Name, clock and space of each that answers."""
-    held = [(each.name, each.node.space(space)) for each in nodes if each.answers]
+    held = [(each.name, each.node.space(space)) for each in nodes if each.is_member]
     return [(name, there.clock, there) for name, there in held]
 
 
@@ -51,7 +51,7 @@ def check_values(world: World, space: str = "main") -> None:
     the digest of what is stored. Or if one has a digest that is not of what it stores: it is kept by key meanwhile."""
     seen: dict[tuple[tuple[str, int], ...], tuple[str, dict[str, Any]]] = {}
     for each in world.nodes:
-        if each.answers:
+        if each.is_member:
             held: Any = each.node.space(space)
             clock, value = tuple(sorted(held.clock.items())), held.value
             kept, held._doc._digest = held.digest(), None
@@ -68,7 +68,7 @@ def check_values(world: World, space: str = "main") -> None:
 
 def _copies(nodes: Iterable[SimNode]) -> dict[str, list[Row]]:
     """The copies of each of the app's spaces. This opens none: a node that should have one and lacks it is empty."""
-    running = [each for each in nodes if each.answers]
+    running = [each for each in nodes if each.is_member]
     copies = {"main": _spaces(running, "main")}
     runtimes = {each.name: each.inside for each in running if hasattr(each.node, "_runtime")}
     titles = {replica.title for runtime in runtimes.values() for replica in runtime.spaces.of_program()}
@@ -123,7 +123,7 @@ class Converged:
         for _, clock, _ in rows:
             for actor, count in clock.items():
                 most[actor] = max(count, most.get(actor, 0))
-        names = {str(each.node.id)[:ID_CHARS]: each.name for each in world.nodes}
+        names = {str(each.node.id)[:ID_CHARS]: each.name for each in world.nodes if hasattr(each, "node")}
         told = []
         for name, clock, _ in rows:
             lacks: dict[str, int] = {}
@@ -142,6 +142,6 @@ converged = Converged()
 
 def everybody_sees_everybody(world: World) -> bool:
     """Whether every running node sees every other running node as alive. Pass it to ``World.run_until``."""
-    live = [each for each in world.nodes if each.answers]
+    live = [each for each in world.nodes if each.is_member]
     ids = {each.node.id for each in live}
     return all(ids <= {member.id for member in each.node.members() if member.state == "alive"} for each in live)

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Sequence
 from typing import TYPE_CHECKING, Any, Generic, Literal
 
+from mesh.base.simulated_process import SIMULATED
 from sim.base.faults import Fault
-from sim.machine.env import SimEnv, settle_disk
-from sim.machine.machine import Machine
+from sim.base.occurrence import OWNER
+from sim.machine.env import OwnEnv, SimEnv, settle_disk
+from sim.machine.machine import Machine, Process
 from sim.machine.storage import Fate
 from sim.node_faults import NodeFaults
 from sim.program import Factory, P
@@ -56,9 +58,33 @@ class SimNode(NodeFaults, Generic[P]):
         """The internal runtime of the ``Node``, for checkers and faults. It is not a stable interface."""
         return self.node._runtime  # type: ignore[attr-defined]
 
+    @property
+    def is_paused(self) -> bool:
+        """Whether a fault has frozen the program."""
+        return self.process is not None and self.process.stops > 0
+
+    @property
+    def is_member(self) -> bool:
+        """Whether it ``answers`` as a node of the mesh. A host may run a program without one."""
+        return self.answers
+
+    @property
+    def owner(self) -> Process:
+        """What ``run_in`` adds its coroutine to. It is not a stable interface."""
+        assert self.process is not None
+        return self.process
+
+    def _new_process(self) -> Process:
+        process = self.machine.boot()
+        process.context.run(SIMULATED.set, _OwnNodes(self._world, process, self._on_node))
+        return process
+
+    def _on_node(self, node: Any, *, has_started: bool) -> None:
+        """The program starts a node of its own."""
+
     def boot(self) -> Coroutine[Any, Any, None]:
         """Create a new process and program. The returned coroutine starts the program."""
-        process = self.machine.boot()
+        process = self._new_process()
         env = self._env = SimEnv(process, self._world.network, self._world.suite)
         if not self._options.keys() & {"secret", "open", "invite"}:
             env.default_secret = SECRET
@@ -130,6 +156,8 @@ class SimNode(NodeFaults, Generic[P]):
     def _bury(self) -> None:
         """Keep the program that ended: no ``finally`` of it runs; and whoever checks may ask what it knew."""
         world = self._world
+        if not hasattr(self, "node"):
+            return
         world.loop.graveyard.append(self.node)
         if self.name in world.rotted or self.name in world.forgetful:
             world.scarred_lives.setdefault(self.name, []).append((self.machine.epoch, self.node))
@@ -182,6 +210,20 @@ class SimNode(NodeFaults, Generic[P]):
 
     def __repr__(self) -> str:
         return f"SimNode({self.name}{'' if self.alive else ', dead'})"
+
+
+class _OwnNodes:
+    """Gives this machine to the nodes and clients that its program creates without ``env=``."""
+
+    def __init__(self, world: World[Any], process: Process, on_node: Callable[..., None]) -> None:
+        self._world = world
+        self.locals = process.locals
+        self.on_node = on_node
+
+    def new_env(self) -> SimEnv:
+        owner = OWNER.get()
+        assert isinstance(owner, Process)
+        return OwnEnv(owner, self._world.network, self._world.suite)
 
 
 async def _leave(program: Any, env: SimEnv) -> None:

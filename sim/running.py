@@ -16,6 +16,7 @@ from sim.base.plan import Demand, Plan
 from sim.loop.loop import SimLoop
 from sim.machine.ambient import REPLACEMENTS, Ambient
 from sim.machine.machine import Process
+from sim.process.scheduler import Scheduler
 
 if TYPE_CHECKING:
     from sim.node import SimNode
@@ -38,11 +39,12 @@ class NotReached(SimError, AssertionError):
 class Course:
     """The part of a ``World`` that lets time pass. Between two calls everything stands still.
 
-    Internal: ``waits``, ``stretched``, ``demands``, ``on_step``.
+    Internal: ``waits``, ``stretched``, ``demands``, ``on_step``, ``scheduler``, ``start_hosts``.
     """
 
     loop: SimLoop
     plan: Plan
+    scheduler: Scheduler
     _ambient: Ambient
 
     def __init__(self) -> None:
@@ -50,6 +52,14 @@ class Course:
         self.stretched: dict[int, int] = {}  # ns of those waits that lasted longer than asked, by number
         self.demands: list[Demand] = []
         self.on_step: list[Callable[[], None]] = []  # checkers that run after every step
+        self._starting: list[SimNode[Any]] = []  # hosts that have not run yet
+
+    def start_hosts(self) -> None:
+        """Let new hosts start, before the test uses one. They start together, so that each finds the others."""
+        __tracebackhide__ = True
+        if self._starting and not self.loop.is_running() and not self.loop.is_closed():
+            hosts, self._starting = self._starting, []
+            self._drive(None, lambda: all(host.started or not host.alive or host.is_paused for host in hosts))
 
     @property
     def now(self) -> float:
@@ -79,6 +89,7 @@ class Course:
         seconds. If the predicate has a method ``explain(world)``, the error includes its text.
         """
         __tracebackhide__ = True
+        self.start_hosts()
         began, deadline = self.loop.now, self.loop.now + round(within * 1e9)
         name = _said(predicate)
         demand = Demand(name, began, within)
@@ -102,6 +113,7 @@ class Course:
         idle.
         """
         __tracebackhide__ = True
+        self._before(coroutine)
         task = self.loop.create_task(coroutine)
         self._finish(task, within)
         return self._result(task)
@@ -109,8 +121,12 @@ class Course:
     def run_in(self, node: SimNode[Any], coroutine: Coroutine[Any, Any, T], within: float | None = None) -> T:
         """Run a coroutine as part of ``node``'s program, and return its result. A crash of the node ends it."""
         __tracebackhide__ = True
-        assert node.process is not None
-        task = self.loop.create_task(coroutine, context=node.process.context.copy())
+        self._before(coroutine)
+        owner = node.owner
+        if not owner.alive:
+            coroutine.close()
+            raise NotReached(f"the program of {node.name} has ended: restart it, or keep its main function running")
+        task = owner.event_loop.create_task(coroutine, context=owner.context.copy())
         self._finish(task, within)
         return self._result(task)
 
@@ -120,12 +136,21 @@ class Course:
 
     def start_in(self, node: SimNode[Any], coroutine: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Start a coroutine as part of ``node``'s program, without waiting for it. An exception in it fails the run."""
-        assert node.process is not None
-        return self._start(coroutine, node.process)
+        self._before(coroutine)
+        return self._start(coroutine, node.owner)
+
+    def _before(self, coroutine: Coroutine[Any, Any, object]) -> None:
+        __tracebackhide__ = True
+        try:
+            self.start_hosts()
+        except BaseException:
+            coroutine.close()
+            raise
 
     def _start(self, coroutine: Coroutine[Any, Any, None], process: Process | None) -> asyncio.Task[None]:
         context = None if process is None else process.context
-        task = self.loop.create_task(coroutine, context=None if context is None else context.copy())
+        loop = self.loop if process is None else process.event_loop
+        task = loop.create_task(coroutine, context=None if context is None else context.copy())
 
         def ended(task: asyncio.Task[None]) -> None:
             if not task.cancelled() and (wrong := task.exception()) is not None:
@@ -165,7 +190,7 @@ class Course:
         with self.loop.entered():
             REPLACEMENTS.running = self._ambient
             try:
-                reached = self.loop.drive(until, partial(self._check_step, done) if self.on_step else done)
+                reached = self.scheduler.drive(until, partial(self._check_step, done) if self.on_step else done)
             finally:
                 REPLACEMENTS.running = None
         self._raise_failures()

@@ -10,11 +10,12 @@ from __future__ import annotations
 import asyncio
 import gc
 import logging
-from collections.abc import Callable, Sequence
-from contextlib import nullcontext, suppress
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import nullcontext, redirect_stderr, redirect_stdout, suppress
 from functools import cached_property
+from io import StringIO
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Literal, get_args, overload
+from typing import TYPE_CHECKING, Any, Generic, Literal, cast, get_args, overload
 
 from mesh.transport.base import MILLISECOND, Env
 from mesh.trust.admin_key import AdminKey
@@ -23,6 +24,7 @@ from sim.base.errors import SimError
 from sim.base.plan import Plan
 from sim.base.seed import Seed
 from sim.base.trace import Trace
+from sim.host import Host
 from sim.loop.clock import EPOCH
 from sim.loop.signatures import Memory, StandIn
 from sim.loop.unhandled import parts_of
@@ -30,10 +32,14 @@ from sim.machine.ambient import REPLACEMENTS, Ambient, Logged
 from sim.machine.machine import Machine
 from sim.machine.network import Network
 from sim.node import SimNode
+from sim.process import locks as _locks  # noqa: F401 - adds its stand-ins
+from sim.process.entry_point import Main, entry_point
+from sim.process.event_loop import WorldLoop
+from sim.process.scheduler import Scheduler
+from sim.process.stand_ins import STAND_INS
 from sim.program import Factory, P, Program, Q
 from sim.remarks import RECENT, LostApps, logged_lines
 from sim.running import Course, NodeFailed, NotReached
-from sim.sockets.loop import WorldLoop
 from sim.sockets.system_calls import SYSTEM_CALLS
 from sim.trouble import NeverFired, Trouble
 
@@ -58,6 +64,10 @@ def _mesh_node(name: str, *, env: Env, data: str | None, **options: Any) -> Any:
     from mesh import Node  # late: ``sim`` is imported by programs that have no mesh in them
 
     return Node(name, env=env, data=data, **options)
+
+
+async def _wait_forever() -> None:
+    await asyncio.Event().wait()
 
 
 class World(Course, Trouble, Generic[P]):
@@ -106,6 +116,7 @@ class World(Course, Trouble, Generic[P]):
         self.suite: Suite = StandIn(self.seed) if signatures == "stand-in" else Memory()
         self.network = Network(self.loop, self.seed, self.trace, round(latency[0] * 1e9), round(latency[1] * 1e9))
         self.loop.network = self.network
+        self.scheduler = Scheduler(self.loop, self.seed)
         self.source = self.seed.source("world")
         self.nodes: list[SimNode[P]] = []
         self.forgetful: dict[str, int] = {}  # nodes whose disk was lost or lied: the last life whose records are gone
@@ -135,6 +146,7 @@ class World(Course, Trouble, Generic[P]):
         self._lost_apps = LostApps()
         self.on_boot.append(self._lost_apps.on_boot)
         REPLACEMENTS.system_calls = SYSTEM_CALLS
+        REPLACEMENTS.stand_ins = STAND_INS
         REPLACEMENTS.acquire(self._ambient, self.seed.value)
 
     # -- nodes -----------------------------------------------------------------------------------------------------
@@ -160,21 +172,59 @@ class World(Course, Trouble, Generic[P]):
         chosen = list(names) if names is not None else [f"n{number}" for number in range(first, first + count)]
         made = []
         for name in chosen:
-            if any(each.name == name for each in self.nodes):
-                raise ValueError(f"there is a node called {name} already")
-            number = len(self.nodes) + 1
-            machine = Machine(name, f"10.0.{number >> 8}.{number & 255}", self.loop, self.seed)
-            machine.disk.on_commit = lambda directory, text, name=name: self.note(f"{directory} {text}", name)  # type: ignore[misc]
-            self.network.machines[machine.address] = machine
+            machine = self._new_machine(name)
             own = dict(options)
             if self._is_invited and "invite" not in own:
                 own["invite"] = self.invite(name, own.pop("role", "writer"))
             node: SimNode[Any] = SimNode(self, machine, program or self._factory, data, own)
             self.nodes.append(node)
             made.append(node)
-        self.loop.machines = len(self.nodes)
         self.launch(made)
         return made
+
+    def host(
+        self,
+        name: str,
+        main: Main = _wait_forever,
+        *,
+        args: Sequence[str] = (),
+        environ: Mapping[str, str] | None = None,
+        reload: Collection[str] = (),
+        share: Collection[str] = (),
+    ) -> Host:
+        """Add a machine that runs ``main`` at each start. Others reach it as ``name``. It starts when time next passes.
+
+        ``main`` is a plain or async function without arguments, ``"module:function"``, ``"module"`` or ``"script.py"``.
+        The process exits when it returns. Without ``main``, the machine only runs what ``run_in`` gives it.
+
+        ``args`` become ``sys.argv[1:]``, and ``environ`` is added to ``os.environ``.
+
+        If ``main`` is a name, each start loads the app's modules anew: its package, and the modules beside it. Name
+        other packages in ``reload``, and in ``share`` those whose globals the test and all machines have in common.
+        """
+        if any(isinstance(names, str) for names in (args, reload, share)):
+            raise TypeError("args, reload and share are lists of strings")
+        entry = entry_point(main, reload, share)
+        host = Host(self, self._new_machine(name), entry, args, environ or {})
+        self.nodes.append(cast("SimNode[P]", host))
+        self._boot(host)
+        return host
+
+    def _new_machine(self, name: str) -> Machine:
+        if any(each.name == name for each in self.nodes):
+            raise ValueError(f"there is a node called {name} already")
+        number = self.loop.machines = len(self.nodes) + 1
+        machine = Machine(name, f"10.0.{number >> 8}.{number & 255}", self.loop, self.seed)
+        machine.disk.on_commit = lambda directory, text: self.note(f"{directory} {text}", name)
+        self.network.machines[machine.address] = machine
+        return machine
+
+    def _boot(self, node: SimNode[Any]) -> asyncio.Task[None]:
+        coroutine = node.boot()
+        assert node.process is not None
+        if isinstance(node, Host):
+            self._starting.append(node)
+        return self.loop.create_task(coroutine, context=node.process.context.copy())
 
     def named(self, name: str) -> SimNode[P]:
         """Return the node called ``name``. Raises ``ValueError`` if there is none."""
@@ -186,14 +236,13 @@ class World(Course, Trouble, Generic[P]):
     def launch(self, nodes: Sequence[SimNode[Any]]) -> None:
         """Boot the given nodes, and advance time until all have started. Inside a running coroutine, do not wait."""
         __tracebackhide__ = True
-        tasks = []
-        for node in nodes:
-            coroutine = node.boot()
-            assert node.process is not None
-            tasks.append((node, self.loop.create_task(coroutine, context=node.process.context.copy())))
+        tasks = [(node, self._boot(node)) for node in nodes]
         if self.loop.is_running():
             return  # a failed start is an unhandled error of its node
         for node, task in tasks:
+            if isinstance(node, Host):
+                self.start_hosts()
+                continue
             if not self._drive(self.loop.now + round(START_WITHIN_S * 1e9), task.done):
                 raise NotReached(f"{node.name} did not start within {START_WITHIN_S:g} s")
             if not task.cancelled() and task.exception() is not None:
@@ -313,7 +362,8 @@ class World(Course, Trouble, Generic[P]):
                 self.dead.add(node.name)
             case _:
                 self.forgetful[node.name] = node.machine.epoch
-                self.lost_lives.setdefault(node.name, []).append(node.node)
+                if hasattr(node, "node"):
+                    self.lost_lives.setdefault(node.name, []).append(node.node)
         for each in self.on_disk_lost:
             each(node, fate)
 
@@ -370,6 +420,7 @@ class World(Course, Trouble, Generic[P]):
         __tracebackhide__ = True
         try:
             if error is None:
+                self.start_hosts()
                 self._raise_failures()
                 for text, cause in self._unhandled():
                     raise NodeFailed(text) from cause
@@ -394,6 +445,7 @@ class World(Course, Trouble, Generic[P]):
         if self._closed:
             return
         self._closed = True
+        self._starting.clear()
         self._ambient.warnings.update((line, line) for line in self._lost_apps.warnings())
         for each in self.on_end:
             each()
@@ -401,6 +453,7 @@ class World(Course, Trouble, Generic[P]):
             if node.process is not None and node.process.alive:
                 with suppress(ValueError):
                     node.process.end()
+        self._unwind_threads()
         self.loop.close()
         REPLACEMENTS.release(self._ambient)
         RECENT.extend([*logged_lines(self.logged), *self.warnings])
@@ -408,3 +461,15 @@ class World(Course, Trouble, Generic[P]):
             log.warning("%s", line)
         if self._collects:
             gc.enable()
+
+    def _unwind_threads(self) -> None:
+        """Their ``finally`` blocks run now. They stay inside the world, and what they print or log is not shown."""
+        disabled = logging.root.manager.disable
+        logging.disable()
+        running, REPLACEMENTS.running = REPLACEMENTS.running, self._ambient
+        try:
+            with redirect_stdout(StringIO()), redirect_stderr(StringIO()):
+                self.scheduler.close()
+        finally:
+            REPLACEMENTS.running = running
+            logging.disable(disabled)

@@ -146,7 +146,7 @@ async def _in_thread(work: Callable[[], Any], on_thread: Callable[[asyncio.Futur
 def _outcome(context: contextvars.Context, loop: RunningLoop, work: Callable[[], Any]) -> _Outcome:
     """The error travels as a value: a future refuses some errors, converts others, and logs those that are not read."""
     try:
-        if (node := context.get(HERE)) is not None and not loop.is_here():  # the simulator has one thread
+        if (node := context.get(HERE)) is not None:
             context.run(HERE.set, cast(CoreNode, Blocking(live_object(node), loop)))
         return context.run(work), None
     except BaseException as error:  # noqa: BLE001 - raised again on the loop

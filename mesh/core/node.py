@@ -21,6 +21,7 @@ from mesh.base.errors import AnotherLoop, Closed, StorageInUse
 from mesh.base.loggers import enable_loggers
 from mesh.base.own_loop import check_home
 from mesh.base.secret_file import given_secret
+from mesh.base.simulated_process import SIMULATED
 from mesh.core import data_in_use
 from mesh.core.admission import OtherMeshId
 from mesh.core.config import DEFAULT, NodeConfig, Profile, with_profile
@@ -181,6 +182,7 @@ class CoreNode(SharedState, Messenger, Membership):
         enable_loggers()
         self._env = env = self._given_env or system_env(tune_interpreter=self._config.tune_interpreter)
         self._under_way, self._starting = asyncio.Event(), asyncio.timeout(None)
+        self._show_to_simulator(has_started=False)
         try:
             async with self._starting as called_off, contextlib.AsyncExitStack() as opened:
                 if env is not self._given_env:
@@ -194,6 +196,11 @@ class CoreNode(SharedState, Messenger, Membership):
             raise
         finally:
             self._settle()
+        self._show_to_simulator(has_started=True)
+
+    def _show_to_simulator(self, *, has_started: bool) -> None:
+        if (simulated := SIMULATED.get()) is not None:
+            simulated.on_node(self, has_started=has_started)
 
     def _settle(self) -> None:
         """A start or a stop is over: those who wait for that go on."""
@@ -403,7 +410,8 @@ class CoreNode(SharedState, Messenger, Membership):
             if self._data is not None and (cause := data_in_use.likely_cause(self._data)):
                 raise StorageInUse(f"{error}. {cause}") from None
             raise
-        if self._data is not None and env is not self._given_env:  # a simulated disk is not one of this process
+        is_real = env is not self._given_env and SIMULATED.get() is None
+        if self._data is not None and is_real:
             data_in_use.register(self._data, self)
         return self._storage
 
@@ -575,7 +583,9 @@ def _checked(discovery: Any) -> Discovery:
 
 
 def system_env(*, tune_interpreter: bool = False) -> Env:
-    """The real world, imported when first used: it brings aiohttp."""
+    """The real world, imported when first used: it brings aiohttp. On a simulated machine, that machine."""
+    if (simulated := SIMULATED.get()) is not None:
+        return simulated.new_env()
     from mesh.transport.system import SystemEnv
 
     return SystemEnv(open_storage, tune_interpreter=tune_interpreter)

@@ -17,6 +17,8 @@ from typing import Any
 
 from sim.base.place import is_of_library
 
+_IMMUTABLE = 1 << 8  # Py_TPFLAGS_IMMUTABLETYPE
+
 Answers = Mapping[int, Any]  # by the id of what it stands in for
 
 
@@ -63,3 +65,11 @@ def put(kind: type, name: str, value: Any) -> Any:
     before, attributes[name] = attributes[name], value
     ctypes.pythonapi.PyType_Modified(ctypes.py_object(kind))  # what was looked up is forgotten
     return before
+
+
+def assign(owner: object, name: str, value: object) -> None:
+    """``setattr``, also for a type that was made in C."""
+    if isinstance(owner, type) and owner.__flags__ & _IMMUTABLE:
+        put(owner, name, value)
+    else:
+        setattr(owner, name, value)

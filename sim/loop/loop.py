@@ -51,7 +51,8 @@ COMPACT_MIN = 256  # cancelled timers are swept once they are this many, and as 
 class SimLoop(Border):
     """The event loop of a world, in virtual time. ``picks`` chooses among ready tasks; ``None`` runs them in order.
 
-    Internal: ``calendar``, ``timers``, ``tasks``, ``machines``, ``graveyard``, ``skipped``, ``has_ready``.
+    Internal: ``calendar``, ``timers``, ``tasks``, ``machines``, ``graveyard``, ``skipped``, ``has_ready``, ``thread``,
+    ``add_timer``, ``next_number``.
     """
 
     __slots__ = ("_instant_began", "_upkeep_at", "calendar", "now", "steps")  # faster than a dict of over 30 entries
@@ -81,7 +82,8 @@ class SimLoop(Border):
         self._upkeep_at = STEPS_PER_UPKEEP
         self.graveyard: list[object] = []  # what belonged to the dead: kept, so that no ``finally`` runs
         self._handlers: dict[Owner | None, Callable[[Any, dict[str, Any]], object] | None] = {}
-        self._home = threading.get_ident()
+        self.thread = threading.get_ident()  # the one that has the turn; all others live in the real world
+        self._drives = 0
 
     # -- time ------------------------------------------------------------------------------------------------------
 
@@ -129,11 +131,15 @@ class SimLoop(Border):
     ) -> asyncio.TimerHandle:
         self._check_closed()
         timer = asyncio.TimerHandle(when / 1e9, callback, args, self, context)
+        self.add_timer(when, timer)
+        return timer
+
+    def add_timer(self, when: int, timer: asyncio.TimerHandle) -> None:
+        """Hand ``timer`` to its loop at the world's time ``when``."""
         timer._scheduled = True  # type: ignore[attr-defined]  # so that cancelling it is told to us
         # After every occurrence of the same instant: ties of occurrences have 64 bits.
         tie = 1 << 64 if self._picks is None else (1 << 64) + self._picks.getrandbits(32)
-        self.calendar.add(when, tie, timer)
-        return timer
+        self.calendar.add(max(when, self.now), tie, timer)
 
     @property
     def has_ready(self) -> bool:
@@ -163,8 +169,8 @@ class SimLoop(Border):
     def call_soon_threadsafe(
         self, callback: Callable[[*Ts], object], *args: *Ts, context: contextvars.Context | None = None
     ) -> asyncio.Handle:
-        if threading.get_ident() != self._home:
-            raise NotSimulated("call_soon_threadsafe from another thread: a world has one thread")
+        if threading.get_ident() != self.thread:
+            raise NotSimulated("call_soon_threadsafe from a real thread: start the thread in a simulated program")
         return self.call_soon(callback, *args, context=context)
 
     def _enqueue(self, handle: asyncio.Handle) -> None:
@@ -178,6 +184,11 @@ class SimLoop(Border):
             self._ready.extend(self._steppable)
             self._steppable.clear()
             self._ready.append(handle)
+
+    def next_number(self) -> int:
+        """For a task or future of another loop of this world."""
+        self._numbers += 1
+        return self._numbers
 
     def create_future(self) -> asyncio.Future[Any]:
         self._numbers += 1
@@ -254,7 +265,9 @@ class SimLoop(Border):
         if when > self.now:
             self.now, self._instant_began = when, self.steps
         timer._scheduled = False  # type: ignore[attr-defined]
-        self._enqueue(timer)
+        timer._loop._timer_due(timer)  # type: ignore[attr-defined]
+
+    _timer_due = _enqueue
 
     def happen(
         self,
@@ -281,9 +294,9 @@ class SimLoop(Border):
     def _failed(self, owner: Owner | None, callback: Callable[..., object], wrong: BaseException) -> None:
         self.failures.append((owner, f"in {getattr(callback, '__qualname__', callback)}", wrong))
 
-    def keep_errors(self, owner: Owner) -> None:
-        """``owner`` ends. The errors that it has ignored still fail the run."""
-        self.tasks.keep_errors(owner, [*(owner.held or ()), *self._ready, *self._steppable])
+    def keep_errors(self, owner: Owner, loop: Any) -> None:
+        """``owner``, whose tasks run on ``loop``, ends. The errors that it has ignored still fail the run."""
+        self.tasks.keep_errors(owner, [*(owner.held or ()), *loop._ready, *self._steppable])
 
     def resume(self, held: list[Any]) -> None:
         """Let what a paused owner missed happen now, in the order in which it was due."""
@@ -334,7 +347,8 @@ class SimLoop(Border):
         horizon = FOR_EVER if until is None else until
         failures, ready, steppable, soon = self.failures, self._ready, self._steppable, self._soon
         heap, turn = self.calendar.near, self.calendar.turn
-        while not failures:
+        self._drives = this = self._drives + 1  # another call takes over if a callback blocks (``Scheduler.drive``)
+        while not failures and self._drives == this:
             if done is not None and done():
                 return True
             if ready or steppable:

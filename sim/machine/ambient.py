@@ -34,7 +34,7 @@ from sim.base.occurrence import OWNER
 from sim.base.place import line_of
 from sim.base.seed import Seed
 from sim.loop.border import WAYS_OUT
-from sim.loop.bound import put, rebind
+from sim.loop.bound import assign, put, rebind
 from sim.loop.clock import EPOCH
 from sim.loop.loop import SimLoop
 from sim.loop.redirect import bound_date_methods, can_redirect, copy_of, redirect
@@ -73,7 +73,6 @@ class Ambient:
     def __init__(self, loop: SimLoop, seed: Seed) -> None:
         self._loop = loop
         self._seed = seed
-        self.thread = threading.get_ident()  # others, such as a library's, live in the real world
         self.logged: list[Logged] = []
         self.warnings: dict[str, str] = {}  # by subject
         self._said: dict[tuple[str, str], int] = {}  # what nodes logged, by logger and text, and how often
@@ -84,8 +83,14 @@ class Ambient:
         return owner.machine.clock.read(self._loop.now) if isinstance(owner, Process) else EPOCH + self._loop.now
 
     def mono(self) -> int:
-        """Monotonic time in ns."""
-        return self._loop.now
+        """Monotonic time in ns, as the asking machine shows it."""
+        owner = OWNER.get()
+        return self._loop.now - owner.booted if isinstance(owner, Process) else self._loop.now
+
+    @property
+    def thread(self) -> int:
+        """The thread that has the turn; 0 while real work is done, such as the import of a library."""
+        return self._loop.thread
 
     def chance(self) -> Random:
         """The stream of the asking node; of the test itself, outside any."""
@@ -179,9 +184,10 @@ class _Replacements:
         self._dates: dict[str, Any] = {}  # the real methods of ``datetime``
         self._modules = 0  # how many there were at the last look for who had bound one
         self._chances: list[tuple[Callable[[Any], object], Any]] = []  # how to set a generator back, and to what
-        self._patience = Patience(lambda: None if self.running is None else self.running.steps)
+        self._patience = Patience(lambda: self.running.steps if self.running and self.running.thread else None)
         self.running: Ambient | None = None
         self.system_calls: Iterable[tuple[Any, str, Callable[..., Any]]] = ()  # of ``sim.sockets``, which lies above
+        self.stand_ins: Iterable[tuple[Any, str, Callable[..., Any]]] = ()  # the same of ``sim.process``
 
     @property
     def _users(self) -> int:
@@ -209,7 +215,7 @@ class _Replacements:
             while self._redirects:
                 self._redirects.pop()()
             for module, name, original in reversed(self._originals):
-                setattr(module, name, original)
+                assign(module, name, original)
             self._originals.clear()
             for name, original in self._dates.items():
                 put(datetime, name, original)
@@ -230,7 +236,7 @@ class _Replacements:
 
     def _set(self, module: Any, name: str, value: object) -> None:
         self._originals.append((module, name, getattr(module, name)))
-        setattr(module, name, value)
+        assign(module, name, value)
 
     def _replace(self, module: Any, name: str, make: Callable[[Callable[..., Any]], Callable[..., Any]]) -> None:
         original = getattr(module, name)
@@ -259,6 +265,8 @@ class _Replacements:
             self._replace(owner, name, self._refusing(why))
         for owner, name, call in self.system_calls:
             self._replace(owner, name, partial(self._simulating, call))
+        for owner, name, make in self.stand_ins:
+            self._replace(owner, name, make)
         self._replace(os, "urandom", self._asking(Ambient.entropy))
         self._replace(uuid, "getnode", self._asking(Ambient.hardware_address))
         for name in ("_generate_time_safe", "_last_timestamp", "_last_timestamp_v6", "_last_timestamp_v7"):
@@ -383,7 +391,7 @@ class _Replacements:
         thread = threading.get_ident()
 
         def run(loop: Any, awaited: Any, **options: Any) -> Any:
-            if threading.get_ident() != thread:
+            if threading.get_ident() != thread or (self._here() is not None and _machine_name()):
                 return original(loop, awaited, **options)
             if asyncio.iscoroutine(awaited):
                 awaited.close()

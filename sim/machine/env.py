@@ -12,7 +12,7 @@ from mesh.transport.base import MILLISECOND, SECOND, Discovery, Elsewhere, Threa
 from mesh.transport.identity import Suite
 from mesh.transport.spool import Spool, Spools
 from sim.base.errors import Gone
-from sim.base.occurrence import Occurrence
+from sim.base.occurrence import OWNER, Occurrence
 from sim.base.seed import exponential
 from sim.machine.dial import SimTransport
 from sim.machine.machine import Process
@@ -41,33 +41,20 @@ class TaskTimer:
             self._task.cancel()
 
 
-def _nowhere_else() -> Elsewhere:
-    return ""  # a world has one thread and one loop
-
-
 class SimEnv:
     """``transport.base.Env`` for one process. After its end every method still answers and nothing happens."""
 
     __slots__ = (
-        "_clock",
-        "_delays",
-        "_entropy",
-        "_loop",
-        "_network",
-        "_released",
-        "_streams",
-        "default_secret",
-        "elsewhere",
-        "process",
-        "suite",
-        "transport",
+        "_booted", "_clock", "_delays", "_entropy", "_loop", "_network", "_released", "_streams", "_thread",
+        "default_secret", "process", "suite", "transport",
     )  # fmt: skip
 
     def __init__(self, process: Process, network: Network, suite: Suite) -> None:
         self.process = process
         self.suite = suite
         self.default_secret: str | None = None  # for a ``Node`` that is given this as ``env=``
-        self.elsewhere: Callable[[], Elsewhere] = _nowhere_else
+        self._thread = process.loop.thread
+        self._booted = process.booted
         self._released: set[asyncio.Task[Any]] = set()  # few: handlers that ended their own node
         self.transport = SimTransport(network, process)
         self._network = network
@@ -77,6 +64,13 @@ class SimEnv:
         self._entropy = process.stream("entropy")
         self._delays = process.stream("offload")
 
+    def elsewhere(self) -> Elsewhere:
+        """As on a real machine. Only the test may use a node from anywhere."""
+        if self._loop.thread == self._thread:
+            return ""
+        caller = OWNER.get()
+        return "thread" if isinstance(caller, Process) and caller.leader is self.process.leader else ""
+
     def now(self) -> int:
         """Whoever writes reads the clock: so a test that writes to a program that is gone is told."""
         if not self.process.alive:
@@ -84,7 +78,7 @@ class SimEnv:
         return self._clock.read(self._loop.now)
 
     def mono(self) -> int:
-        return self._loop.now
+        return self._loop.now - self._booted
 
     @property
     def skipped_ns(self) -> int:
@@ -101,6 +95,7 @@ class SimEnv:
 
     def call_at(self, when_ns: int, callback: Callable[[], None]) -> Occurrence:
         process, loop = self.process, self._loop
+        when_ns += self._booted
         if when_ns <= loop.now:
             return loop.soon(callback, process, process.context)
         return loop.at(when_ns, callback, process.source, process, process.context)
@@ -159,7 +154,7 @@ class SimEnv:
 
     def spawn(self, task: Coroutine[Any, Any, None], name: str) -> TaskTimer:
         process = self.process
-        made = self._loop.create_task(task, name=f"{process.name}/{name}", context=process.context.copy())
+        made = process.event_loop.create_task(task, name=f"{process.name}/{name}", context=process.context.copy())
         made.add_done_callback(partial(self._ended, name), context=process.context)
         return TaskTimer(made, self._released)
 
@@ -178,6 +173,29 @@ class SimEnv:
         deadline = self._loop.now + SECOND
         while self.process.conduits and self._loop.now < deadline:  # noqa: ASYNC110 - nothing tells when the last one goes
             await asyncio.sleep(CLOSE_LOOK_S)
+
+
+class OwnEnv(SimEnv):
+    """The ``Env`` that a node or client has made for itself. Its process goes on after ``close``."""
+
+    __slots__ = ("_tasks",)
+
+    def __init__(self, process: Process, network: Network, suite: Suite) -> None:
+        super().__init__(process, network, suite)
+        self._tasks: dict[asyncio.Task[None], None] = {}
+
+    def spawn(self, task: Coroutine[Any, Any, None], name: str) -> TaskTimer:
+        timer = super().spawn(task, name)
+        self._tasks[timer._task] = None
+        timer._task.add_done_callback(self._tasks.pop, context=self.process.context)
+        return timer
+
+    async def close(self) -> None:
+        await super().close()
+        tasks = [task for task in self._tasks if task not in self._released]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
 
 
 def settle_disk(process: Process, rng: Random, fates: Sequence[Fate]) -> dict[Fate, int]:

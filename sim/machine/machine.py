@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextvars
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from random import Random
 from typing import TYPE_CHECKING, Any, TypeVarTuple
 
+from mesh.base.simulated_process import SIMULATED
 from sim.base.occurrence import OWNER, Occurrence
 from sim.base.seed import Seed, Source
 from sim.loop.clock import WallClock
@@ -86,12 +89,17 @@ class Waiting(list[Any]):
 class Process:
     """One run of a program on a machine. After it ends, none of its code runs again, not even finalizers.
 
-    Internal: ``held``, ``missed``, ``stops``, ``source``, ``ambient``, ``context``, ``conduits``, ``offloaded``.
+    Each event loop that the program creates is a ``sibling`` of its ``leader``, so that events find their loop.
+
+    Internal: ``held``, ``missed``, ``stops``, ``source``, ``ambient``, ``context``, ``conduits``, ``offloaded``,
+    ``leader``, ``siblings``, ``sibling``, ``event_loop``, ``adopt_context``, ``booted``, ``globals``, ``locals``,
+    ``on_end``, ``after_pause``, ``block``, ``unblock``.
     """
 
     __slots__ = (
-        "_takes", "_turn", "_turns", "alive", "ambient", "conduits", "context", "held", "loop", "machine", "missed",
-        "name", "offloaded", "running", "source", "stops",
+        "_is_blocked", "_paused_threads", "_takes", "_turn", "_turns", "alive", "ambient", "booted", "conduits",
+        "context", "event_loop", "globals", "held", "leader", "locals", "loop", "machine", "missed", "name",
+        "offloaded", "on_end", "running", "siblings", "source", "stops",
     )  # fmt: skip
 
     def __init__(self, machine: Machine) -> None:
@@ -111,6 +119,31 @@ class Process:
         self.context.run(OWNER.set, self)
         self.conduits: dict[SimConduit, None] = {}
         self.offloaded: dict[Occurrence, Callable[[], object]] = {}  # work in flight: the power may go meanwhile
+        self.leader = self
+        self.siblings: list[Process] = []
+        self.event_loop: asyncio.AbstractEventLoop = self.loop
+        self.booted = 0  # the world's time at which its monotonic clock was zero
+        self.globals: AbstractContextManager[object] = nullcontext()  # entered for each turn of its threads
+        self.locals: dict[object, Any] = {}  # what libraries would keep in globals, which all machines share
+        self.on_end: dict[Callable[[Process], object], None] = {}
+        self._is_blocked = False
+        self._paused_threads: list[Callable[[], None]] = []
+
+    def sibling(self, on_due: Callable[[], None]) -> Process:
+        """Return another owner of events in this process. They are put in its ``held``, and ``on_due`` is called."""
+        sibling = Process(self.machine)
+        sibling.leader, sibling.booted, sibling.source = self, self.booted, self.source
+        sibling.conduits, sibling.offloaded = self.conduits, self.offloaded
+        sibling.held, sibling.running = Waiting(on_due), False
+        sibling.context = self.context.copy()
+        sibling.context.run(OWNER.set, sibling)
+        self.siblings.append(sibling)
+        return sibling
+
+    def adopt_context(self) -> None:
+        """Make the current context one of this process."""
+        OWNER.set(self)
+        SIMULATED.set(self.context.get(SIMULATED))
 
     def stream(self, name: str) -> Random:
         """A stream of this life: another one draws anew, so that it never repeats its predecessor's entropy."""
@@ -137,6 +170,24 @@ class Process:
         """One pause is over: after the last one what was due happens now, in a burst (if busy, one by one)."""
         self.stops -= 1
         self._let_go()
+        if not self.stops:
+            for take_turn in self._paused_threads:
+                self.loop.at(self.loop.now, take_turn, self.source)
+            self._paused_threads.clear()
+
+    def after_pause(self, take_turn: Callable[[], None]) -> None:
+        """One of its threads could run, but for the pause."""
+        self.missed += 1
+        self._paused_threads.append(take_turn)
+
+    def block(self) -> None:
+        """A callback on the world's loop blocks. The others wait for ``unblock``, and threads go on."""
+        self._is_blocked, self.running = True, False
+        self._hold()
+
+    def unblock(self) -> None:
+        self._is_blocked = False
+        self._let_go()
 
     def work_at(self, step: Callable[[], int] | None) -> None:
         """Let each of its steps take so many ns, as those of a real program do; ``None``: none again.
@@ -156,7 +207,7 @@ class Process:
             self.held, self.running = Waiting(self._next_turn), False
 
     def _let_go(self) -> None:
-        if self.held is None or self.stops:
+        if self.held is None or self.stops or self._is_blocked:
             return
         self.missed += len(self.held)
         if self._takes is not None:
@@ -172,7 +223,7 @@ class Process:
 
     def _step(self) -> None:
         self._turn = None
-        if not self.held or self.stops or self._takes is None:
+        if not self.held or self.stops or self._is_blocked or self._takes is None:
             return
         self.running = True
         self.loop.let(self.held.pop(0))
@@ -182,10 +233,14 @@ class Process:
     def end(self) -> None:
         """Never step it again. Its tasks, timers and objects stay referenced until the world ends."""
         self.alive = self.running = False
-        self.loop.keep_errors(self)
+        self.loop.keep_errors(self, self.event_loop)
         self.loop.graveyard += [self.held, dict(self.offloaded), *self.loop.tasks.of(self)]
         self.held = None
         self.offloaded.clear()
+        for sibling in self.siblings:
+            sibling.end()
+        for callback in self.on_end:
+            callback(self)
 
     def __repr__(self) -> str:
         return f"Process({self.name})"

@@ -262,11 +262,11 @@ class Network:
     def process_ended(self, process: Process, power: bool) -> None:
         """``power``: its machine went dark and nobody is told. Else the kernel closes what it held open."""
         machine = process.machine
-        for port in [port for port, door in machine.doors.items() if door.process is process]:
+        for port in [port for port, door in machine.doors.items() if door.process.leader is process]:
             del machine.doors[port]
-        for scout in [scout for scout in self.segment if scout.process is process]:
+        for scout in [scout for scout in self.segment if scout.process.leader is process]:
             del self.segment[scout]
-        for responder in [responder for responder in self.responders if responder.process is process]:
+        for responder in [responder for responder in self.responders if responder.process.leader is process]:
             del self.responders[responder]
         for conduit in list(process.conduits):
             conduit.abandon(power)

@@ -43,7 +43,7 @@ class SocketLoop(BaseSelectorEventLoop):
 
     @cached_property
     def kernels(self) -> Kernels:
-        return cast(WorldLoop, self.network.loop).kernels
+        return cast(KernelLoop, self.network.loop).kernels
 
     async def getaddrinfo(self, host: Any, port: Any, **options: int) -> list[Any]:
         await asyncio.sleep(0)
@@ -137,7 +137,7 @@ for _name in dir(BaseSelectorEventLoop):
         setattr(SocketLoop, _name, _refusing_real_sockets(_name))
 
 
-class WorldLoop(SocketLoop, SimLoop):
+class KernelLoop(SocketLoop, SimLoop):
     """The loop of a world, which has the kernels of all its machines."""
 
     @cached_property

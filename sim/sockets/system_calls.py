@@ -10,7 +10,7 @@ from typing import Any, Final
 from sim.base.errors import NotSimulated
 from sim.sockets.base_socket import SimSocket, refuse_blocking
 from sim.sockets.kernel import FIRST_DESCRIPTOR
-from sim.sockets.loop import WorldLoop, descriptor_of
+from sim.sockets.loop import KernelLoop, descriptor_of
 from sim.sockets.tcp import TcpSocket
 from sim.sockets.udp import UdpSocket
 
@@ -22,7 +22,7 @@ LOOK_UPS: Final = ("getaddrinfo", "getnameinfo", "gethostbyname", "gethostbyname
 
 
 def _new_socket(
-    loop: WorldLoop,
+    loop: KernelLoop,
     cls: object,
     family: int = socket.AF_INET,
     type: int = socket.SOCK_STREAM,
@@ -44,7 +44,7 @@ def _new_socket(
 class Poll:
     """``select.poll`` without waiting. Pools use it to find the idle connections that the server has closed."""
 
-    def __init__(self, loop: WorldLoop) -> None:
+    def __init__(self, loop: KernelLoop) -> None:
         self._loop = loop
         self._masks: dict[int, int] = {}
 
@@ -68,7 +68,7 @@ class Poll:
 
 
 def _select(
-    loop: WorldLoop, readers: list[Any], writers: list[Any], others: list[Any], timeout: float | None = None
+    loop: KernelLoop, readers: list[Any], writers: list[Any], others: list[Any], timeout: float | None = None
 ) -> Any:
     if _are_real([*readers, *writers, *others]):
         return REAL["select"](readers, writers, others, timeout)
@@ -83,7 +83,7 @@ def _are_real(files: Iterable[Any]) -> bool:
     return all(descriptor_of(file) < FIRST_DESCRIPTOR for file in files)
 
 
-def _events(loop: WorldLoop, file: Any) -> int:
+def _events(loop: KernelLoop, file: Any) -> int:
     sock = loop.socket_of(file)
     return select.POLLIN * sock.is_readable() | select.POLLOUT * sock.is_writable()
 
@@ -99,7 +99,7 @@ def _look_up(name: str) -> Callable[..., Any]:
 
 SYSTEM_CALLS: Final[tuple[tuple[Any, str, Callable[..., Any]], ...]] = (  # owner, attribute, replacement
     (socket.socket, "__new__", _new_socket),
-    (socket, "socketpair", WorldLoop.create_unix_connection),
+    (socket, "socketpair", KernelLoop.create_unix_connection),
     (socket, "create_connection", lambda *args, **options: refuse_blocking("create_connection")),
     (socket, "gethostname", lambda loop: loop.kernels.current_machine().name),
     *((socket, name, _look_up(name)) for name in LOOK_UPS),

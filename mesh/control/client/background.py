@@ -7,6 +7,7 @@ import threading
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
+from mesh.base.simulated_process import SIMULATED
 from mesh.transport.process_forks import keep
 from mesh.transport.system import LoopThread
 
@@ -38,6 +39,13 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_SHARED.forget)
 
 
+def _shared() -> _Shared:
+    if (simulated := SIMULATED.get()) is None:
+        return _SHARED
+    own: _Shared = simulated.locals.setdefault(_Shared, _Shared())
+    return own
+
+
 class Background(LoopThread):
     """That thread, as one client sees it. It starts at its first use in each process, so this may be created before a
     fork. ``start`` runs before any other work of this client, until it has succeeded in this process."""
@@ -53,16 +61,16 @@ class Background(LoopThread):
         return self._is_closed
 
     def is_here(self) -> bool:
-        return _SHARED.thread is not None and _SHARED.thread.is_here()
+        return (thread := _shared().thread) is not None and thread.is_here()
 
     def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        if (thread := _SHARED.get()) is not self._started_on:
+        if (thread := _shared().get()) is not self._started_on:
             thread.run(self._start)
             self._started_on = thread
         return thread.run(work)
 
     def finish(self, stop: Callable[[], Coroutine[Any, Any, Any]]) -> None:
         """Refuse further work, and run ``stop`` if the thread runs in this process."""
-        if not self._is_closed and (thread := _SHARED.thread) is not None:
+        if not self._is_closed and (thread := _shared().thread) is not None:
             thread.run(stop)
         self._is_closed = True

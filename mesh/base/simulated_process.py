@@ -1,0 +1,23 @@
+"""The process of a simulated machine, for code that would otherwise use the real one."""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from typing import Any, Protocol
+
+from mesh.transport.base import Env
+
+
+class SimulatedProcess(Protocol):
+    """``locals`` has what a real process keeps in globals."""
+
+    locals: dict[object, Any]
+
+    def new_env(self) -> Env:
+        """The clock, network and disk for a node or client that starts on the running loop."""
+
+    def on_node(self, node: Any, *, has_started: bool) -> None:
+        """A node with such an ``Env`` begins to start, or has started."""
+
+
+SIMULATED: ContextVar[SimulatedProcess | None] = ContextVar("gossamer.simulated_process", default=None)

@@ -1,0 +1,205 @@
+"""A simulated machine that runs an ordinary program: ``world.host``."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+from collections.abc import Coroutine, Mapping, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from mesh.transport.base import SECOND
+from sim.base.faults import Fault
+from sim.machine.machine import Machine, Process
+from sim.machine.storage import Fate
+from sim.node import SimNode
+from sim.process.entry_point import EntryPoint
+from sim.process.modules import Globals
+from sim.process.scheduler import MainThread
+from sim.process.signals import Signals
+from sim.process.threads import join_all
+from sim.running import NotReached
+
+if TYPE_CHECKING:
+    from mesh import Node
+    from sim.world import World
+
+FIRST_UPTIME_S = (600, 86_400)  # how long a machine has been on when its program first starts
+BOOT_S = (5, 60)  # the same after a power cut
+START_LOOK_S = 0.001
+BUSY_START_S = 0.1  # a program whose threads never all wait counts as started after this time
+NODE_START_S = 30.0  # the same if its node does not finish starting
+STOP_WITHIN_S = 90.0  # as long as systemd waits
+
+
+class Host(SimNode["Node"]):
+    """A machine that runs a program at each start. It has all the faults of a ``SimNode``.
+
+    ``exit_code`` is ``None`` while the program runs, and after a crash or kill. It is ``-N`` if signal N has ended it.
+    """
+
+    def __init__(
+        self, world: World[Any], machine: Machine, entry: EntryPoint, args: Sequence[str], environ: Mapping[str, str]
+    ) -> None:
+        super().__init__(world, machine, entry.run, None, {"args": args, "environ": environ})
+        self.exit_code: int | None = None
+        self._entry = entry
+        self._node: Any = None
+        self._booted = 0
+        self._signals = Signals()
+
+    @property
+    def node(self) -> Node:  # type: ignore[override]
+        """The ``Node`` that the program has started. Raises ``AttributeError`` if it has none."""
+        self._world.start_hosts()
+        if self._node is None:
+            raise AttributeError(f"the program of {self.name} has not started a Node")
+        node: Node = self._node
+        return node
+
+    @property
+    def answers(self) -> bool:
+        """Whether the program has started, and is not paused."""
+        self._world.start_hosts()
+        return self.alive and not self.is_paused and self.started
+
+    @property
+    def is_member(self) -> bool:
+        return self.answers and self.inside is not None
+
+    @property
+    def inside(self) -> Any:
+        return None if self._node is None else self._node._runtime
+
+    @property
+    def owner(self) -> Process:
+        """The event loop of its node, or else the first that runs."""
+        assert self.process is not None
+        if self.inside is not None:
+            own: Process = self.inside.env.process
+            return own
+        return next((sibling for sibling in self.process.siblings if sibling.event_loop.is_running()), self.process)
+
+    # -- start -----------------------------------------------------------------------------------------------------
+
+    def boot(self) -> Coroutine[Any, Any, None]:
+        """Create a new process. The returned coroutine ends when the program first has nothing to do."""
+        if unknown := self._options.keys() - {"args", "environ"}:
+            for name in unknown:
+                del self._options[name]
+            raise TypeError(f"a host restarts with args=… or environ=…, not with {', '.join(sorted(unknown))}")
+        machine, world = self.machine, self._world
+        if not machine.epoch or not machine.powered:
+            uptime_s = machine.seed.stream(f"uptime/{self.name}").randint(*BOOT_S if machine.epoch else FIRST_UPTIME_S)
+            self._booted = world.loop.now - uptime_s * SECOND
+        process = self._new_process()
+        process.booted = self._booted
+        argv = [self._entry.name, *map(str, self._options["args"])]
+        process.globals = Globals(self._entry.app, argv, self._options["environ"])
+        main = MainThread(world.scheduler, process, partial(self._run, process))
+        self._signals = process.locals[Signals] = Signals(main, partial(self._exit, process))
+        self._node = self.exit_code = None
+        self.started = False
+        world.note(f"start {machine.epoch}", self.name)
+        main.wake(0)
+        return self._wait_for_start(process)
+
+    async def _wait_for_start(self, process: Process) -> None:
+        world, began = self._world, self._world.now
+        while True:
+            await asyncio.sleep(START_LOOK_S)
+            is_busy = any(thread.is_runnable for thread in world.scheduler.threads if thread.process is process)
+            is_joining = self._node is not None and self._node._starting is not None
+            if world.now - began >= (NODE_START_S if is_joining else BUSY_START_S if is_busy else 0.0):
+                break
+        self.started = True
+
+    def _on_node(self, node: Any, *, has_started: bool) -> None:
+        if self._node is None or self._node._env is None:
+            self._node = node
+        if node is self._node:
+            for callback in self._world.on_start if has_started else self._world.on_boot:
+                callback(self)
+
+    def _run(self, process: Process) -> None:
+        """The main thread, from the first line of the program to the end of its process."""
+        scheduler, signals = self._world.scheduler, self._signals
+        try:
+            status = _status_of(self._entry, signals)
+            if not process.alive:
+                return
+            if status == 0:
+                join_all(scheduler)
+            while signals.at_exit:
+                signals.at_exit.pop()()
+        except KeyboardInterrupt:
+            if signal.SIGINT not in signals.received:
+                raise  # the real Ctrl-C
+            status = -signal.SIGINT
+        except BaseException as error:  # noqa: BLE001 - part of the verdict
+            if not process.alive:
+                return
+            self._world.loop.failures.append((process, f"in {self._entry.name}", error))
+            status = error.code if isinstance(error, SystemExit) and isinstance(error.code, int) else 1
+        self._exit(process, status)
+
+    # -- end -------------------------------------------------------------------------------------------------------
+
+    def _exit(self, process: Process, status: int) -> None:
+        if process.alive:
+            self.exit_code = int(status)
+            self.exit()
+
+    def _end(self, *, power: bool, fates: Sequence[Fate], kind: str) -> Fault:
+        self._world.start_hosts()
+        return super()._end(power=power, fates=fates, kind=kind)
+
+    def signal(self, number: int) -> None:
+        """Send a signal, such as ``signal.SIGHUP``. Its handler runs when time next passes."""
+        self._world.start_hosts()
+        if not self.alive:
+            raise ValueError(f"{self.name} does not run")
+        self._world.note(f"signal {signal.Signals(number).name}", self.name)
+        self._signals.send(number)
+
+    def stop(self) -> None:
+        """Send SIGTERM if the program handles that, else SIGINT as Ctrl-C does, and wait until it has exited.
+
+        Raises ``NotReached`` if that takes more than 90 s.
+        """
+        self._world.run(self._stop())
+
+    def begin_stop(self) -> asyncio.Task[None]:
+        """Like ``stop``, but return at once, so that several programs can stop together."""
+        self._world.start_hosts()
+        return self._world.loop.create_task(self._stop())
+
+    async def _stop(self) -> None:
+        if self.process is None or not self.alive:
+            return
+        ended = asyncio.Event()
+        self.process.on_end[lambda _: ended.set()] = None
+        number = signal.SIGTERM if callable(self._signals.handlers.get(signal.SIGTERM)) else signal.SIGINT
+        self.signal(number)
+        try:
+            await asyncio.wait_for(ended.wait(), STOP_WITHIN_S)
+        except TimeoutError:
+            raise NotReached(f"{self.name} still runs {STOP_WITHIN_S:g} s after {number.name}") from None
+
+    def __repr__(self) -> str:
+        return f"Host({self.name}{'' if self.alive else ', dead'})"
+
+
+def _status_of(entry: EntryPoint, signals: Signals) -> int:
+    """Run the program. ``SystemExit`` with a status of failure is raised, unless a signal has asked for the exit."""
+    try:
+        entry.run()
+    except SystemExit as exit:
+        if exit.code and not signals.received & {signal.SIGINT, signal.SIGTERM}:
+            raise
+        return exit.code if isinstance(exit.code, int) else int(exit.code is not None)
+    except KeyboardInterrupt:
+        if signal.SIGINT not in signals.received:
+            raise
+        return -signal.SIGINT
+    return 0

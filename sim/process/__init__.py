@@ -1,0 +1,3 @@
+"""What a simulated process has of its own: threads, event loops, signals and modules."""
+
+__all__: list[str] = []

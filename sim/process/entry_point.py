@@ -1,0 +1,76 @@
+"""How the program of a host is named: a function, ``"module:function"``, a module, or a script."""
+
+from __future__ import annotations
+
+import asyncio
+import importlib.util
+import inspect
+import os
+import pkgutil
+import runpy
+import sys
+from collections.abc import Callable, Collection
+from functools import partial
+from pathlib import Path
+from types import ModuleType
+from typing import NamedTuple, TypeAlias
+
+from sim.process.modules import AppModules
+
+Main: TypeAlias = Callable[[], object] | str | os.PathLike[str]
+
+
+class EntryPoint(NamedTuple):
+    """``name`` is the program's ``sys.argv[0]``. ``app`` is ``None`` if no module is loaded anew."""
+
+    name: str
+    run: Callable[[], object]
+    app: AppModules | None
+
+
+def entry_point(main: Main, reloaded: Collection[str], shared: Collection[str]) -> EntryPoint:
+    """Find the program without running any of it. Raises ``TypeError`` and ``ValueError``."""
+    if inspect.iscoroutine(main):
+        main.close()
+        raise TypeError(f"a host calls its function at each start: pass {main.__name__}, not {main.__name__}()")
+    if callable(main):
+        if reloaded or shared:
+            raise ValueError('a function shares all modules with the test: name it as "module:function"')
+        return EntryPoint(getattr(main, "__name__", "main"), partial(_call, main), None)
+    name = os.fspath(main)
+    if name.endswith(".py") or not isinstance(main, str):
+        script = Path(name).resolve()
+        if not script.is_file():
+            raise ValueError(f"there is no script {name} (looked for {script})")
+        return EntryPoint(name, partial(_run_script, script), AppModules(script.parent, reloaded, shared))
+    module, _, function = name.partition(":")
+    if module.endswith(".py") or not all(part.isidentifier() for part in module.split(".")):
+        raise ValueError(f'{name!r} names no program: write "app.py", "package.module" or "module:function"')
+    package = module.partition(".")[0]
+    app = AppModules(_folder_of(package), [package, *reloaded], shared)
+    if function:
+        return EntryPoint(module, lambda: _call(pkgutil.resolve_name(name)), app)
+    return EntryPoint(module, partial(runpy.run_module, module, run_name="__main__", alter_sys=True), app)
+
+
+def _folder_of(package: str) -> Path:
+    """The entry of ``sys.path`` that has it."""
+    importlib.invalidate_caches()  # the test may have written it just now
+    spec = None if package == "__main__" else importlib.util.find_spec(package)
+    if spec is None:
+        raise ValueError(f"there is no module {package!r} to import: add its folder to sys.path, or name its file")
+    return Path(next(iter(spec.submodule_search_locations or ()), spec.origin or "")).parent
+
+
+def _call(main: Callable[[], object]) -> None:
+    result = main()
+    if inspect.iscoroutine(result):
+        asyncio.run(result)
+
+
+def _run_script(script: Path) -> None:
+    """As ``python script`` does. ``runpy`` would remove the module while threads of the script still run."""
+    module = sys.modules["__main__"] = ModuleType("__main__")
+    module.__file__ = str(script)
+    sys.path.insert(0, str(script.parent))
+    exec(compile(script.read_bytes(), script, "exec", dont_inherit=True), vars(module))

@@ -1,0 +1,290 @@
+"""The event loops that a simulated program creates itself, as with ``asyncio.run``.
+
+Each is asyncio's own loop without its selector. It runs in the thread that calls ``run_forever``, keeps the order of
+callbacks that asyncio has, and blocks that thread while it has nothing to do. Its timers are in the world's calendar.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import math
+import signal
+import threading
+from asyncio import events, mixins
+from collections import deque
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Executor
+from typing import Any, TypeVar, TypeVarTuple
+
+from sim.base.occurrence import OWNER, Occurrence
+from sim.base.task import SimFuture, SimTask
+from sim.loop.border import Border
+from sim.loop.loop import FOR_EVER
+from sim.machine.machine import Process
+from sim.process import threads
+from sim.process.scheduler import Scheduler, SimThread
+from sim.process.stand_ins import Function, stand_in
+from sim.sockets.loop import KernelLoop, SocketLoop
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+
+TURNS_AT_ONCE = 64  # of a loop that always has work, before others run
+SPIN_NS = 1_000_000  # what those take, so that a task which polls with ``sleep(0)`` sees time pass
+
+
+class WorldLoop(KernelLoop):
+    """The world's own loop, which runs the test's coroutines and the nodes of ``spawn``."""
+
+    def run_in_executor(self, executor: Executor | None, work: Callable[[*Ts], T], *args: *Ts) -> asyncio.Future[T]:
+        return threads.run_in_executor(self, executor, work, *args)
+
+    def set_default_executor(self, executor: Executor) -> None:
+        """Does nothing: each process has a pool of its own."""
+
+    def add_signal_handler(self, sig: int, callback: Callable[[*Ts], object], *args: *Ts) -> None:
+        """Does nothing: only hosts receive signals."""
+
+    def remove_signal_handler(self, sig: int) -> bool:
+        return False
+
+
+class ProcessLoop(SocketLoop, Border):
+    """One event loop of a process. ``owner`` owns its sockets, timers and nodes, and queues what happens to them."""
+
+    _ready: deque[asyncio.Handle]
+    _stopping: bool
+    _default_executor: Executor | None
+    _check_closed: Callable[[], None]
+
+    def __init__(self, scheduler: Scheduler, process: Process) -> None:
+        super().__init__()
+        self.set_debug(False)
+        self._scheduler = scheduler
+        self._world = scheduler.loop
+        self.network = scheduler.loop.network
+        self._booted = process.booted
+        self._idle: SimThread | None = None  # its thread, while that waits for work
+        self._turns = 0
+        self._timers: dict[int, asyncio.TimerHandle] = {}  # by id, since equal handles are different timers
+        self._signals: set[int] = set()
+        self.owner = process.sibling(self._take_occurrence)
+        self.owner.event_loop = self
+
+    # -- running ---------------------------------------------------------------------------------------------------
+
+    def _run_once(self) -> None:
+        ready, owner, world = self._ready, self.owner, self._world
+        process, thread = owner.leader, self._scheduler.caller()
+        self._turns += 1
+        if not ready and not self._stopping:
+            self._turns = 0
+            self._idle = thread
+            try:
+                thread.block()
+            finally:
+                self._idle = None
+        elif self._turns >= TURNS_AT_ONCE:
+            self._turns = 0
+            thread.wake(SPIN_NS)
+            thread.block()
+        for _ in range(len(ready)):
+            if not process.running or world.failures or thread.scheduler.is_closed:
+                thread.wake(0)  # the scheduler knows whether and when it may continue
+                thread.block()
+            handle: Any = ready.popleft()
+            if handle._cancelled:
+                continue
+            if handle._context.get(OWNER) is not owner:  # it comes from another thread, or has a new context
+                handle._context.run(owner.adopt_context)
+            world.steps += 1
+            handle._run()
+
+    def _enqueue(self, handle: asyncio.Handle) -> None:
+        self._ready.append(handle)
+        if self._idle is not None:
+            self._idle.wake(0)
+
+    def _take_occurrence(self) -> None:
+        assert self.owner.held
+        occurrence: Occurrence = self.owner.held.pop()
+        if not self.is_closed():
+            self._enqueue(asyncio.Handle(_happen, (occurrence,), self, self.owner.context))
+
+    def call_soon(
+        self, callback: Callable[[*Ts], object], *args: *Ts, context: contextvars.Context | None = None
+    ) -> asyncio.Handle:
+        self._check_closed()
+        handle = asyncio.Handle(callback, args, self, context)
+        self._enqueue(handle)
+        return handle
+
+    def call_soon_threadsafe(
+        self, callback: Callable[[*Ts], object], *args: *Ts, context: contextvars.Context | None = None
+    ) -> asyncio.Handle:
+        self._check_closed()
+        if Scheduler.here() is None:
+            raise RuntimeError(
+                "this event loop is simulated, and runs only while time passes: "
+                "call its blocking objects with world.run_in(host, asyncio.to_thread(function))"
+            )
+        return self.call_soon(callback, *args, context=context)
+
+    def close(self) -> None:
+        for number in [*self._signals]:
+            self.remove_signal_handler(number)
+        for timer in self.timers():
+            timer.cancel()
+        super().close()
+
+    def __del__(self) -> None:
+        """A crashed process closes nothing."""
+
+    # -- time ------------------------------------------------------------------------------------------------------
+
+    def time(self) -> float:
+        return (self._world.now - self._booted) / 1e9
+
+    def call_later(
+        self, delay: float, callback: Callable[[*Ts], object], *args: *Ts, context: contextvars.Context | None = None
+    ) -> asyncio.TimerHandle:
+        return self.call_at(self.time() + delay, callback, *args, context=context)
+
+    def call_at(
+        self, when: float, callback: Callable[[*Ts], object], *args: *Ts, context: contextvars.Context | None = None
+    ) -> asyncio.TimerHandle:
+        self._check_closed()
+        timer = asyncio.TimerHandle(when, callback, args, self, context)
+        if when * 1e9 < FOR_EVER:
+            due = round(max(when, 0.0) * 1e9)
+            if due / 1e9 < when:  # a timer that rings a hair early would be armed again
+                due += math.ceil(math.ulp(when) * 2e9)
+            self._timers[id(timer)] = timer
+            self._world.add_timer(due + self._booted, timer)
+        return timer
+
+    def timers(self) -> list[asyncio.TimerHandle]:
+        """The timers that are not due yet."""
+        return [*self._timers.values()]
+
+    def _timer_due(self, timer: asyncio.TimerHandle) -> None:
+        del self._timers[id(timer)]
+        self._enqueue(timer)
+
+    def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
+        if self._timers.pop(id(handle), None) is not None:
+            self._world._timer_handle_cancelled(handle)
+
+    # -- tasks and threads -----------------------------------------------------------------------------------------
+
+    def create_future(self) -> asyncio.Future[Any]:
+        return SimFuture(number=self._world.next_number(), loop=self)
+
+    def create_task(self, coro: Coroutine[Any, Any, T], *, name: object = None, **options: Any) -> asyncio.Task[T]:  # type: ignore[override]
+        if self._scheduler.is_closed:
+            coro.close()
+            raise RuntimeError("the world is closed")
+        self._check_closed()
+        number = self._world.next_number()
+        name = f"task-{number}" if name is None else str(name)
+        if (factory := self.get_task_factory()) is not None:
+            if factory is not getattr(asyncio, "eager_task_factory", None):
+                return super().create_task(coro, name=name, **options)
+            options.setdefault("eager_start", True)
+        task: SimTask[T] = SimTask(coro, number=number, owner=self.owner, loop=self, name=name, **options)
+        self._world.tasks.add(task)
+        return task
+
+    def run_in_executor(self, executor: Executor | None, work: Callable[[*Ts], T], *args: *Ts) -> asyncio.Future[T]:
+        self._check_closed()
+        return threads.run_in_executor(self, executor or self._default_executor, work, *args)
+
+    def call_exception_handler(self, context: dict[str, Any]) -> None:
+        if self.owner.alive and not self._scheduler.is_closed:
+            super().call_exception_handler(context)
+
+    def default_exception_handler(self, context: dict[str, Any]) -> None:
+        """An error that the program has not handled fails the run."""
+        if (error := context.get("exception")) is None:
+            super().default_exception_handler(context)  # a warning, such as of a session that was not closed
+        else:
+            self._world.failures.append((self.owner, str(context.get("message", "")), error))
+
+    # -- signals ---------------------------------------------------------------------------------------------------
+
+    def add_signal_handler(self, sig: int, callback: Callable[[*Ts], object], *args: *Ts) -> None:
+        self._signals.add(sig)
+        signal.signal(sig, lambda *_: self.call_soon(callback, *args))
+
+    def remove_signal_handler(self, sig: int) -> bool:
+        if sig not in self._signals or Scheduler.here() is None:
+            return False
+        self._signals.remove(sig)
+        signal.signal(sig, signal.default_int_handler if sig == signal.SIGINT else signal.SIG_DFL)
+        return True
+
+
+def _happen(occurrence: Occurrence) -> None:
+    callback, occurrence.callback = occurrence.callback, None
+    if callback is not None:
+        callback()
+
+
+# -- how programs get a loop -------------------------------------------------------------------------------------------
+
+_POLICY = vars(events).get("_BaseDefaultEventLoopPolicy") or vars(events)["BaseDefaultEventLoopPolicy"]
+
+
+@stand_in(asyncio, "new_event_loop")
+@stand_in(events, "new_event_loop")
+@stand_in(_POLICY, "new_event_loop")
+def _new_loop(scheduler: Scheduler, original: Function, *policy: object) -> Any:
+    process = scheduler.process
+    return original(*policy) if process is None else ProcessLoop(scheduler, process)
+
+
+@stand_in(asyncio, "set_event_loop")
+@stand_in(events, "set_event_loop")
+@stand_in(_POLICY, "set_event_loop")
+def _set_loop(scheduler: Scheduler, _: Function, *policy_and_loop: Any, loop: Any = None) -> None:
+    if scheduler.current is not None:
+        scheduler.current.event_loop = loop or policy_and_loop[-1]
+
+
+@stand_in(_POLICY, "get_event_loop")
+def _get_loop(scheduler: Scheduler, _: Function, policy: object) -> asyncio.AbstractEventLoop:
+    thread = scheduler.current
+    if thread is None:
+        return scheduler.loop
+    if thread.event_loop is None:
+        if threading.current_thread() is not threading.main_thread():
+            raise RuntimeError(f"There is no current event loop in thread {threading.current_thread().name!r}.")
+        thread.event_loop = asyncio.new_event_loop()
+    return thread.event_loop
+
+
+@stand_in(asyncio, "set_event_loop_policy")
+def _keep_policy(_: Scheduler, __: Function, policy: object) -> None:
+    """A program that asks for uvloop gets the simulated loop all the same."""
+
+
+@stand_in(asyncio.Runner, "_lazy_init")
+def _without_factory(_: Scheduler, original: Function, runner: Any) -> None:
+    runner._loop_factory = None
+    original(runner)
+
+
+@stand_in(mixins._LoopBoundMixin, "_get_loop")
+def _any_loop(_: Scheduler, __: Function, primitive: object) -> asyncio.AbstractEventLoop | None:
+    """A test may share an ``asyncio.Queue`` or ``Event`` with its hosts, and a host with its next start."""
+    return asyncio._get_running_loop()
+
+
+@stand_in(asyncio, "all_tasks")
+def _own_tasks(scheduler: Scheduler, original: Function, loop: Any = None) -> set[asyncio.Task[Any]]:
+    """The world's loop also has the tasks of other machines."""
+    tasks: set[Any] = original(loop)
+    if (process := scheduler.process) is None:
+        return tasks
+    return {task for task in tasks if task.get_loop() is not scheduler.loop or getattr(task, "owner", None) is process}

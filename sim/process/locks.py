@@ -1,0 +1,119 @@
+"""Makes Python's locks and ``SimpleQueue`` block in virtual time. Events, queues and futures are built on them.
+
+The methods of the built-in types are replaced, so this also holds for locks that are older than the world.
+"""
+
+from __future__ import annotations
+
+import _thread
+import queue
+import sys
+import threading
+from collections.abc import Callable
+from functools import cache, partial
+from typing import Any
+
+from sim.base.place import is_of_library
+from sim.machine.machine import Process
+from sim.process.scheduler import OsThread, Scheduler, SimThread
+from sim.process.stand_ins import STAND_INS, Function, stand_in
+
+OUTSIDE_S = 5.0  # real seconds that a world without threads waits for a lock, which a real thread must then hold
+
+_LOCK: Any = _thread.LockType
+_RLOCK: Any = type(threading.RLock())
+_ACQUIRE = {_LOCK: _LOCK.acquire, _RLOCK: _RLOCK.acquire}
+
+_waiting: dict[object, dict[SimThread, None]] = {}  # by lock or queue
+_holders: dict[object, Process] = {}  # of the locks that the app's own code has taken
+
+
+def _wait(scheduler: Scheduler, resource: object, take: Callable[[], object], seconds: float | None) -> bool:
+    thread = scheduler.caller()
+    waiters = _waiting.setdefault(resource, {})
+    waiters[thread] = None
+    try:
+        return thread.wait(take, seconds)
+    finally:
+        del waiters[thread]
+        if not waiters:
+            del _waiting[resource]
+
+
+def _waking(original: Function) -> Function:
+    """For a method after which others may continue. The test's own lines call these too, between two runs."""
+
+    def wake(resource: object, /, *args: Any, **options: Any) -> Any:
+        _holders.pop(resource, None)
+        result = original(resource, *args, **options)
+        if resource in _waiting:
+            for thread in [*_waiting.get(resource, ())]:
+                if thread.scheduler.loop.thread == _thread.get_ident():
+                    thread.wake()
+        return result
+
+    return wake
+
+
+STAND_INS += [(kind, name, _waking) for kind in (_LOCK, _RLOCK) for name in ("release", "__exit__")]
+STAND_INS += [(queue.SimpleQueue, name, _waking) for name in ("put", "put_nowait")]
+STAND_INS.append((_RLOCK, "_release_save", _waking))
+
+
+@cache
+def _is_of_app(file: str) -> bool:
+    return not is_of_library(file)
+
+
+@stand_in(_LOCK, "acquire", "__enter__")
+@stand_in(_RLOCK, "acquire", "__enter__")
+def _acquire(scheduler: Scheduler, _: Function, lock: Any, blocking: bool = True, timeout: float = -1) -> bool:
+    acquire = partial(_ACQUIRE[_LOCK if type(lock) is _LOCK else _RLOCK], lock)
+    # Another thread may come between two critical sections of the app. Those of libraries are no such places: they
+    # guard caches, so the first run in a Python process would have more of them than the second.
+    is_of_app = _is_of_app(sys._getframe(2).f_code.co_filename)
+    if is_of_app and isinstance(thread := scheduler.current, OsThread):
+        thread.wake()
+        thread.block()
+    is_taken: bool = acquire(False)
+    if not is_taken and blocking and timeout:
+        if timeout < 0 and not scheduler.threads:
+            is_taken = acquire(True, OUTSIDE_S)
+        is_taken = is_taken or _wait(scheduler, lock, partial(acquire, False), None if timeout < 0 else timeout)
+    if is_taken and is_of_app and (process := scheduler.process) is not None and process.alive:
+        _holders[lock] = process
+        process.on_end.setdefault(_release_all, None)
+    return is_taken
+
+
+def _release_all(process: Process) -> None:
+    """A lock in a module that is not loaded anew would else stay locked for the next process."""
+    held: list[Any] = [lock for lock, holder in _holders.items() if holder is process]
+    for lock in held:
+        del _holders[lock]
+        try:
+            lock.release() if type(lock) is _LOCK else lock._release_save()
+        except RuntimeError:  # it was released through a method that is older than the world
+            pass
+
+
+@stand_in(_RLOCK, "_acquire_restore")
+def _acquire_restore(_: Scheduler, original: Function, lock: Any, state: object) -> None:
+    with lock:  # waits in virtual time; afterwards it is free, and no other thread runs
+        pass
+    original(lock, state)
+
+
+@stand_in(threading.Condition, "wait")
+def _wait_for_notice(_: Scheduler, original: Function, condition: Any, timeout: float | None = None) -> Any:
+    # A condition keeps bound methods of its lock, which are the real ones if it is older than the world.
+    for name in vars(condition).keys() & {"acquire", "release", "_release_save", "_acquire_restore"}:
+        setattr(condition, name, getattr(condition._lock, name))
+    return original(condition, timeout)
+
+
+@stand_in(queue.SimpleQueue, "get")
+def _get(scheduler: Scheduler, original: Function, items: Any, block: bool = True, timeout: float | None = None) -> Any:
+    if block and items.empty() and (timeout is None or timeout > 0):
+        _wait(scheduler, items, items.qsize, timeout)
+    return original(items, False)

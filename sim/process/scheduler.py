@@ -1,0 +1,360 @@
+"""Runs the threads of simulated processes one at a time.
+
+A thread runs until it blocks. When it can continue, it gets its turn after a short delay that the seed draws, so the
+seed decides the order of threads. No virtual time passes during a turn.
+
+The main thread of each process is a greenlet on the test's thread, since libraries expect ``threading.main_thread()``
+there. Any other is a real thread that waits at a gate, so thread-locals and the thread checks of C drivers work.
+"""
+
+from __future__ import annotations
+
+import _thread
+import asyncio
+import contextvars
+import ctypes
+import math
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from typing import Any, ClassVar, NoReturn
+
+from greenlet import getcurrent, greenlet
+
+from sim.base.errors import NotSimulated
+from sim.base.occurrence import OWNER, Occurrence
+from sim.base.seed import Seed, exponential
+from sim.machine.machine import Process
+from sim.sockets.loop import KernelLoop
+
+WAKE_LEAST_NS = 10_000  # until a thread that can continue does: about what a context switch takes
+WAKE_MEAN_NS = 50_000
+LOOK_S = 0.25  # real seconds after which the test's thread handles its signals, while another one has the turn
+STUCK_S = 60  # real seconds of one turn; a busy loop is ended much sooner (``step_timeout``)
+UNWINDS_MAX = 1000  # a thread that swallows ``ThreadEnded`` so often is left blocked
+THREADS_MAX = 10_000  # in one world, with those of crashed processes
+
+_acquire, _release = _thread.LockType.acquire, _thread.LockType.release  # the real ones
+
+
+class ThreadEnded(BaseException):
+    """Unwinds a thread when its world is closed."""
+
+
+class Scheduler:
+    """The threads of one world. ``current`` has the turn; it is ``None`` while the world's own loop runs."""
+
+    running: ClassVar[Scheduler | None] = None
+
+    def __init__(self, loop: KernelLoop, seed: Seed) -> None:
+        self.loop = loop
+        self.seed = seed
+        self.source = seed.source("threads")
+        self.current: SimThread | None = None
+        self.threads: dict[SimThread, None] = {}
+        self.is_closed = False
+        self._of_test: dict[object, Any] = {}
+
+    @staticmethod
+    def here() -> Scheduler | None:
+        """The scheduler of the calling code, if that runs in a world."""
+        scheduler = Scheduler.running
+        return scheduler if scheduler is not None and scheduler.loop.thread == _thread.get_ident() else None
+
+    @property
+    def process(self) -> Process | None:
+        """The process of the calling code; ``None`` for a coroutine of the test."""
+        if self.current is not None:
+            return self.current.process
+        owner = OWNER.get()
+        return owner.leader if isinstance(owner, Process) else None
+
+    @property
+    def locals(self) -> dict[object, Any]:
+        """The state that the calling process has instead of a global of Python's."""
+        return self._of_test if (process := self.process) is None else process.locals
+
+    def drive(self, until: int | None, done: Callable[[], bool] | None) -> bool:
+        """``SimLoop.drive`` in a greenlet. If a callback blocks, it keeps that greenlet, and a new one takes over."""
+        Scheduler.running = self
+        try:
+            while True:
+                driver = greenlet(self.loop.drive)
+                driver.gr_context = contextvars.copy_context()
+                reached: bool | None = driver.switch(until, done)
+                if reached is not None:
+                    return reached
+        finally:
+            Scheduler.running = None
+
+    def caller(self) -> SimThread:
+        """The calling thread, which is about to block."""
+        if self.current is None:
+            self.current = BlockedCallback(self, self.process)
+        return self.current
+
+    @contextmanager
+    def outside(self) -> Iterator[None]:
+        """Run the block in the real world."""
+        thread, self.loop.thread = self.loop.thread, 0
+        try:
+            yield
+        finally:
+            self.loop.thread = thread
+
+    def close(self) -> None:
+        """Unwind all threads. Those of crashed processes have waited for this, so that no ``finally`` ran before."""
+        self.is_closed = True
+        running, Scheduler.running = Scheduler.running, self
+        try:
+            for thread in reversed([*self.threads]):
+                thread.take_turn()
+        finally:
+            Scheduler.running = running
+
+
+class SimThread:
+    """A thread of a simulated process, or of the test if ``process`` is ``None``."""
+
+    def __init__(self, scheduler: Scheduler, process: Process | None) -> None:
+        if len(scheduler.threads) >= THREADS_MAX:
+            raise NotSimulated(f"a world has at most {THREADS_MAX} threads: let them end, or use a pool")
+        self.scheduler = scheduler
+        self.process = process
+        self.has_ended = False
+        self.joining: dict[SimThread, None] = {}  # the threads that wait for its end
+        self.interruptions: list[Callable[[], object]] = []  # handlers of signals, which run where it blocks
+        self.event_loop: asyncio.AbstractEventLoop | None = None  # of ``asyncio.set_event_loop``
+        self._globals: AbstractContextManager[object] = nullcontext() if process is None else process.globals
+        self._is_woken = False
+        self._unwinds = 0
+        scheduler.threads[self] = None
+
+    @property
+    def is_runnable(self) -> bool:
+        """Whether it only waits for its turn."""
+        return self._is_woken and not self.has_ended
+
+    def wake(self, after_ns: int | None = None) -> None:
+        """Give it a turn after that time, by default a drawn one."""
+        scheduler, loop = self.scheduler, self.scheduler.loop
+        if self._is_woken or scheduler.is_closed:
+            return
+        self._is_woken = True
+        if after_ns is None:
+            after_ns = WAKE_LEAST_NS + exponential(scheduler.seed.stream("threads"), WAKE_MEAN_NS)
+        if self.process is not None and (busy := self.process.machine.step) is not None:
+            after_ns += busy()
+        if after_ns:
+            loop.at(loop.now + after_ns, self._on_turn, scheduler.source)
+        else:
+            loop.soon(self._on_turn)
+
+    def _on_turn(self) -> None:
+        process = self.process
+        if self.has_ended or (process is not None and not process.alive):
+            return
+        if process is not None and process.stops:
+            process.after_pause(self._on_turn)
+            return
+        self._is_woken = False
+        self.take_turn()
+
+    def take_turn(self) -> None:
+        """Run it until it blocks or ends."""
+        self.scheduler.current = self
+        try:
+            with self._globals:
+                self._switch_in()
+        finally:
+            self.scheduler.current = None
+
+    def wait(self, is_ready: Callable[[], object], seconds: float | None = None) -> bool:
+        """Block until ``is_ready()``, which is asked at each ``wake``. Returns False after ``seconds``."""
+        loop = self.scheduler.loop
+        deadline: float = math.inf
+        timer: Occurrence | None = None
+        if seconds is not None and seconds < threading.TIMEOUT_MAX:
+            # Rounded up, and never zero: callers wait again for what is left of a deadline.
+            deadline = loop.now + max(WAKE_LEAST_NS, math.ceil(seconds * 1e9))
+            timer = loop.at(deadline, lambda: self.wake(0), self.scheduler.source)
+        try:
+            while not is_ready():
+                if loop.now >= deadline:
+                    return False
+                self.block()
+            return True
+        finally:
+            if timer is not None:
+                timer.cancel()
+
+    def block(self) -> None:
+        """End its turn, and return after the next ``wake``."""
+        if not self.scheduler.is_closed or self._unwinds >= UNWINDS_MAX:
+            self._switch_out()
+        if self.scheduler.is_closed:
+            self._unwinds += 1
+            raise ThreadEnded
+        while self.interruptions:
+            self.interruptions.pop(0)()
+
+    def halt(self) -> NoReturn:
+        """Block for good, because its process has ended."""
+        while True:
+            self.block()
+
+    def _end(self) -> None:
+        self.has_ended = True
+        self.scheduler.threads.pop(self, None)
+        for thread in self.joining:
+            thread.wake()
+
+    def _new_context(self) -> contextvars.Context:
+        return contextvars.Context() if self.process is None else self.process.context.copy()
+
+    def _switch_in(self) -> None:
+        raise NotImplementedError
+
+    def _switch_out(self) -> None:
+        raise NotImplementedError
+
+
+class _Greenlet(SimThread):
+    """Shares the test's thread. So it swaps what asyncio keeps for each thread at every switch."""
+
+    _greenlet: greenlet
+
+    def _switch_in(self) -> None:
+        running, hooks = asyncio._get_running_loop(), sys.get_asyncgen_hooks()
+        self._greenlet.parent = getcurrent()
+        try:
+            self._greenlet.switch()
+        finally:
+            asyncio._set_running_loop(running)
+            sys.set_asyncgen_hooks(*hooks)
+            if self._greenlet.dead:
+                self._end()
+
+    def _switch_out(self) -> None:
+        running, hooks = asyncio._get_running_loop(), sys.get_asyncgen_hooks()
+        task = None if running is None else asyncio.current_task(running)
+        if task is not None:
+            asyncio._leave_task(task.get_loop(), task)
+        self.scheduler.current = None
+        assert self._greenlet.parent is not None
+        self._greenlet.parent.switch(None)
+        asyncio._set_running_loop(running)
+        sys.set_asyncgen_hooks(*hooks)
+        if task is not None:
+            asyncio._enter_task(task.get_loop(), task)
+
+
+class MainThread(_Greenlet):
+    """The thread in which the program of a host begins."""
+
+    def __init__(self, scheduler: Scheduler, process: Process, main: Callable[[], None]) -> None:
+        super().__init__(scheduler, process)
+        self._main = main
+        self._greenlet = greenlet(self._run)
+        self._greenlet.gr_context = self._new_context()
+
+    def _run(self) -> None:
+        asyncio._set_running_loop(None)
+        if not self.scheduler.is_closed:
+            self._main()
+
+
+class BlockedCallback(_Greenlet):
+    """A callback that blocks on the world's own loop. No other callback of its process runs until it returns."""
+
+    def __init__(self, scheduler: Scheduler, process: Process | None) -> None:
+        super().__init__(scheduler, process)
+        self._greenlet = getcurrent()
+        if process is not None:
+            process.block()
+        # It gives up the loop at once, so that it is an ordinary thread from here on, whether it has to wait or not.
+        self.wake(0)
+        self.block()
+
+    def _end(self) -> None:
+        super()._end()
+        if self.process is not None:
+            self.process.unblock()
+
+
+class OsThread(SimThread):
+    """A ``threading.Thread``. An exception that ends it fails the run."""
+
+    def __init__(self, scheduler: Scheduler, thread: threading.Thread) -> None:
+        super().__init__(scheduler, scheduler.process)
+        self.thread = thread
+        self._its_turn, self._turn_over = _closed_gate(), _closed_gate()
+        self._target = thread.run
+        self._context = self._new_context()
+        attributes, is_daemon = vars(thread), thread.daemon
+        attributes.update(run=self._run, _daemonic=True)  # one that cannot be unwound must not keep Python running
+        with scheduler.outside():
+            threading.Thread.start(thread)
+        attributes["_daemonic"] = is_daemon
+
+    def _run(self) -> None:
+        _acquire(self._its_turn)
+        try:
+            if not self.scheduler.is_closed:
+                self._context.run(self._target)
+        except (SystemExit, ThreadEnded):
+            pass
+        except BaseException as error:  # noqa: BLE001 - part of the verdict
+            if not self.scheduler.is_closed:
+                self.scheduler.loop.failures.append((self.process, "in a thread", error))
+        finally:
+            self._end()
+            self.scheduler.loop.thread = 0
+            _release(self._turn_over)
+
+    def _switch_in(self) -> None:
+        loop = self.scheduler.loop
+        assert self.thread.ident is not None
+        home, loop.thread = loop.thread, self.thread.ident
+        _release(self._its_turn)
+        try:
+            self._wait_for_end_of_turn()
+            if self.has_ended:
+                threading.Thread.join(self.thread)
+        except BaseException:
+            self._abort()
+            raise
+        finally:
+            loop.thread = home
+
+    def _wait_for_end_of_turn(self) -> None:
+        for _ in range(round(STUCK_S / LOOK_S)):
+            if _acquire(self._turn_over, True, LOOK_S):
+                return
+        if sys.gettrace() is not None:  # a debugger may have stopped it
+            _acquire(self._turn_over)
+            return
+        frame = sys._current_frames()[self.scheduler.loop.thread]
+        raise NotSimulated(
+            f"a thread has waited for {STUCK_S} s at {frame.f_code.co_filename}:{frame.f_lineno} for something that "
+            "is not simulated, such as a terminal or a C driver: replace that in the test"
+        )
+
+    def _abort(self) -> None:
+        """The run has ended during its turn, as by Ctrl-C: stop it at its next line of Python."""
+        if not self.has_ended:
+            thread = ctypes.c_ulong(self.scheduler.loop.thread)
+            ctypes.pythonapi.PyThreadState_SetAsyncExc(thread, ctypes.py_object(ThreadEnded))
+            if not _acquire(self._turn_over, True, STUCK_S / 10):
+                self._end()
+
+    def _switch_out(self) -> None:
+        _release(self._turn_over)
+        _acquire(self._its_turn)
+
+
+def _closed_gate() -> _thread.LockType:
+    gate = _thread.allocate_lock()
+    _acquire(gate)
+    return gate

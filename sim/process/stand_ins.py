@@ -1,0 +1,34 @@
+"""The list of Python's functions that behave differently in a simulated process."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+from sim.process.scheduler import Scheduler
+
+Function = Callable[..., Any]
+F = TypeVar("F", bound=Function)
+
+STAND_INS: list[tuple[Any, str, Callable[[Function], Function]]] = []
+"""A module or class, the name of its function, and what makes the replacement from the original."""
+
+
+def stand_in(owner: object, *names: str) -> Callable[[F], F]:
+    """Decorator: in a running world, call ``function(scheduler, original, *args)`` instead of ``owner.name(*args)``."""
+
+    def register(function: F) -> F:
+        def make(original: Function) -> Function:
+            def dispatch(*args: Any, **options: Any) -> Any:
+                __tracebackhide__ = True
+                scheduler = Scheduler.here()
+                if scheduler is None:
+                    return original(*args, **options)
+                return function(scheduler, original, *args, **options)
+
+            return dispatch
+
+        STAND_INS.extend((owner, name, make) for name in names if hasattr(owner, name))
+        return function
+
+    return register

@@ -1,0 +1,179 @@
+"""``threading.Thread``, ``time.sleep`` and thread pools in a simulated process."""
+
+from __future__ import annotations
+
+import _thread
+import asyncio
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import Executor, Future, ThreadPoolExecutor
+from typing import Any, TypeVar
+
+from sim.process.scheduler import OsThread, Scheduler, ThreadEnded
+from sim.process.stand_ins import STAND_INS, Function, stand_in
+
+T = TypeVar("T")
+
+POOL_SIZE = 32  # of a pool without ``max_workers``; Python's default depends on the cores of the real machine
+
+
+@stand_in(time, "sleep")
+def _sleep(scheduler: Scheduler, _: Function, seconds: float) -> None:
+    if seconds < 0:
+        raise ValueError("sleep length must be non-negative")
+    scheduler.caller().wait(lambda: False, seconds)
+
+
+@stand_in(threading.Thread, "start")
+def _start(scheduler: Scheduler, _: Function, thread: threading.Thread) -> None:
+    if scheduler.is_closed:
+        raise ThreadEnded
+    if thread.ident is not None:
+        raise RuntimeError("threads can only be started once")
+    OsThread(scheduler, thread).wake()
+
+
+@stand_in(_thread, "start_new_thread")
+def _start_new(_: Scheduler, __: Function, function: Function, args: Any, kwargs: Any = None) -> int | None:
+    thread = threading.Thread(target=function, args=args, kwargs=kwargs, daemon=True)
+    thread.start()
+    return thread.ident
+
+
+@stand_in(threading, "_newname")
+def _name(scheduler: Scheduler, _: Function, template: str) -> str:
+    return template % _count(scheduler, threading.Thread)
+
+
+def _count(scheduler: Scheduler, what: type) -> int:
+    number: int = scheduler.locals.get(what, 0) + 1
+    scheduler.locals[what] = number
+    return number
+
+
+def _joining(original: Function) -> Function:
+    def join(thread: threading.Thread, timeout: float | None = None) -> None:
+        scheduler, joined = Scheduler.here(), getattr(thread.run, "__self__", None)
+        if isinstance(joined, OsThread) and not joined.has_ended and thread is not threading.current_thread():
+            if scheduler is None:
+                raise RuntimeError("a simulated thread runs only while time passes: wait with world.run_until(…)")
+            caller = scheduler.caller()
+            joined.joining[caller] = None
+            caller.wait(lambda: joined.has_ended, timeout)
+        elif scheduler is None:
+            original(thread, timeout)
+        else:
+            with scheduler.outside():
+                original(thread, timeout)
+
+    return join
+
+
+STAND_INS.append((threading.Thread, "join", _joining))
+
+
+@stand_in(threading, "enumerate")
+def _enumerate(scheduler: Scheduler, _: Function) -> list[threading.Thread]:
+    own = [thread for thread in scheduler.threads if thread.process is scheduler.process]
+    return [threading.main_thread(), *(thread.thread for thread in own if isinstance(thread, OsThread))]
+
+
+@stand_in(threading, "active_count")
+def _active_count(_: Scheduler, __: Function) -> int:
+    return len(threading.enumerate())
+
+
+def join_all(scheduler: Scheduler) -> None:
+    """Do what Python does when the main thread returns: finish the pools, and wait for the threads but daemons."""
+    for pool in [*_pools(scheduler)]:
+        pool.shutdown()
+    while awaited := [thread for thread in threading.enumerate()[1:] if not thread.daemon]:
+        awaited[0].join()
+
+
+# -- pools -------------------------------------------------------------------------------------------------------------
+
+
+class _Workers(list[threading.Thread]):
+    """Replaces a set, whose order would depend on addresses."""
+
+    add = list.append
+
+
+class _NumberedFuture(Future[Any]):
+    """Hashes the same in each run, for ``as_completed`` and ``wait``."""
+
+    number: int
+
+    def __hash__(self) -> int:
+        return self.number
+
+
+def _pools(scheduler: Scheduler) -> dict[ThreadPoolExecutor, ThreadPoolExecutor]:
+    pools: dict[ThreadPoolExecutor, ThreadPoolExecutor] = scheduler.locals.setdefault(_pools, {})
+    return pools
+
+
+def _own(scheduler: Scheduler, pool: ThreadPoolExecutor) -> ThreadPoolExecutor:
+    """The calling process's copy of ``pool``. One in a library's global would share its threads among machines."""
+    pools = _pools(scheduler)
+    if pool not in pools:
+        own = pools[pool] = ThreadPoolExecutor(pool._max_workers, pool._thread_name_prefix)
+        for name in vars(pool).keys() & {"_initializer", "_initargs", "_create_worker_context", "_shutdown"}:
+            setattr(own, name, getattr(pool, name))
+        vars(own)["_threads"] = _Workers()
+    return pools[pool]
+
+
+@stand_in(ThreadPoolExecutor, "__init__")
+def _new_pool(
+    scheduler: Scheduler,
+    original: Function,
+    pool: ThreadPoolExecutor,
+    max_workers: int | None = None,
+    thread_name_prefix: str = "",
+    *args: Any,
+    **options: Any,
+) -> None:
+    prefix = thread_name_prefix or f"ThreadPoolExecutor-{_count(scheduler, ThreadPoolExecutor)}"
+    original(pool, POOL_SIZE if max_workers is None else max_workers, prefix, *args, **options)
+
+
+@stand_in(ThreadPoolExecutor, "submit")
+def _submit(scheduler: Scheduler, original: Function, pool: Any, /, *args: Any, **options: Any) -> Any:
+    future = original(_own(scheduler, pool), *args, **options)
+    future.__class__ = _NumberedFuture
+    future.number = _count(scheduler, Future)
+    return future
+
+
+@stand_in(ThreadPoolExecutor, "shutdown")
+def _shutdown(scheduler: Scheduler, original: Function, pool: Any, *args: Any, **options: Any) -> None:
+    original(_own(scheduler, pool), *args, **options)
+
+
+_DEFAULT_POOL = ThreadPoolExecutor(POOL_SIZE, "asyncio")  # only its copies ever have threads
+
+
+def run_in_executor(
+    loop: asyncio.AbstractEventLoop, executor: Executor | None, work: Callable[..., T], *args: Any
+) -> asyncio.Future[T]:
+    """``loop.run_in_executor``. The work of a pool of processes, or of any other executor, gets a thread."""
+    if executor is None:
+        executor = _DEFAULT_POOL
+    if isinstance(executor, ThreadPoolExecutor):
+        return asyncio.wrap_future(executor.submit(work, *args), loop=loop)
+    result: Future[T] = Future()
+
+    def run() -> None:
+        if result.set_running_or_notify_cancel():
+            try:
+                value = work(*args)
+            except BaseException as error:  # noqa: BLE001 - raised where the result is awaited
+                result.set_exception(error)
+            else:
+                result.set_result(value)
+
+    threading.Thread(target=run, daemon=True).start()
+    return asyncio.wrap_future(result, loop=loop)
