@@ -9,16 +9,6 @@ from mesh.integrations.gateway.base.shown_questions import note_question
 
 if TYPE_CHECKING:
     from mesh.work.tasks.api.handle import TaskHandle
-    from mesh.work.tasks.journal.entries import Asked
-    from mesh.work.tasks.journal.status import Status
-
-
-def next_question(status: Status) -> Asked | None:
-    """Return the question that a message answers, also while the task moves to another node."""
-    unanswered = (
-        each for name, each in status.questions.items() if name not in status.outcomes and name not in status.cancelled
-    )
-    return None if status.is_over else status.question or next(unanswered, None)
 
 
 def is_open(task: TaskHandle, view: View) -> bool:

@@ -22,7 +22,6 @@ from mesh.base.errors import AccessDenied, BodyInvalid, MeshError, ValueRefused
 from mesh.base.loggers import escaping_logger
 from mesh.core.node import CoreNode
 from mesh.integrations.a2a.parts import doubtful_in, from_value, parts_of
-from mesh.integrations.a2a.questions import next_question
 from mesh.integrations.a2a.raw import ENVELOPE, MESSAGE, envelope_of, packed, unpacked
 from mesh.integrations.a2a.request_info import RequestInfo, info_of
 from mesh.integrations.a2a.task_origins import USED, context_of, history_of, to_store
@@ -33,7 +32,6 @@ from mesh.integrations.gateway.base.shown_questions import was_shown
 from mesh.integrations.gateway.base.values import to_answer
 from mesh.storage.records.errors import NoQuorum
 from mesh.work.tasks.api.firm_handle import FirmHandle
-from mesh.work.tasks.journal.entries import Answered
 from mesh.work.tasks.journal.errors import AlreadyAnswered, KeyTaken, NotAsked, TaskOver, UnknownTask
 
 if TYPE_CHECKING:
@@ -174,11 +172,11 @@ class Tasks:
 async def _answer(task: TaskHandle, params: Any, context: Any, by: str) -> Begins:
     """Answer the question that the task shows, by its name: if it is closed meanwhile, no later one is answered."""
     status, before = task.known, task.known.seq
-    if (asked := next_question(status) or next(reversed(status.questions.values()), None)) is None:
+    if (asked := status.next_question or next(reversed(status.questions.values()), None)) is None:
         raise NotAsked(task.id)
     if unpacked(asked.data) is not None:
         value = packed(params.message) | {ENVELOPE: envelope_of(params, context)}
-    elif asked is next_question(status) and not was_shown(task, asked.name):
+    elif asked is status.next_question and not was_shown(task, asked.name):
         raise NotAsked(task.id, "the question that you have seen is closed. Get the task to see what it asks now")
     else:
         given = to_answer(parts_of(params.message), asked.returns)
@@ -188,7 +186,9 @@ async def _answer(task: TaskHandle, params: Any, context: Any, by: str) -> Begin
 
 
 def _has_answer(task: TaskHandle, by: str) -> bool:
-    return any(isinstance(each.entry, Answered) and each.entry.by == by for each in task.known.outcomes.values())
+    status = task.known
+    answers = map(status.answer_to, (*status.questions, *status.child_questions))
+    return any(answer is not None and answer.by == by for answer in answers)
 
 
 def _has_executor(task: TaskHandle) -> bool:
@@ -197,10 +197,10 @@ def _has_executor(task: TaskHandle) -> bool:
 
 async def _end_of_turn(task: TaskHandle) -> None:
     """Wait until an executor takes its next message, or its task has ended. The request waits as long as its client."""
-    if next_question(task.known) is None and not task.known.is_over:
+    if task.known.next_question is None and not task.known.is_over:
         async with aclosing(task.events(task.known.seq)) as events:
             async for _ in events:
-                if next_question(task.known) is not None:
+                if task.known.next_question is not None:
                     break
         await task.refresh()
 

@@ -88,7 +88,8 @@ class MeshBackend:
 
     async def _answer(self, task: TaskHandle, asked: TaskEvent, turn: Turn, key: tuple[str, str]) -> Reply:
         """Answer a question. If the answer is refused, the next turn still belongs to this task."""
-        value = _plain_answer(turn.parts, task.known.questions[asked.text].returns)
+        question = task.known.find_question(asked.text)
+        value = _plain_answer(turn.parts, None if question is None else question.returns)
         try:
             await task.answer(value, question=asked.text, strict=True)  # a late one answers no later question
         except UnknownTask:
@@ -96,7 +97,7 @@ class MeshBackend:
         except Exception as refused:
             remember(self._asking, key, (task, asked))
             status = await task.refresh()
-            if status.end is None and asked.text not in status.outcomes:
+            if status.end is None and _is_open(task, asked.text):
                 raise
             self._asking.pop(key, None)
             return Reply.of_refusal(refused, await self._follow(task, turn, key, after=asked.seq))
@@ -110,7 +111,7 @@ class MeshBackend:
             async for event in events:
                 if event.question is not None:
                     was_asking = True
-                    if event.text not in task.known.outcomes:
+                    if _is_open(task, event.text):
                         remember(self._asking, key, (task, event))
                         return Reply.of_pieces(
                             [[Part(text=event.question)], to_parts(value_of(event))], task, asks=True
@@ -143,6 +144,11 @@ def _forward(value: Any, on_part: Callable[[Part], None] | None) -> list[Part]:
         for part in parts:
             on_part(part)
     return parts
+
+
+def _is_open(task: TaskHandle, question: str) -> bool:
+    status = task.known
+    return question in status.child_questions.open if status.origin_of(question) else question not in status.outcomes
 
 
 def _plain_answer(parts: tuple[Part, ...], returns: Any) -> Any:

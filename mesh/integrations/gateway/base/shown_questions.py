@@ -20,8 +20,11 @@ NOTED_MAX = 500  # questions of one task, which take half the space for notes; l
 
 def was_shown(task: TaskHandle, question: str) -> bool:
     """Whether the caller may have seen this question, or cannot mean another one."""
-    questions = task.known.questions
-    return question == next(iter(questions)) or len(questions) > NOTED_MAX or _note_for(question) in task.notes
+    status = task.known
+    questions = [*status.questions, *status.child_questions]
+    # If the task and a child have both asked, this list does not show which question came first.
+    is_first = question == questions[0] and not (status.questions and status.child_questions)
+    return is_first or len(questions) > NOTED_MAX or _note_for(question) in task.notes
 
 
 async def note_question(task: TaskHandle, question: str) -> None:

@@ -8,25 +8,38 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iter
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeVar, overload
+from functools import partial
+from typing import TYPE_CHECKING, Any, Generic, Literal, Protocol, TypeAlias, TypeVar, overload
 
 from msgspec import Raw
 
 from mesh.base.durations import seconds
 from mesh.base.errors import Closed, MeshError
+from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Spawn
 from mesh.messaging.content.part import is_parts
 from mesh.storage.errors import KeepersUnreachable, UnknownBlob, UnknownRecord
 from mesh.work.agents.results import as_type
 from mesh.work.agents.waiting import without_slot
 from mesh.work.tasks.journal import values
-from mesh.work.tasks.journal.entries import Answered, Command, Requested, Resolved, large_of, shown, with_stored
-from mesh.work.tasks.journal.errors import NotAsked, TaskCanceled, TaskFailed, UnknownTask
+from mesh.work.tasks.journal.entries import (
+    Answered,
+    Command,
+    Requested,
+    Resolved,
+    Signaled,
+    large_of,
+    shown,
+    with_stored,
+)
+from mesh.work.tasks.journal.errors import NotAsked, TaskCanceled, TaskFailed, UnfitValue, UnknownTask
 from mesh.work.tasks.journal.head import State
 from mesh.work.tasks.journal.history import History, Journals
+from mesh.work.tasks.journal.inbox import QUEUED_BYTES_MAX
 from mesh.work.tasks.journal.interface import Source
 from mesh.work.tasks.journal.status import Status, TaskEvent
-from mesh.work.tasks.journal.submission import check_faithful, encoded
+from mesh.work.tasks.journal.submission import check_faithful, check_signal_name, encoded
+from mesh.work.tasks.journal.wire import id_of
 
 if TYPE_CHECKING:
     import typing_extensions
@@ -42,6 +55,12 @@ RETRY_S = 0.5  # the pause between those tries
 POLL_S = 1.0  # guess: the time to ask the keepers once, which ``result`` takes also with a shorter timeout
 LOADED_BYTES_MAX = 16 << 20  # ``status`` shows larger arguments, results and data of questions by their size
 BY_CHARS_MAX = 200
+FIRM_S = 60.0  # how long ``result`` waits for a provisional end to become firm
+RELAY_S = 2.0  # guess: how long ``answer`` waits for a parent to learn that the question of its child is closed
+
+OnRead: TypeAlias = Callable[[Status, Source], Awaitable[None]]
+
+log = escaping_logger("gossamer.tasks")
 
 
 class TaskAccess(Protocol):
@@ -84,6 +103,7 @@ class TaskHandle(Generic[Result]):
         self._returns = returns
         self._tasks = tasks
         self._history = History(tasks.store, id, source)
+        self._answered: set[str] = set()  # the questions that were answered through this handle
         self._following: Any = None  # the background task that runs ``_follow``
         self._followed_on: asyncio.AbstractEventLoop | None = None
 
@@ -137,7 +157,7 @@ class TaskHandle(Generic[Result]):
 
     @property
     def questions(self) -> list[str]:
-        """The names of all unanswered questions."""
+        """The names of all unanswered questions. Those of children come last, as "CHILD/QUESTION"."""
         return [asked.name for asked in self.status.open_questions]
 
     @property
@@ -193,7 +213,7 @@ class TaskHandle(Generic[Result]):
     async def _load_large_values(self, source: Source) -> None:
         """Put the arguments, the result and the data of open questions into the status, if they are stored apart."""
         status = self.known
-        for entry in [status.task, status.end, *status.open_questions]:
+        for entry in [status.task, status.end, *status.asking]:
             if entry is None:
                 continue
             large = large_of(entry.stored)
@@ -217,7 +237,7 @@ class TaskHandle(Generic[Result]):
         if handle is not None:
             handle._following = None
 
-    async def _read_until(self, is_done: Callable[[], bool], *, for_end: bool) -> Source:
+    async def _read_until(self, is_done: Callable[[], bool], *, for_end: bool, on_read: OnRead | None = None) -> Source:
         """Read new entries until ``is_done()``. With ``for_end``, only the end of the task has to wake this up."""
         history = self._history
         retry = _OutageRetry()
@@ -228,6 +248,8 @@ class TaskHandle(Generic[Result]):
                 assert history.source is not None
                 if not for_end:
                     await self._load_large_values(history.source)
+                if on_read is not None:
+                    await on_read(history.status, history.source)
                 if is_done():
                     return history.source
                 await history.wait(for_end=for_end)
@@ -257,35 +279,48 @@ class TaskHandle(Generic[Result]):
         return self.result().__await__()
 
     @overload
-    async def result(self, timeout: float | timedelta | None = None, *, returns: None = None) -> Result: ...
+    async def result(
+        self, timeout: float | timedelta | None = None, *, returns: None = None, firm: bool = False
+    ) -> Result: ...
 
     @overload
-    async def result(self, timeout: float | timedelta | None = None, *, returns: type[T]) -> T: ...
+    async def result(self, timeout: float | timedelta | None = None, *, returns: type[T], firm: bool = False) -> T: ...
 
     @overload
-    async def result(self, timeout: float | timedelta | None = None, *, returns: Any) -> Any: ...
+    async def result(self, timeout: float | timedelta | None = None, *, returns: Any, firm: bool = False) -> Any: ...
 
-    async def result(self, timeout: float | timedelta | None = None, *, returns: Any = None) -> Any:
+    async def result(self, timeout: float | timedelta | None = None, *, returns: Any = None, firm: bool = False) -> Any:
         """Wait until the task has ended, and return its result. A task that waits here holds no slot.
 
         The result has the type ``returns``. The default is the ``returns`` of this handle, or the return annotation if
         a function was submitted. Without any, it consists of plain values.
+
+        An end that only a minority of the keepers has may still be replaced. It is returned with a warning if it is
+        not firm after 60 s, or at the timeout. With ``firm``, it does not count.
 
         Raises ``TaskFailed``, ``TaskCanceled``, ``UnknownTask`` or ``UnexpectedResult``. Raises ``TimeoutError`` after
         ``timeout`` seconds; the task continues in that case. A timeout below 1 s, also 0, leaves up to 1 s to find out
         whether the task has ended.
         """
         limit = None if timeout is None else seconds("a timeout", timeout)
-        return await self._result(limit, self._returns if returns is None else returns)
+        return await self._result(limit, self._returns if returns is None else returns, is_firm=firm)
 
-    async def _result(self, timeout: float | None, returns: Any) -> Any:
+    async def _result(self, timeout: float | None, returns: Any, *, is_firm: bool) -> Any:
         # A task that kept its slot here could wait for ever for a task that needs that slot.
-        stored = await without_slot(self._stored_within(timeout))
+        stored = await without_slot(self._stored_or_provisional(timeout, is_firm))
         return as_type(values.decode(stored), returns, f"the task {self.id}")
 
-    async def _stored_within(self, timeout: float | None) -> bytes:
+    async def _stored_or_provisional(self, timeout: float | None, is_firm: bool) -> bytes:
+        try:
+            return await self._stored_within(partial(self.stored_result, is_firm=is_firm), timeout)
+        except TimeoutError:
+            if is_firm or not self.known.is_provisional:
+                raise
+        return await self._within(self._load_end, POLL_S)
+
+    async def _stored_within(self, read: Callable[[], Awaitable[bytes]], timeout: float | None) -> bytes:
         if timeout is None or timeout >= POLL_S:
-            return await self._within(self.stored_result, timeout)
+            return await self._within(read, timeout)
         # A timeout that is shorter than a round trip would expire even for a task that ended long ago.
         loop = asyncio.get_running_loop()
         began = loop.time()
@@ -294,8 +329,8 @@ class TaskHandle(Generic[Result]):
                 if not self.known.is_over:
                     await self._history.refresh()
                 if self.known.is_over:
-                    return await self.stored_result()
-        return await self._within(self.stored_result, timeout, spent=loop.time() - began)
+                    return await read()
+        return await self._within(read, timeout, spent=loop.time() - began)
 
     async def _within(self, work: Callable[[], Awaitable[T]], timeout: float | None, spent: float = 0.0) -> T:
         """Run ``work`` in what is left of ``timeout``. The ``TimeoutError`` explains what the task waits for."""
@@ -305,14 +340,17 @@ class TaskHandle(Generic[Result]):
             async with asyncio.timeout(max(0.0, timeout - spent)):
                 return await work()
         except TimeoutError as error:
-            if self.known.is_over:
+            if self._has_firm_end():
                 text = f"the task {self.id} has ended, but its result was not read within {timeout:g} s: wait longer"
                 raise TimeoutError(text) from error
             why = self._reason(self.known) or f"it is {self._tasks.state_of(self.known)}"
             raise TimeoutError(f"the task {self.id} has not ended after {timeout:g} s, and goes on: {why}") from error
 
-    async def stored_result(self, *, is_firm: bool = False) -> bytes:
-        """Wait for the end, and return the encoded result. With ``is_firm``, a provisional end does not count."""
+    async def stored_result(self, *, is_firm: bool = False, on_read: OnRead | None = None) -> bytes:
+        """Wait for the end, and return the encoded result. With ``is_firm``, a provisional end does not count.
+
+        ``on_read`` is awaited after each read of the journal.
+        """
         end_may_change = self.known.is_provisional or not self.known.is_final
         if self.known.is_over and end_may_change and self._tasks.is_running:
             # The task may have been retried since, or a majority may hold another end.
@@ -322,9 +360,28 @@ class TaskHandle(Generic[Result]):
         def has_ended() -> bool:
             return self._has_firm_end() if is_firm else self.known.is_over
 
-        source = await self._read_until(has_ended, for_end=True)
+        while True:
+            await self._read_until(has_ended, for_end=True, on_read=on_read)
+            if self.known.is_provisional:
+                with suppress(TimeoutError, KeepersUnreachable):
+                    async with asyncio.timeout(FIRM_S):
+                        await self._read_until(lambda: not self.known.is_provisional, for_end=True)
+            # The majority may have replaced the end by a run that continues.
+            if self.known.is_over:
+                return await self._load_end()
+
+    async def _load_end(self) -> bytes:
+        """Return the result of the known end, or raise its error."""
         status = self.known
+        source = self._history.source
         assert status.end is not None
+        assert source is not None
+        if status.is_provisional:
+            log.warning(
+                "the end of the task %s is provisional: no majority of its keepers has it, so it may be replaced. "
+                "`task.result(firm=True)` waits for one",
+                self.id,
+            )
         if status.state == "completed":
             with self._errors():
                 return await source.load(status.end.stored)
@@ -364,6 +421,8 @@ class TaskHandle(Generic[Result]):
             for event in events:
                 if event.seq > last_seq:
                     last_seq = event.seq
+                    if event.question is not None:
+                        self.known.read_questions = [event.text]
                     yield event
             await retry.pause()
 
@@ -423,7 +482,10 @@ class TaskHandle(Generic[Result]):
         await self._command(command, "to resolve a step")
 
     async def answer(self, value: Any, by: str = "", *, question: str | None = None, strict: bool = False) -> None:
-        """Answer ``question``, or by default the first unanswered one. When this returns, the answer is accepted.
+        """Answer ``question``. When this returns, the answer is accepted.
+
+        The default is the question that you have last read through this handle, and not answered through it. So a late
+        answer does not count for the next question. Without such a one, it is the first open question.
 
         ``strict``: also check the items of a plain list or dict, such as ``list[int]``. Use it for input from outside.
 
@@ -432,12 +494,13 @@ class TaskHandle(Generic[Result]):
         """
         check_faithful(value, "the answer")
         raw = encoded(value, "the answer")
+        read = next((name for name in self.known.read_questions if name not in self._answered), None)
         status = await self.refresh()
-        question = _question_name(status, question)
+        question = (read or _default_question(status)) if question is None else _question_name(status, question)
         if question is None:
             raise NotAsked(self.id)
         answer = Answered(question, Raw(raw), self._by(by), self._tasks.new_id(), is_parts(value))
-        asked = status.questions.get(question)
+        asked = status.find_question(question)
         if asked is None:
             raise NotAsked(self.id, f"it has not asked {question!r:.200}")
         # The type is checked before the answer is written, because the first answer counts.
@@ -456,7 +519,53 @@ class TaskHandle(Generic[Result]):
             now_ms = await self._tasks.now_ms(asked_ms)
             if now_ms >= asked.until_ms:
                 raise NotAsked(self.id, f"the time for {question!r:.200} is over")
+        copy = status.child_questions.open.get(question)
+        if copy is None and status.origin_of(question) and (refusal := status.refusal(answer)):
+            # The child may have been removed since, and could not refuse it.
+            raise refusal
         await self._command(answer, "an answer")
+        self._answered.add(question)
+        if copy is not None:
+            # The caller would otherwise read the same question again.
+            with suppress(TimeoutError, MeshError):
+                async with asyncio.timeout(RELAY_S):
+                    await self._read_until(
+                        lambda: self.known.child_questions.open.get(question) is not copy, for_end=False
+                    )
+
+    async def signal(self, name: str, value: Any = None, by: str = "", *, key: str | None = None) -> None:
+        """Send ``value`` to ``ctx.receive(name)`` in the task, whether that waits already or not.
+
+        When this returns, a majority of the keepers has the signal. Further ones with this name and ``key`` are
+        ignored, so with a key it is safe to repeat the call.
+
+        Raises ``TaskOver``, ``SignalsFull`` or ``NoQuorum``, and ``UnfitValue`` if the task waits for another type.
+        """
+        check_signal_name(name)
+        if key is not None and not (isinstance(key, str) and key):
+            raise ValueError(f"the key of a signal is a text that is not empty, or None, not {key!r:.80}")
+        what = f"the signal {name!r}"
+        check_faithful(value, what)
+        raw = encoded(value, what)
+        if len(raw) > QUEUED_BYTES_MAX:
+            raise UnfitValue(what, f"it has more than {QUEUED_BYTES_MAX} bytes; put it into node.blobs")
+        await self._send_signal(name, raw, by, key)
+
+    async def _send_signal(self, name: str, raw: bytes, by: str, key: str | None) -> None:
+        signal = self._signal_entry(name, raw, by, key)
+        status = await self._refresh()
+        wait = next((wait for wait in status.awaited_signals if wait.name == name), None)
+        # Behind a queued signal it is meant for a later call, which may take another type.
+        if wait is not None and status.inbox.first(name, ()) is None and signal.id not in status.accepted:
+            try:
+                values.check_answer(wait.returns, values.decode(raw))
+            except values.ValueUnfit as wrong:
+                raise UnfitValue(f"the signal {name!r}", f"the task waits for another type: {wrong}") from None
+        await self._command(signal, "a signal")
+
+    def _signal_entry(self, name: str, raw: bytes, by: str, key: str | None) -> Signaled:
+        id = self._tasks.new_id() if key is None else id_of("signal", name, key)
+        return Signaled(name, Raw(raw), self._by(by), id)
 
     def _by(self, by: str) -> str:
         """Return who gives a command, as a text that can be stored: short, and without lone surrogates."""
@@ -499,21 +608,22 @@ async def cancel_for_parent(task: TaskHandle, by: str, *, is_resumable: bool) ->
     await task._command(Requested("cancel", by, task._tasks.new_id(), is_resumable=is_resumable), "to cancel a task")
 
 
-def _question_name(status: Status, question: str | None) -> str | None:
-    """Return the name of the question that an answer is for. ``question`` is a name, a text, or None for the first."""
-    for asked in status.open_questions:
-        if asked.text == question:
+def _question_name(status: Status, question: str) -> str:
+    """Return the name of the question that has this name or text."""
+    for asked in status.asking:
+        # The late answer to a question of this task must not go to a child that asks the same.
+        is_shadowed = question in status.questions and status.origin_of(asked.name) is not None
+        if asked.text == question and not is_shadowed:
             return asked.name
-    if question is not None:
-        return question
-    if status.question is not None:
-        return status.question.name
-    # A question can be answered although the function does not wait for it at this moment.
-    for name in status.questions:
-        if name not in status.outcomes and name not in status.cancelled:
-            return name
+    return question
+
+
+def _default_question(status: Status) -> str | None:
+    asked = status.next_question
+    if asked is not None:
+        return asked.name
     # All are closed. With the last one, the refusal reports who has answered it, or that its time is over.
-    return next(reversed(status.questions), None)
+    return next(reversed(status.questions or status.child_questions), None)
 
 
 async def _take_events(pending: list[TaskEvent], after: int, source: Source) -> list[TaskEvent]:

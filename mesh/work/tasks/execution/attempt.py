@@ -119,6 +119,7 @@ class Attempt:
         self.reuse = NameReuse(self.names)
         self.forgotten = ForgottenCalls()
         self.leases: Leases | None = None  # from the first lock that the function asks for
+        self.claimed_signals: set[str] = set()  # the ids of those that a branch is about to receive
         self.backoffs = 0  # steps that pause before their next try, or as a ``once`` until there is a majority
         self._decisions = 0  # open writes that only a majority can finish
         self._branches: dict[Operation, asyncio.Task[Any]] = {}  # the open operations, each with its caller
@@ -980,6 +981,8 @@ class Attempt:
             self.own.flush_reports()
             # The cancel need not wait for this write, since ``safe_point`` does before any work follows from it.
             self._cancel_write = self.journal.write(order.cancel(operation, self.own.wall_ms()))
+            # The entry may put a signal back, for which another branch waits.
+            self._cancel_write.add_done_callback(lambda _: self.own.notify())
             self.errors.unused_cancels.add(operation.name)
         self._extend_replay()
         try:

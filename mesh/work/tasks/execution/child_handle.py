@@ -7,9 +7,11 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Literal, cast
 
+from mesh.work.agents.waiting import without_slot
 from mesh.work.tasks.api.handle import Result, TaskHandle
 from mesh.work.tasks.execution.attempt import STEP
 from mesh.work.tasks.execution.children import Children
+from mesh.work.tasks.journal.entries import Signaled
 from mesh.work.tasks.journal.errors import Fatal, TaskFailed, TaskOver, UnknownTask
 from mesh.work.tasks.journal.head import State
 from mesh.work.tasks.journal.history import History
@@ -20,8 +22,8 @@ class ChildHandle(TaskHandle[Result]):
     """The handle that ``ctx.submit`` returns. It gives the same answers in each replay of the parent.
 
     ``name`` is the child's name in its parent. ``join`` takes a type, and returns the result from the parent's journal.
-    ``record`` runs a command unless it is replayed. What changes while the child runs is not recorded, so it can be
-    read only in a step.
+    ``record`` runs a command unless it is replayed, and ``record_signal`` also gives it a key. What changes while the
+    child runs is not recorded, so it can be read only in a step.
     """
 
     def __init__(
@@ -31,12 +33,14 @@ class ChildHandle(TaskHandle[Result]):
         returns: Any,
         join: Callable[[Any], Awaitable[Any]],
         record: Callable[[str, Callable[[], Awaitable[None]]], Awaitable[Any]],
+        record_signal: Callable[[str, Callable[[str], Awaitable[None]]], Awaitable[Any]],
     ) -> None:
         super().__init__(children.engine, children.started(name).id, returns=returns)
         self._children = children
         self._name = name
         self._join = join
         self._record = record
+        self._record_signal = record_signal
         self._end_state: State | None = None  # as the function has seen it
 
     @property
@@ -73,7 +77,7 @@ class ChildHandle(TaskHandle[Result]):
         """The namespace of its task."""
         return self._children.started(self._name).namespace
 
-    async def _result(self, timeout: float | None, returns: Any) -> Any:
+    async def _result(self, timeout: float | None, returns: Any, *, is_firm: bool) -> Any:
         try:
             value = await self._within(lambda: self._join(returns), timeout)
         except TaskFailed as failed:
@@ -107,6 +111,21 @@ class ChildHandle(TaskHandle[Result]):
         # By the time of a replay the child may have ended. An error would send the parent down another branch.
         with suppress(TaskOver, UnknownTask):
             await super()._request(do, by)
+
+    async def _send_signal(self, name: str, raw: bytes, by: str, key: str | None) -> None:
+        """Send it once. An error that depends on the moment would send a replay down another branch."""
+
+        async def send(own_key: str) -> None:
+            self._follow_replacement()
+            signal = self._signal_entry(name, raw, by, own_key if key is None else key)
+            with suppress(TaskOver, UnknownTask):
+                await without_slot(self._children.until_accepted(partial(self._try_signal, signal)))
+
+        await self._record_signal(name, send)
+
+    async def _try_signal(self, signal: Signaled) -> None:
+        await self._refresh()
+        await self._command(signal, "a signal")
 
     async def resolve(self, step: str, result: Any = None, *, run_again: bool = False, by: str = "") -> None:
         """Raises ``Fatal``: the parent would keep the end that it has recorded."""

@@ -28,7 +28,8 @@ def renewal_of(child: Status | None, parent: Status) -> Renewal:
     if not _was_canceled_by(parent, child):
         # A retry undoes what the parent's failure has caused, but not the cancel of a person.
         return "keep"
-    if not child.begun and not child.child_records:
+    has_signals = child.inbox.queued or child.inbox.taken
+    if not (child.begun or child.child_records or has_signals):
         # All of its work may be repeated. That is needed if a clean-up has released what its steps had set up.
         return "replace" if child.is_final or _cleanup(child) else "retry"
     return "keep" if child.is_final or _compensation(child) else "retry"

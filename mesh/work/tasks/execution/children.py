@@ -37,6 +37,7 @@ from mesh.work.tasks.execution.engine_access import EngineAccess
 from mesh.work.tasks.execution.new_calls import admit_call
 from mesh.work.tasks.execution.operations import filled_in, outcome_of, require_kind
 from mesh.work.tasks.execution.ownership import Ownership
+from mesh.work.tasks.execution.question_relay import relay_questions
 from mesh.work.tasks.execution.replay import Operation
 from mesh.work.tasks.journal import values
 from mesh.work.tasks.journal.child_records import Child
@@ -50,7 +51,15 @@ from mesh.work.tasks.journal.entries import (
     Ended,
     Joined,
 )
-from mesh.work.tasks.journal.errors import NO_RETRY, TaskCanceled, TaskFailed, TaskOver, TasksFull, UnknownTask
+from mesh.work.tasks.journal.errors import (
+    NO_RETRY,
+    SignalsFull,
+    TaskCanceled,
+    TaskFailed,
+    TaskOver,
+    TasksFull,
+    UnknownTask,
+)
 from mesh.work.tasks.journal.status import Outcome, Status
 from mesh.work.tasks.journal.submission import Submission
 
@@ -77,6 +86,7 @@ class Children:
         self._members = engine.store.records.members
         self._watching: dict[str, asyncio.Task[None]] = {}  # by id
         self._creating: set[asyncio.Task[Any]] = set()
+        self._awaited: set[str] = set()  # the detached ones for which the function has waited, by name
         self._renewing: set[str] = set()  # by name
         self._is_closed = False
 
@@ -273,6 +283,10 @@ class Children:
             # If it was stale, nothing watches it yet, and a wait for its end would never return.
             self._watch(name, self.engine.task(child.started.id))
 
+    async def until_accepted(self, command: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Repeat a command for a child until its keepers have it."""
+        await _until_reachable(command, self._rng)
+
     # -- their ends --------------------------------------------------------------------------------------------------
 
     def watch_all(self) -> None:
@@ -285,6 +299,14 @@ class Children:
         if handle.id not in self._watching and not self._is_closed:
             work = self._record_end(name, handle)
             self._watching[handle.id] = _start_in_background(work, "end of a child task")
+
+    def _show_questions(self, name: str) -> None:
+        """Let a detached child show its questions here too, now that they hold up this task."""
+        started = self.started(name)
+        if started.is_detached and name not in self._awaited and started.id in self._watching:
+            self._awaited.add(name)
+            self._watching.pop(started.id).cancel()
+            self._watch(name, self.engine.task(started.id))
 
     async def _record_end(self, name: str, handle: TaskHandle) -> None:
         """Copy the end of a child into the parent's journal, since a replay may come after the child was removed."""
@@ -299,9 +321,11 @@ class Children:
     async def _wait_for_end(self, name: str, handle: TaskHandle) -> ChildEnded | None:
         """Return the end of a child, or None if the next owner has to read it."""
         id = handle.id
+        is_shown = not self.started(name).is_detached or name in self._awaited
+        relay = partial(relay_questions, self._own, name) if is_shown else None
         try:
             # A provisional end could still be replaced, while its copy in the parent would stay.
-            stored = await _until_reachable(lambda: handle.stored_result(is_firm=True), self._rng)
+            stored = await _until_reachable(lambda: handle.stored_result(is_firm=True, on_read=relay), self._rng)
             return ChildEnded(name, id, "completed", handle.known.ended_ms or 0, Raw(stored))
         except TaskFailed as failed:
             obstacle = obstacle_to(handle.known, self._status)
@@ -331,6 +355,7 @@ class Children:
         async def perform() -> Outcome:
             await self._renew_if_stale(attempt, operation, name, submission)
             if recorded_end() is None:
+                self._show_questions(name)
                 attempt.add(Awaited(operation.name))
                 await attempt.wait(operation, recorded_end)
             end = recorded_end()
@@ -439,13 +464,13 @@ def _start_in_background(work: Coroutine[Any, Any, T], name: str) -> asyncio.Tas
 
 
 async def _until_reachable(work: Callable[[], Coroutine[Any, Any, T]], rng: Random) -> T:
-    """Return the result of ``work``, which is repeated while keepers are unreachable."""
+    """Return the result of ``work``, which is repeated while keepers are unreachable or an inbox is full."""
     backoff = Backoff(AGAIN_S, AGAIN_MAX_S, rng)
     while True:
         try:
             return await work()
-        except KeepersUnreachable as unreachable:
-            log.info("a task waits for the keepers of its child: %s", unreachable)
+        except (KeepersUnreachable, SignalsFull) as obstacle:
+            log.info("a task waits for its child: %s", obstacle)
         await asyncio.sleep(backoff.next_s())
 
 

@@ -29,6 +29,7 @@ from mesh.work.tasks.execution.operations import Step
 from mesh.work.tasks.execution.progress import ProgressReports
 from mesh.work.tasks.execution.replay import Operation
 from mesh.work.tasks.execution.replay_check import child_call, once_call, question_call
+from mesh.work.tasks.execution.signals import Receive
 from mesh.work.tasks.execution.step_options import DEFAULT, Policy, StepOptions, policy_of
 from mesh.work.tasks.journal import submission, values
 from mesh.work.tasks.journal.entries import EMPTY_NAME, INLINE_BYTES_MAX, PRIORITIES, TIMER, CallDigested, Priority
@@ -77,6 +78,8 @@ class TaskContext(BaseTaskContext):
     @property
     def restored(self) -> Any:
         """The last checkpoint as plain values, or None."""
+        if not self._is_restored_read:
+            self._attempt.names.signals.restore(self._attempt.status.inbox.saved_counts)
         self._is_restored_read = True
         return self._restored
 
@@ -288,7 +291,8 @@ class TaskContext(BaseTaskContext):
             await children.submit(attempt, operation, prepared, detached=bool(detached))
             join = partial(self._join, operation.name, prepared)
             record = partial(self._command, operation.name)
-            handle = ChildHandle[Any](children, operation.name, returns, join, record)
+            record_signal = partial(self._signal, operation.name)
+            handle = ChildHandle[Any](children, operation.name, returns, join, record, record_signal)
             return Blocking(handle, threads.RunningLoop()) if is_in_thread else handle
 
         call = child_call(prepared.name, arguments)
@@ -298,22 +302,31 @@ class TaskContext(BaseTaskContext):
         def work(operation: Operation) -> Pending:
             return self._children().join(self._attempt, operation, child, prepared, returns)
 
-        return self._operate_on_child(child, work)
+        return self._operate_on_child(partial(self._attempt.names.join, child), work)
 
     def _command(self, child: str, command: str, send: Callable[[], Awaitable[None]]) -> Pending:
         def work(operation: Operation) -> Pending:
             return operations.command(self._attempt, operation, send)
 
-        return self._operate_on_child(f"{child}/{TIMER}{command}", work)
+        return self._operate_on_child(partial(self._attempt.names.join, f"{child}/{TIMER}{command}"), work)
 
-    def _operate_on_child(self, name: str, work: Callable[[Operation], Pending]) -> Pending:
+    def _signal(self, child: str, name: str, send: Callable[[str], Awaitable[None]]) -> Pending:
+        def work(operation: Operation) -> Pending:
+            # With this key the child ignores the repeat of an owner that follows a crash.
+            return operations.command(self._attempt, operation, partial(send, self.id + operation.name))
+
+        return self._operate_on_child(partial(self._attempt.names.signal, name, child=child), work)
+
+    def _operate_on_child(
+        self, name_in: Callable[[Operation | None], str], work: Callable[[Operation], Pending]
+    ) -> Pending:
         """Begin an operation for a ``ChildHandle``. This runs on the event loop, also for a plain function."""
         attempt = self._attempt
         # The exception that a plain function is handling is in its thread, where ``sys.exception`` does not look.
         thread = threads.waiting_thread()
         handled = thread.handled if thread else sys.exception()
         is_cleanup = attempt.why is not None and attempt.is_cleanup(handled)
-        return self._run(lambda: attempt.names.join(name, STEP.get()), work, is_cleanup)
+        return self._run(lambda: name_in(STEP.get()), work, is_cleanup)
 
     def now(self, name: str | None = None) -> Coroutine[Any, Any, datetime]:
         """Return the current time in UTC, and record it. A replay gets the same time.
@@ -461,7 +474,38 @@ class TaskContext(BaseTaskContext):
             return operations.ask(self._attempt, operation, question, data, returns, seconds)
 
         answer = self._operate(name or question, work, data, question_call(question, data))
-        return answer if self._attempt.is_plain else _Answer(answer)
+        return answer if self._attempt.is_plain else _Answer(answer, "ask")
+
+    @overload
+    def receive(
+        self, name: str, timeout: float | timedelta | None = None, *, returns: type[T]
+    ) -> Coroutine[Any, Any, T]: ...
+
+    @overload
+    def receive(
+        self, name: str, timeout: float | timedelta | None = None, returns: Any = None
+    ) -> Coroutine[Any, Any, Any]: ...
+
+    def receive(self, name: str, timeout: float | timedelta | None = None, returns: Any = None) -> Pending:
+        """Return the value of the next signal named ``name``. Wait for one without a slot, unless it has come already.
+
+        Send it with ``TaskHandle.signal`` or ``gossamer task signal``. Each signal is received once, in the order in
+        which they were sent. One that does not have the type ``returns`` is dropped with a warning.
+
+        Raises ``TimeoutError`` after ``timeout`` seconds. A later signal stays for the next call.
+        """
+        attempt = self._attempt
+        submission.check_signal_name(name)
+        seconds = None if timeout is None else durations.seconds("a timeout", timeout)
+
+        async def work(operation: Operation) -> Any:
+            try:
+                return await Receive(attempt, operation, name, seconds, returns).result()
+            finally:
+                attempt.names.wake(operation.name)
+
+        value = self._operate(lambda: attempt.names.signal(name, STEP.get()), work)
+        return value if attempt.is_plain else _Answer(value, "receive")
 
     # -- for watchers ------------------------------------------------------------------------------------------------
 
@@ -626,12 +670,13 @@ class TaskContext(BaseTaskContext):
 class _Answer(Coroutine[Any, Any, Any]):
     """The coroutine of a question. A plain coroutine would count as a yes in ``if ctx.ask(…)`` without ``await``."""
 
-    def __init__(self, pending: Pending) -> None:
+    def __init__(self, pending: Pending, method: str) -> None:
+        self._method = method
         self._pending = pending
 
     def __bool__(self) -> bool:
         self.close()
-        raise NotAwaited("`ctx.ask` was called")
+        raise NotAwaited(f"`ctx.{self._method}` was called")
 
     def __await__(self) -> Generator[Any, None, Any]:
         return self._pending.__await__()

@@ -566,7 +566,7 @@ async def _wait_for_answer(attempt: Attempt, operation: Operation, question: Ask
         return name in attempt.status.outcomes
 
     if ends is None and asked.until_ms is not None:
-        await _resume_wait(attempt, operation, has_outcome, asked.until_ms, asked.timeout_ms)
+        await resume_wait(attempt, operation, has_outcome, asked.until_ms, asked.timeout_ms)
     else:
         await attempt.wait(operation, has_outcome, None if ends is None else ends - loop.time())
     if not has_outcome():
@@ -592,7 +592,7 @@ async def sleep(attempt: Attempt, operation: Operation, seconds: float, place: s
         if timer is not None:
             # It is written again, since the status shows only what the current attempt waits for.
             await attempt.write(operation, timer)
-            await _resume_wait(attempt, operation, lambda: False, timer.until_ms, timer.duration_ms)
+            await resume_wait(attempt, operation, lambda: False, timer.until_ms, timer.duration_ms)
         else:
             if seconds >= SLEEP_RECORDED_S:
                 duration_ms = round(seconds * 1000)
@@ -649,7 +649,7 @@ async def command(attempt: Attempt, operation: Operation, give: Callable[[], Awa
         attempt.names.wake(operation.name)
 
 
-async def _resume_wait(
+async def resume_wait(
     attempt: Attempt, operation: Operation, holds: Callable[[], bool], until_ms: int, duration_ms: int
 ) -> None:
     """Wait for the rest of a recorded time, or until ``holds``. ``duration_ms`` is 0 if it was not recorded."""
@@ -690,9 +690,11 @@ async def checkpoint(attempt: Attempt, operation: Operation, raw: bytes) -> int:
         # A loop of checkpoints must let the timer fire that limits this replay.
         await asyncio.sleep(0)
         return 0
+    # The counts belong to the value, so they are taken before another branch can receive a signal.
+    signals = attempt.names.signals.changes_from(attempt.status.inbox.saved_counts)
     await attempt.safe_point(operation)
     last = attempt.status.checkpoint
-    is_replay = last is not None and not attempt.names.slept and bytes(last) == raw
+    is_replay = last is not None and not attempt.names.slept and not signals and bytes(last) == raw
     attempt.names.checkpoint()
     if is_replay:
         # A second entry would drop the sleeps that are recorded behind the first, and they would begin anew.
@@ -702,7 +704,7 @@ async def checkpoint(attempt: Attempt, operation: Operation, raw: bytes) -> int:
             await attempt.leases.guard(operation)
         attempt.unreached = ""
         attempt.is_replaying = False
-        entry = Checkpoint(Raw(raw), attempt.reuse.take())
+        entry = Checkpoint(Raw(raw), attempt.reuse.take(), signals=signals)
     copies = await attempt.write(operation, entry, with_grace=True)
     await attempt.resume(operation)
     if not is_replay:

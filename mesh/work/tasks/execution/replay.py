@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias
 
 from mesh.base import error_texts
 from mesh.transport.backoff import pause_after
+from mesh.work.tasks.execution.signal_names import SignalNames
 from mesh.work.tasks.journal import failures
 from mesh.work.tasks.journal.entries import NAMED, TIMER, AttemptFailed, CallDigested, Ended, StepFailed, TimerStarted
 from mesh.work.tasks.journal.errors import Fatal, NameInUse
@@ -175,6 +176,7 @@ class Names:
         self._used: set[str] = set()
         self._failed: set[str] = set()  # used names that may be called again, as a new operation
         self._open_waits: set[str] = set()
+        self.signals = SignalNames()
 
         # Since the last checkpoint.
         self.slept = 0  # the number of waits
@@ -241,6 +243,7 @@ class Names:
         """Free the names that ``step`` has used, since its next try repeats those calls."""
         self._used.difference_update(step.names)
         self._failed.difference_update(step.names)
+        self.signals.repeat(step.names)
         counted = [name for name in step.names if name.startswith((JOIN, SAMPLE, LASTING_SAMPLE))]
         # The waits of the next try need the same names, to find their recorded cancels and order.
         for wait in (*step.sleeps, *counted):
@@ -295,6 +298,12 @@ class Names:
             self._take(operation, parent)
         return operation
 
+    def signal(self, name: str, parent: Operation | None, child: str = "") -> str:
+        """Return a name for a call that receives the signal ``name``, or sends it to ``child``."""
+        operation = self.signals.begin(parent.name if parent else "", child, name)
+        self._take(operation, parent)
+        return operation
+
     def _is_taken(self, wait: str) -> bool:
         # A wait in another branch can stay open across a checkpoint, and keeps its name.
         return wait in self._used_waits or wait in self._open_waits
@@ -323,6 +332,7 @@ class Names:
     def wake(self, operation: str) -> None:
         """Note that a wait is over."""
         self._open_waits.discard(operation)
+        self.signals.end(operation)
 
     def checkpoint(self) -> None:
         """Count waits from the beginning, as a run will that is restored from this checkpoint."""

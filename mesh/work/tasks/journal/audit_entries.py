@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from mesh.audit.extension import AuditExtension
-from mesh.work.tasks.journal.entries import Accepted, Answered, Command, Ended, Requested
+from mesh.work.tasks.journal.entries import Accepted, Answered, Command, Ended, Requested, Signaled
 from mesh.work.tasks.journal.status import Status
 
 
@@ -26,6 +26,9 @@ def audit_command(audit: AuditExtension, status: Status, command: Command) -> No
     elif isinstance(command, Answered):
         # The name of the question is left out. By default it is the question's text, which may quote data.
         event = "task.answered"
+    elif isinstance(command, Signaled):
+        event = "task.signaled"
+        fields["signal"] = command.name
     else:
         event = "task.resolved"
         fields["step"] = command.name

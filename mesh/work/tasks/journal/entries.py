@@ -44,6 +44,7 @@ NOTHING = Raw(b"\xc0")  # None in MessagePack
 TIMER = "\0"  # begins the operation of a sleep, or of a wait for a child
 NAMED = "name/"  # follows TIMER if the function has named the sleep
 CANCEL = f"{TIMER}cancel/"  # begins a cancel in the order of calls
+SIGNAL = f"{TIMER}{NAMED}{TIMER}signal/"  # begins a call that receives or sends a signal; it outlasts checkpoints
 
 _REFERENCE_TYPE = 1  # the code of the MessagePack extension that holds a ``Large``
 _EXTENSION_MARKERS = frozenset(b"\xc7\xc8\xc9\xd4\xd5\xd6\xd7\xd8")  # the first bytes of "ext" and "fixext"
@@ -102,6 +103,14 @@ class Preference(msgspec.Struct, frozen=True, array_like=True):
     def accepts(self, function: str) -> bool:
         """Return whether another agent may run the task with ``function``. An agent of 0.3 names none."""
         return not self.is_contested or function in (self.function, "")
+
+
+class QuestionId(msgspec.Struct, frozen=True, array_like=True):
+    """The question ``name`` of the task with the id ``task``, as it is asked after a number of refused answers."""
+
+    task: str
+    name: str
+    refusals: int
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True):
@@ -283,10 +292,48 @@ class AnswerSeen(Entry, frozen=True, tag="seen"):
 
 
 class TimedOut(Entry, frozen=True, tag="timeout"):
-    """The time for an answer is over."""
+    """The time for an answer or a signal is over."""
 
     name: str
     at_ms: int = 0
+
+
+class Signaled(Entry, frozen=True, tag="signaled"):
+    """A caller has sent a signal. It is queued until the function receives it. A second one with its id is ignored."""
+
+    name: str
+    stored: Raw
+    by: str
+    id: str
+
+
+class Receiving(Entry, frozen=True, tag="receiving"):
+    """The function waits for a signal named ``name``. The other fields are as in ``Asked``."""
+
+    operation: str
+    name: str
+    at_ms: int
+    returns: Any = None
+    until_ms: int | None = None
+    timeout_ms: int = 0
+
+
+class Received(Entry, frozen=True, tag="received"):
+    """The signal ``id`` is the outcome of ``operation``."""
+
+    operation: str
+    id: str
+    name: str
+    at_ms: int
+
+
+class SignalDropped(Entry, frozen=True, tag="signal dropped"):
+    """The signal ``id`` does not have the type that the function receives."""
+
+    id: str
+    name: str
+    reason: str
+    at_ms: int
 
 
 class TimerStarted(Entry, frozen=True, tag="sleep"):
@@ -338,6 +385,24 @@ class ChildEnded(Entry, frozen=True, tag="child ended"):
     at_ms: int
     stored: Raw = NOTHING  # the result
     error: str = ""
+
+
+class ChildAsked(Entry, frozen=True, tag="child asked"):
+    """``child``, or one of its descendants, waits for an answer. See ``child_questions``."""
+
+    child: str
+    question: QuestionId
+    asked: Asked  # under its name in this task, and without its data
+    stored: Raw  # that data
+
+
+class ChildAnswered(Entry, frozen=True, tag="child answered"):
+    """The question of a ``ChildAsked`` is closed."""
+
+    name: str
+    stored: Raw = NOTHING  # the answer
+    by: str | None = None  # None if it has no answer
+    is_parts: bool | None = None
 
 
 class ChildGivenUp(Entry, frozen=True, tag="given up"):
@@ -456,6 +521,7 @@ class Checkpoint(Entry, frozen=True, tag="checkpoint"):
 
     stored: Raw
     digests: dict[str, int] = {}  # of the arguments of the operations before it; see ``name_reuse``
+    signals: dict[str, int] = {}  # the counts of ``signal_names`` that have changed since the last checkpoint
 
 
 class StateChanged(Entry, frozen=True, tag="state"):
@@ -571,7 +637,7 @@ class Migrated(Entry, frozen=True, tag="migrated"):
     """0.3 has imported the entries before this one. Members that run 0.3 recognize a duplicate import by it."""
 
 
-Command: TypeAlias = Accepted | Answered | Requested | Resolved
+Command: TypeAlias = Accepted | Answered | Requested | Resolved | Signaled
 """Entries that any node may write. The others are written by the owner, or for a task that has none."""
 
 AnyEntry: TypeAlias = (
@@ -591,11 +657,16 @@ AnyEntry: TypeAlias = (
     | Asked
     | AnswerSeen
     | TimedOut
+    | Receiving
+    | Received
+    | SignalDropped
     | TimerStarted
     | TimerFired
     | ChildStarted
     | ChildCreated
     | ChildEnded
+    | ChildAsked
+    | ChildAnswered
     | ChildGivenUp
     | Awaited
     | Joined

@@ -170,6 +170,18 @@ class TasksFull(TryAgain):
         self.pending = pending
 
 
+class SignalsFull(TryAgain):
+    """``task`` has reached its limit of signals that it has not received: there are ``queued``. Nothing was sent."""
+
+    def __init__(self, task: str, queued: int) -> None:
+        super().__init__(
+            f"the task {task} has {queued} signals that it has not received, and no space for this one; nothing was "
+            "sent. Send it later, and check that the task calls `ctx.receive` with their names"
+        )
+        self.task = task
+        self.queued = queued
+
+
 class AlreadyAnswered(MeshError):
     """``question`` of ``task`` was already answered by ``by``. The earlier answer stands."""
 
@@ -201,6 +213,7 @@ __all__: list[str] = [
     "NotAsked",
     "NotAwaited",
     "NotUncertain",
+    "SignalsFull",
     "TaskCanceled",
     "TaskFailed",
     "TaskOver",

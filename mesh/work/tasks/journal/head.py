@@ -50,6 +50,7 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     progress: float = 0.0
     text: str = ""
     question: str | None = None  # the name of the first open question
+    is_child_asking: bool = False  # that question is a child's
     owner: str = ""
     epoch: int = 0
     deaths: int = 0

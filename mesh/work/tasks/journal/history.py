@@ -65,7 +65,7 @@ class History:
                 entries = await source.page()
                 if entries is None:
                     # Entries were replaced. A status cannot undo them, so it is computed again from the beginning.
-                    self.status = Status(self.status.id, self.status.events)
+                    self.status = Status(self.status.id, self.status.events, read_questions=self.status.read_questions)
                     self._end = None
                     return True
                 self._apply(entries)

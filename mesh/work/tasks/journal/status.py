@@ -7,6 +7,7 @@ entries: one that does not apply has no effect.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, Literal, NamedTuple, TypeAlias
 
@@ -17,6 +18,7 @@ from gossamer.root import UsageError
 from mesh.base.errors import MeshError
 from mesh.work.tasks.journal import rewind
 from mesh.work.tasks.journal.call_records import CallRecords
+from mesh.work.tasks.journal.child_questions import ChildQuestions
 from mesh.work.tasks.journal.child_records import Child, ChildRecords, ChildTask
 from mesh.work.tasks.journal.entries import (
     CANCEL,
@@ -36,6 +38,8 @@ from mesh.work.tasks.journal.entries import (
     Called,
     Cancelled,
     Checkpoint,
+    ChildAnswered,
+    ChildAsked,
     ChildCreated,
     ChildEnded,
     ChildGivenUp,
@@ -57,11 +61,16 @@ from mesh.work.tasks.journal.entries import (
     Overdue,
     Paced,
     Progress,
+    QuestionId,
     Queued,
+    Received,
+    Receiving,
     Released,
     Requested,
     Resolved,
     Sampled,
+    SignalDropped,
+    Signaled,
     Started,
     StateChanged,
     StepCompleted,
@@ -74,8 +83,9 @@ from mesh.work.tasks.journal.entries import (
     is_unnamed,
     shown,
 )
-from mesh.work.tasks.journal.errors import AlreadyAnswered, NotAsked, NotUncertain, TaskOver
+from mesh.work.tasks.journal.errors import AlreadyAnswered, NotAsked, NotUncertain, SignalsFull, TaskOver
 from mesh.work.tasks.journal.head import WAITING, Head, State
+from mesh.work.tasks.journal.inbox import Inbox, Signal
 from mesh.work.tasks.journal.lease_records import LOST_LEASE, LeaseRecords
 from mesh.work.tasks.journal.timeline import CAUSES, ENTRIES_MAX, TIMED, TimelineEntry, command_text, timeline
 
@@ -122,9 +132,9 @@ class Attempt:
 
 
 OutcomeEntry: TypeAlias = (
-    StepCompleted | StepFailed | Answered | TimedOut | TimerFired | Sampled | ChildCreated | Joined
+    StepCompleted | StepFailed | Answered | TimedOut | TimerFired | Sampled | ChildCreated | Joined | Received
 )
-EntryWithValue: TypeAlias = Progress | Asked | Answered | Ended  # the event of such an entry carries its value
+EntryWithValue: TypeAlias = Progress | Asked | Answered | ChildAnswered | Ended  # its event carries its value
 
 
 class Outcome(NamedTuple):
@@ -158,7 +168,8 @@ class Status:
     ``sealed_keep_ms``, ``head``, ``show``, ``refusal``, ``has_failed``, ``apply``, ``child_records``, ``attached``,
     ``retries``, ``failed_tries``, ``timed``, ``omitted``, ``omitted_owner``, ``is_joining``, ``is_stale``,
     ``digests``, ``is_backing_off``, ``is_queued``, ``retry_text``, ``overdue``, ``paces``, ``held_from``,
-    ``is_resumable``,
+    ``is_resumable``, ``inbox``, ``awaited_signals``, ``child_questions``, ``refused_answers``, ``read_questions``,
+    ``asking``, ``first_question``, ``next_question``, ``find_question``, ``origin_of``, ``answer_to``,
     ``leases``, ``is_repeatable``,
     ``defaults``, ``call_records``, ``cancel_positions``, ``checkpoint_position``,
     ``is_withheld``, ``onces``, ``results``, ``is_key_settled``, ``key_obstacle``, ``may_lose_key``.
@@ -196,6 +207,11 @@ class Status:
     unnamed: dict[str, None] = field(default_factory=dict)  # an ordered set of the waits that ``is_unnamed`` accepts
     failed_tries: dict[str, FailedTries] = field(default_factory=dict)  # by the name of an open step
     child_records: ChildRecords = field(default_factory=ChildRecords)
+    child_questions: ChildQuestions = field(default_factory=ChildQuestions)
+    refused_answers: dict[str, int] = field(default_factory=dict)  # how many the function has refused, by question
+    # The questions that the program has read last. No entry changes this, and ``TaskHandle.answer`` goes by it.
+    read_questions: list[str] = field(default_factory=list, compare=False)
+    inbox: Inbox = field(default_factory=Inbox, compare=False)
     leases: LeaseRecords = field(default_factory=LeaseRecords)
     # The importer compares journals by the next two counts. Unlike ``begun`` and ``outcomes``, they never decrease.
     onces: int = 0  # starts of a ``once``
@@ -269,7 +285,7 @@ class Status:
         """The state that follows from the open operations alone."""
         if not self.waits:
             return "processing"
-        if self.question is not None:
+        if self.first_question is not None:
             return "waiting_input"
         return "processing" if self.is_busy or self.is_joining else "scheduled"
 
@@ -279,7 +295,7 @@ class Status:
         if not self.child_records:
             return False
         # Sleeps and waits for children share the prefix, but only sleeps are in ``timers``.
-        return any(operation.startswith(TIMER) and operation not in self.timers for operation in self.waits)
+        return any(is_unnamed(operation) and operation not in self.timers for operation in self.waits)
 
     @property
     def may_lose_key(self) -> bool:
@@ -330,15 +346,64 @@ class Status:
     @property
     def question(self) -> Asked | None:
         """The first unanswered question, with its ``name`` and ``data``, or None."""
-        for operation in self.waits:
-            if not operation.startswith(TIMER):
-                return self.questions[operation]
-        return None
+        asked = self.first_question
+        self.read_questions = [] if asked is None else [asked.name]
+        return asked
 
     @property
     def open_questions(self) -> list[Asked]:
-        """All unanswered questions, in the order in which they were asked."""
-        return [self.questions[operation] for operation in self.waits if not operation.startswith(TIMER)]
+        """All unanswered questions, in the order in which they were asked: its own, then those of its children."""
+        asking = self.asking
+        self.read_questions = [asked.name for asked in asking]
+        return asking
+
+    @property
+    def first_question(self) -> Asked | None:
+        """``question``, for code that does not show it to the program."""
+        return next(self._asking(), None)
+
+    @property
+    def asking(self) -> list[Asked]:
+        """``open_questions``, for code that does not show them to the program."""
+        return list(self._asking())
+
+    def _asking(self) -> Iterator[Asked]:
+        for operation in self.waits:
+            if not operation.startswith(TIMER):
+                yield self.questions[operation]
+        for question in self.child_questions.open.values():
+            yield question.asked
+
+    @property
+    def next_question(self) -> Asked | None:
+        """The first question that takes an answer, also while the task moves to another node."""
+        unanswered = (asked for name, asked in self.questions.items() if self._answer_refusal(name) is None)
+        # Without an owner the task waits for nothing, but its own question still comes before those of children.
+        if not self.waits:
+            return next(unanswered, self.first_question)
+        return self.first_question or next(unanswered, None)
+
+    def find_question(self, name: str) -> Asked | None:
+        """Return a question of this task or of a child, whether it is open or not."""
+        return self.child_questions[name].asked if self.origin_of(name) else self.questions.get(name)
+
+    def origin_of(self, name: str) -> QuestionId | None:
+        """Return which descendant has asked the question ``name``, or None if it is no question of a descendant."""
+        if name in self.questions or name not in self.child_questions:
+            return None
+        return self.child_questions[name].origin.question
+
+    def answer_to(self, name: str) -> Answered | ChildAnswered | None:
+        """Return the answer to a question of this task or of a child."""
+        if self.origin_of(name):
+            return self.child_questions[name].answer
+        outcome = self.outcomes.get(name)
+        return outcome.entry if outcome is not None and isinstance(outcome.entry, Answered) else None
+
+    @property
+    def awaited_signals(self) -> list[Receiving]:
+        """The calls of ``ctx.receive`` in which the function waits."""
+        return [wait for operation, wait in self.inbox.waits.items() if operation in self.waits]
 
     @property
     def steps(self) -> dict[str, Any]:
@@ -365,7 +430,8 @@ class Status:
         if not self.starts and self.end is None:
             return self.task.start_ms
         wake_times = (self.timers[operation].until_ms for operation in self.waits if operation in self.timers)
-        return min(wake_times, default=None)
+        deadlines = (wait.until_ms for wait in self.awaited_signals if wait.until_ms is not None)
+        return min((*wake_times, *deadlines), default=None)
 
     @property
     def result(self) -> Any:
@@ -402,7 +468,7 @@ class Status:
     def head(self) -> Head:
         """Return the summary that the keepers store beside the journal."""
         task = self.task
-        question = self.question
+        question = self.first_question
         epoch, owner = self.epoch
         # The start time and the expiry apply only once. Otherwise a task that has expired would expire again as soon
         # as it is retried.
@@ -425,6 +491,7 @@ class Status:
             text=self.text[:HEAD_CHARS_MAX],
             question=None if question is None else question.name[:HEAD_CHARS_MAX],
             owner=owner,
+            is_child_asking=question is not None and self.origin_of(question.name) is not None,
             epoch=epoch,
             deaths=self.deaths,
             silent=self.silent,
@@ -465,12 +532,19 @@ class Status:
             self.end = loaded
         elif isinstance(loaded, Asked) and self.questions.get(loaded.name) is entry:
             self.questions[loaded.name] = loaded
+        elif isinstance(loaded, Asked) and self.find_question(loaded.name) is entry:
+            self.child_questions[loaded.name].asked = loaded
 
     def refusal(self, command: Command) -> MeshError | None:
         """Return the error that explains why ``command`` would have no effect now, or None if it would have one."""
         match command:
             case Answered(name=name):
                 return self._answer_refusal(name)
+            case Signaled():
+                # A failed task keeps its signals for a retry.
+                if self.is_final:
+                    return TaskOver(self.id, self.state, "signal")
+                return None if self.inbox.has_space_for(command) else SignalsFull(self.id, len(self.inbox.queued))
             case Resolved(name=name):
                 return self._resolve_refusal(name)
             case Accepted():
@@ -483,12 +557,12 @@ class Status:
                 return None if is_allowed else TaskOver(self.id, self.state, do)
 
     def _answer_refusal(self, name: str) -> MeshError | None:
-        outcome = self.outcomes.get(name)
-        if outcome is not None and isinstance(outcome.entry, Answered):
-            return AlreadyAnswered(self.id, name, outcome.entry.by)
-        if name not in self.questions:
+        answer = self.answer_to(name)
+        if answer is not None:
+            return AlreadyAnswered(self.id, name, answer.by or "")
+        if self.find_question(name) is None:
             return NotAsked(self.id, f"it has not asked {name!r:.200}")
-        if outcome is not None or name in self.cancelled:
+        if name in self.outcomes or name in self.cancelled:
             # The function may have acted on the timeout or the cancel, so it would never receive this answer.
             return NotAsked(self.id, f"the time for {name!r:.200} is over")
         if self.is_over:
@@ -540,6 +614,8 @@ class Status:
     def apply(self, entry: AnyEntry | None) -> None:
         """Apply the next entry. None stands for an entry of a later release, which only takes up a position."""
         self.count += 1
+        if isinstance(entry, Signaled) and entry.id in self.accepted:
+            return
         if isinstance(entry, Command):
             # The writer has checked its command, but another entry may have been written first. Checking it again at
             # its position gives every reader the same verdict, and the writer finds that in ``accepted``.
@@ -582,7 +658,7 @@ class Status:
     def _apply(self, entry: AnyEntry | None) -> None:
         """Apply an entry other than a command to a task that has not ended."""
         self._add_to_timeline(entry)
-        if self.call_records.hold and isinstance(entry, OnceStarted | Asked | TimerStarted | Awaited):
+        if self.call_records.hold and isinstance(entry, OnceStarted | Asked | TimerStarted | Awaited | Receiving):
             self.call_records.hold = ""
         match entry:
             case Submitted():
@@ -605,6 +681,14 @@ class Status:
             case StepFailed(name=name):
                 if self._settle(name, entry):
                     self._operation_event(f"{name}: {entry.failure.text}")
+            case TimedOut(name=name) if name in self.inbox.waits:
+                signal = self.inbox.waits[name].name
+                if self._settle(name, entry):
+                    self._operation_event(f"no signal in time: {signal}")
+            case Receiving() | Received() | SignalDropped():
+                self._apply_to_inbox(entry)
+            case ChildAsked() | ChildAnswered():
+                self._apply_to_child_questions(entry)
             case TimedOut(name=name):
                 if self._settle(name, entry):
                     self._operation_event(f"no answer in time: {name}")
@@ -688,15 +772,55 @@ class Status:
                     self._operation_event(name)
             case ChildEnded(name=name):
                 if children.end(entry):
+                    self.child_questions.withdraw(name)
                     self._operation_event(f"{name}: {entry.state}")
             case ChildGivenUp(name=name) if name in children:
                 children[name].is_given_up = True
             case Awaited(operation=operation) if operation not in self.outcomes:
                 self._begin_wait(operation)
+                if len(self.waits) == 1 and self.child_questions.open:
+                    # The state becomes "waiting_input" only now.
+                    self._operation_event()
             case Joined(operation=operation) if entry.child in children:
                 self._track_if_unnamed(operation)
                 children[entry.child].joins.add(operation)
                 self._settle(operation, entry)
+
+    def _apply_to_child_questions(self, entry: ChildAsked | ChildAnswered) -> None:
+        if isinstance(entry, ChildAsked):
+            asked = self.child_questions.ask(entry)
+            if self.state == "waiting_input":
+                self._question_event(asked)
+            return
+        was_shown = self.state == "waiting_input"
+        if not self.child_questions.close(entry):
+            return
+        # Unless it follows its question, a watcher would take the answer for output of this task.
+        if was_shown and entry.by is not None:
+            self._operation_event(f"answered by {entry.by}", entry)
+        else:
+            self._operation_event()
+
+    def _apply_to_inbox(self, entry: Receiving | Received | SignalDropped) -> None:
+        match entry:
+            case Receiving(operation=operation) if operation not in self.outcomes:
+                self.inbox.waits[operation] = entry
+                self._begin_wait(operation)
+                self._operation_event()
+            case Received(operation=operation) if operation not in self.outcomes:
+                if self.inbox.take(entry):
+                    self._settle(operation, entry)
+                    self._operation_event(f"received: {entry.name}")
+            case SignalDropped():
+                if self.inbox.remove(entry.id):
+                    self._operation_event(entry.reason)
+
+    def _put_signals_back(self, operations: list[str]) -> None:
+        """Let the next calls of ``ctx.receive`` have the signals that these have taken in vain."""
+        self.inbox.put_back(operations)
+        for operation in operations:
+            self.outcomes.pop(operation, None)
+            self.filled.pop(operation, None)
 
     # -- commands ------------------------------------------------------------------------------------------------------
 
@@ -706,6 +830,8 @@ class Status:
                 self.results += 1
                 if self._settle(name, command):
                     self._operation_event(f"answered by {by}" if by else "", command)
+            case Signaled():
+                self.inbox.add(Signal(self.count, command))
             case Resolved():
                 self._on_resolved(command)
             case Accepted():
@@ -765,6 +891,7 @@ class Status:
         # The failed waits are forgotten first, since a child keeps its end while a wait refers to it.
         self._forget_failures(self.end.clears, with_children=True)
         self.child_records.reopen()
+        self._put_signals_back([operation for operation in self.inbox.taken if operation not in self.outcomes])
         self.call_records.forget_error_path()
         self.end = None
         self.retries += 1
@@ -814,7 +941,7 @@ class Status:
         self.backoff = None
         if entry.state == "processing":
             self.waits.clear()
-        question = self.question
+        question = self.first_question
         if self.is_paused or question is None:
             self._event(f"by {entry.by}" if entry.by else "")
         else:
@@ -840,6 +967,7 @@ class Status:
     def _on_ended(self, entry: Ended) -> None:
         self._leave_attempt()
         self.end = entry
+        self.child_questions.open.clear()
         self.call_records.hold = ""
         # A sealed record takes no entries, so that of a failed task stays open for a retry.
         self.is_final = entry.state != "failed" and not self.is_resumable
@@ -885,6 +1013,7 @@ class Status:
         self.frontier = operation
         self.waits.pop(operation, None)
         self.failed_tries.pop(operation, None)
+        self.inbox.waits.pop(operation, None)
         self._reset_lost_owners()
         return True
 
@@ -905,6 +1034,9 @@ class Status:
         self.frontier = entry.name
         # The first entry counts, so that asking again does not move the deadline.
         question = self.questions.setdefault(entry.name, entry)
+        if self.child_questions.open and question is self.first_question:
+            # It takes the place of a child's question, which watchers that show one at a time must close first.
+            self._event(state="processing")
         self._question_event(question)
 
     def _on_timer_fired(self, entry: TimerFired) -> None:
@@ -928,6 +1060,9 @@ class Status:
         operation = entry.operation
         self._track_if_unnamed(operation)
         self.cancelled[operation] = entry
+        self.inbox.waits.pop(operation, None)
+        if operation in self.inbox.taken:
+            self._put_signals_back([operation])
         self.cancel_positions[operation] = self.count
         self.frontier = operation
         if entry.after is not None:
@@ -970,6 +1105,7 @@ class Status:
             case "start":
                 self.begun.discard(operation)
             case "answer" if operation in self.outcomes:
+                self.refused_answers[operation] = self.refused_answers.get(operation, 0) + 1
                 del self.outcomes[operation]
                 self.filled.pop(operation, None)
                 self._operation_event(entry.reason)
@@ -979,6 +1115,7 @@ class Status:
         self.checkpoint = entry.stored
         self.checkpoint_position = self.count
         self.digests.update(entry.digests)
+        self.inbox.saved_counts.update(entry.signals)
         self.call_records.expected.clear()
         self._reset_lost_owners()
         # A replay continues from the checkpoint, so it would wait in vain for the calls before it.
@@ -1082,8 +1219,8 @@ class Status:
     def _question_event(self, asked: Asked) -> None:
         self._event(asked.name, asked, question=asked.text or asked.name)
 
-    def _operation_event(self, text: str = "", answer: Answered | None = None) -> None:
-        question = self.question if self.waits else None
+    def _operation_event(self, text: str = "", answer: Answered | ChildAnswered | None = None) -> None:
+        question = self.first_question if self.waits else None
         if question is not None and self.state == "waiting_input":
             # A watcher would take an event in the state "waiting_input" for a question. So the operation is reported
             # as "processing", and the open question is repeated after it.

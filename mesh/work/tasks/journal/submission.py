@@ -22,6 +22,7 @@ from mesh.work.tasks.journal.entries import NOTHING, PRIORITIES, Preference, Pri
 from mesh.work.tasks.journal.errors import UnfitValue
 
 VERSION_CHARS_MAX = 64
+SIGNAL_CHARS_MAX = 200
 
 log = escaping_logger("gossamer.tasks")
 
@@ -181,6 +182,12 @@ def check_arguments(task: str | Callable[..., Any], arguments: Any, submission: 
 @cache
 def _warn_of_empty_key() -> None:
     log.warning('`key=""` is a key like any other, so all such submissions are one task: pass `key=None` for no key')
+
+
+def check_signal_name(name: str) -> None:
+    """Raise ``ValueError`` unless a signal can have this name."""
+    if not isinstance(name, str) or not 0 < len(name) <= SIGNAL_CHARS_MAX or not name.isprintable():
+        raise ValueError(f"the name of a signal has 1 to {SIGNAL_CHARS_MAX} printable characters, not {name!r:.80}")
 
 
 def check_faithful(value: Any, what: str) -> None:

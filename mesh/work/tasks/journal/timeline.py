@@ -21,9 +21,13 @@ from mesh.work.tasks.journal.entries import (
     Cleared,
     Ended,
     OnceStarted,
+    Received,
+    Receiving,
     Released,
     Requested,
     Resolved,
+    SignalDropped,
+    Signaled,
     Started,
     StepCompleted,
     StepFailed,
@@ -50,9 +54,13 @@ TIMED = frozenset(
         Cleared,
         Ended,
         OnceStarted,
+        Received,
+        Receiving,
         Released,
         Requested,
         Resolved,
+        SignalDropped,
+        Signaled,
         Started,
         StepCompleted,
         StepFailed,
@@ -81,6 +89,7 @@ Kind: TypeAlias = Literal[
     "once",
     "try",
     "question",
+    "signal",
     "sleep",
     "child",
     "attempt",
@@ -95,7 +104,7 @@ class TimelineEntry:
 
     - ``kind``: "try" is a try of a step that failed and was repeated, and "attempt" a failed attempt of the task.
       "started" and "released" mean that a node began or gave up the task. "omitted" stands for older lines.
-      "command" is a pause, resume, cancel, retry or resolve. It has no time.
+      "command" is a pause, resume, cancel, retry, resolve or signal. It has no time. "signal" is a wait for one.
     - ``name``: of the step, question, sleep, child or command.
       For "attempt" and "ended", the step whose error caused it.
     - ``at_ms``: when it began, in milliseconds since 1970 by the clock of its node. None if that was not recorded.
@@ -193,6 +202,15 @@ class _Builder:
                 self._end(entry.name, "completed", text=entry.by)
             case AnswerSeen() if entry.name in self._answered:
                 self._update(self._answered.pop(entry.name), entry.at_ms)
+            case Signaled():
+                self.add("command", "signal", text=f"{entry.name!r} was sent by {entry.by}", node="")
+            case Receiving():
+                self._begin(entry.operation, "signal", entry.name, entry.at_ms)
+            case Received():
+                self._begin(entry.operation, "signal", entry.name, entry.at_ms)
+                self._end(entry.operation, "completed", entry.at_ms)
+            case SignalDropped():
+                self.add("signal", entry.name, entry.at_ms, outcome="rejected", text=entry.reason)
             case TimedOut():
                 self._end(entry.name, "timeout", entry.at_ms)
             case TimerStarted():

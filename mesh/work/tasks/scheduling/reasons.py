@@ -95,10 +95,13 @@ class Reasons:
             case "processing" if status.is_joining and not status.is_busy:
                 return self._why_joining(status)
             case "waiting_input":
-                names = ", ".join(repr(question.name) for question in status.open_questions)
+                names = ", ".join(repr(question.name) for question in status.asking)
                 return f"it waits for an answer to {names}"
             case "paused" | "pending" | "recovering" if request.do == "pause":
                 return f"it was paused by {request.by}" if request.by else "it was paused"
+            case "scheduled" if status.awaited_signals:
+                names = ", ".join(dict.fromkeys(repr(wait.name) for wait in status.awaited_signals))
+                return f"it waits for the signal {names}"
             case "scheduled":
                 return "it sleeps"
             case "retrying":

@@ -90,7 +90,7 @@ async def list_tasks(
     """Return the tasks that match, the newest first. Raises ``ValueError`` for a filter that is not valid.
 
     ``prefix`` selects by the beginning of the id. ``is_open`` selects tasks that have not ended, and ``is_asking``
-    those with an open question, in whatever state. ``state_of`` corrects a state by what this node knows of the owner.
+    those with an open question of their own. ``state_of`` corrects a state by what this node knows of the owner.
     """
     _check(state, name, namespace, limit)
     # No id begins like that, and the keepers could not decode the query.
@@ -120,6 +120,8 @@ async def list_tasks(
         found = []
         for id, head, is_provisional in tasks:
             if not query.matches(id, head.name, head.namespace, head.state, head.at_ms, head.question):
+                continue
+            if is_asking and head.is_child_asking:
                 continue
             actual_state = state_of(head.state, head.owner, bool(head.left), head.request)
             if state in (None, actual_state):

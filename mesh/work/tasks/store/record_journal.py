@@ -25,7 +25,11 @@ from mesh.transport.backoff import pause_after
 from mesh.work.tasks.journal.entries import (
     Answered,
     AnyEntry,
+    Asked,
     Cancelled,
+    ChildAnswered,
+    ChildAsked,
+    ChildEnded,
     Ended,
     Large,
     OnceStarted,
@@ -365,14 +369,22 @@ class RecordJournal(Journal):
                 if not write.is_decision:
                     write.finish(copies)
         else:
-            # Callers wait for the commit of an end, and the owner for that of a command. Other entries need none.
-            if self.status.is_over or not self._is_owner:
+            # Callers wait for the commit of an end, and the owner for that of a command. Most entries need none.
+            if self.status.is_over or not self._is_owner or self._concerns_parent():
                 writer.commit(self.status.sealed_keep_ms)
             self._confirm(copies)
         # A command that was read may have been on one keeper only. So it is reported after a line has followed it.
         if self._has_news:
             self._has_news = False
             self.on_update()
+
+    def _concerns_parent(self) -> bool:
+        """Whether the last writes may open or close a question. The parent shows those, and wakes only at a commit."""
+        status = self.status
+        if status.parent is None or not (status.questions or status.child_questions):
+            return False
+        kinds = (Asked, TimedOut, Cancelled, ChildAsked, ChildAnswered, ChildEnded)
+        return any(isinstance(write.entry, kinds) for write in self._unconfirmed)
 
     def _confirm(self, copies: int) -> None:
         """Finish all writes that were sent, now that a majority has them."""

@@ -23,7 +23,7 @@ from mesh.transport.backoff import Backoff
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import WRITE_RECORDS, Need
 from mesh.work.tasks.journal.audit_entries import audit_command
-from mesh.work.tasks.journal.entries import Command, KeySearch, Requested, Submitted, encode
+from mesh.work.tasks.journal.entries import Answered, Command, KeySearch, Requested, Submitted, encode
 from mesh.work.tasks.journal.head import Head, decode_head
 from mesh.work.tasks.journal.interface import Source, Write, prepare
 from mesh.work.tasks.journal.status import Status
@@ -394,6 +394,10 @@ class TaskStore:
         if not self._context.allows(self._context.id, WRITE_RECORDS):
             await forward(self._context, Steer(status.id, command, what))
             return
+        if isinstance(command, Answered) and (origin := status.origin_of(command.name)):
+            # The task that asks decides which answer is first. The right to this task covers what it shows.
+            source = await self._find(origin.task)
+            command = replace(command, name=origin.name)
         assert isinstance(source, RecordSource)
         await self._decide(source.reader.header, command, what)
         audit_command(self.audit, status, command)

@@ -1,0 +1,40 @@
+"""Copies the open questions of a child into the journal of its parent. Level by level they reach the root."""
+
+from __future__ import annotations
+
+from msgspec import Raw
+from msgspec.structs import replace
+
+from mesh.work.tasks.execution.ownership import Ownership
+from mesh.work.tasks.journal.child_questions import name_in_parent
+from mesh.work.tasks.journal.entries import NOTHING, Asked, ChildAnswered, ChildAsked, QuestionId
+from mesh.work.tasks.journal.interface import Source
+from mesh.work.tasks.journal.status import Status
+
+
+async def relay_questions(own: Ownership, name: str, child: Status, source: Source) -> None:
+    """Make the task of ``own`` show what its child ``name`` asks now. ``source`` reads the journal of that child."""
+    shown = own.journal.status.child_questions.open_of(name)
+    asking = {name_in_parent(name, asked.name): asked for asked in child.asking}
+    entries: list[ChildAsked | ChildAnswered] = []
+    for key, question in shown.items():
+        if key in asking and _id_of(asking[key], child) == question.origin.question:
+            del asking[key]
+            continue
+        answer = child.answer_to(key.removeprefix(name_in_parent(name, "")))
+        if answer is None:
+            entries.append(ChildAnswered(key))
+        else:
+            entries.append(ChildAnswered(key, answer.stored, answer.by, answer.is_parts))
+    for key, asked in asking.items():
+        copy = replace(asked, name=key, text=asked.text or asked.name, stored=NOTHING)
+        entries.append(ChildAsked(name, _id_of(asked, child), copy, asked.stored))
+    for entry in entries:
+        # A reference to a large value is valid only in the record of the child.
+        stored = Raw(await source.load(entry.stored))
+        own.flush_reports()
+        await own.journal.write(replace(entry, stored=stored))
+
+
+def _id_of(asked: Asked, child: Status) -> QuestionId:
+    return child.origin_of(asked.name) or QuestionId(child.id, asked.name, child.refused_answers.get(asked.name, 0))
