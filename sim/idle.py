@@ -13,7 +13,8 @@ from mesh.transport.base import MILLISECOND, SECOND
 from mesh.transport.upkeep import Upkeep, UpkeepCall
 from sim.base.faults import Fault
 from sim.loop.agenda import SHORT_NS, Mark, jump, read_agenda
-from sim.loop.loop import FOR_EVER, SimLoop
+from sim.loop.loop import FOR_EVER
+from sim.process.scheduler import Scheduler
 
 if TYPE_CHECKING:
     from mesh.core.runtime import Runtime
@@ -34,16 +35,18 @@ LASTING_FAULTS = ("crash", "kill", "partition")
 
 
 class Skipper:
-    """Drives a loop as ``SimLoop.drive`` does, and skips its idle time."""
+    """Drives a world as ``Scheduler.drive`` does, and skips its idle time."""
 
-    def __init__(self, loop: SimLoop, faults: Sequence[Fault]) -> None:
-        self._loop = loop
+    def __init__(self, scheduler: Scheduler, faults: Sequence[Fault]) -> None:
+        self._scheduler = scheduler
+        self._loop = scheduler.loop
         self._faults = faults
         self._look_at = 0
         self._retries = 0
         self._idle_since: int | None = None
         self._landing = 0  # a jump is under way while this is in the future
         self._members: list[int] = []  # the versions of all member tables at the last look
+        self._deadline = 0  # of the last look
         self._left_at: object = None  # the ``_traces`` at the end of the last drive
 
     def drive(self, until: int | None, done: Callable[[], bool] | None, goal: int | None = None) -> bool:
@@ -77,9 +80,9 @@ class Skipper:
                 self._look_at = loop.now + RUN_IN_NS
             earliest = loop.now if loop.has_ready else loop.calendar.earliest()
             if earliest is None:
-                return loop.drive(None if end == FOR_EVER else end, done)
+                return self._scheduler.drive(None if end == FOR_EVER else end, done)
             # A world with few events needs no more looks than it has events.
-            if loop.drive(min(end, max(self._look_at, earliest)), done):
+            if self._scheduler.drive(min(end, max(self._look_at, earliest)), done):
                 return True
             if loop.failures:
                 return False
@@ -106,15 +109,14 @@ class Skipper:
             return
         runtimes = _runtimes(agenda.marks)
         members = [runtime.stack.members_version for runtime in runtimes]
-        if self._idle_since is None or members != self._members:
+        if self._idle_since is None or members != self._members or now >= self._deadline:
             self._idle_since = now
-            self._members = members
+        self._members = members
+        self._deadline = agenda.deadline
         idle_ns = now - self._idle_since
         if idle_ns >= QUIET_NS and _members_agree(runtimes):
             longest_ns = min(max(FIRST_JUMP_NS, JUMP_GROWTH * idle_ns), JUMP_NS_MAX)
             self._landing = min(now + longest_ns, agenda.deadline - RUN_IN_NS, goal - RUN_IN_NS)
-            if self._landing == agenda.deadline - RUN_IN_NS:
-                self._idle_since = None
 
 
 def _runtimes(marks: Sequence[Mark]) -> list[Runtime]:

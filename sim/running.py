@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from mesh.transport.base import SECOND
 from sim.base.errors import SimError
 from sim.base.plan import Demand, Plan
+from sim.idle import Skipper
 from sim.loop.loop import SimLoop
 from sim.machine.ambient import REPLACEMENTS, Ambient
 from sim.machine.machine import Process
@@ -25,6 +26,8 @@ T = TypeVar("T")
 
 RUN_WITHIN_S = 3600.0  # how long ``run`` waits,
 RUN_STEPS = 20_000  # and longer until so many steps were made: a world that sleeps for years costs nothing
+RUN_SKIPPED_NS = 10 * 365 * 86_400 * SECOND  # skipped time counts towards neither, and has this limit
+IDLE_LOOKS = 200  # while no code runs, ``run_until`` lets this fraction of its time so far pass between two checks
 LOOK_EVERY_NS = (10_000_000, 50_000_000)  # how often ``run_until`` asks its predicate: in the first second, and then
 
 
@@ -51,6 +54,7 @@ class Course:
         self.waits: list[int] = []  # ns of each ``run_for``, in order, as the story asked for it
         self.stretched: dict[int, int] = {}  # ns of those waits that lasted longer than asked, by number
         self.demands: list[Demand] = []
+        self._skipper: Skipper | None = None
         self.on_step: list[Callable[[], None]] = []  # checkers that run after every step
         self._starting: list[SimNode[Any]] = []  # hosts that have not run yet
 
@@ -86,7 +90,8 @@ class Course:
         """Advance virtual time until ``predicate()`` or ``predicate(world)`` is true. Returns the seconds that passed.
 
         The predicate is checked every 10 ms, and after a second every 50 ms. Raises ``NotReached`` after ``within``
-        seconds. If the predicate has a method ``explain(world)``, the error includes its text.
+        seconds. If the predicate has a method ``explain(world)``, the error includes its text. In skipped idle time
+        the checks are up to 0.5 % of the wait apart.
         """
         __tracebackhide__ = True
         self.start_hosts()
@@ -102,7 +107,10 @@ class Course:
                 demand.held = False
                 raise NotReached(f"{name} did not hold within {within:g} s" + (f": {explain(self)}" if explain else ""))
             step = LOOK_EVERY_NS[self.loop.now - began >= SECOND]
-            self._drive(min(deadline, self.loop.now + step), None)
+            if self._skipper is not None:
+                still_ns = self._skipper.still_until() - self.loop.now
+                step = max(step, min(still_ns, (self.loop.now - began) // IDLE_LOOKS))
+            self._drive(min(deadline, self.loop.now + step), None, goal=deadline)
         demand.held, demand.took = True, (self.loop.now - began) / 1e9
         return demand.took
 
@@ -162,10 +170,17 @@ class Course:
     def _finish(self, task: asyncio.Task[Any], within: float | None) -> None:
         __tracebackhide__ = True
         began, most = self.loop.now, self.loop.steps + RUN_STEPS
+        skipped_before = self.loop.skipped
+
+        def is_overdue() -> bool:
+            skipped = self.loop.skipped - skipped_before
+            simulated_s = (self.loop.now - began - skipped) / SECOND
+            return (self.loop.steps > most and simulated_s >= RUN_WITHIN_S) or skipped > RUN_SKIPPED_NS
+
         if self._drive(began + round((RUN_WITHIN_S if within is None else within) * 1e9), task.done):
             return
         if within is None:
-            self._drive(None, lambda: task.done() or self.loop.steps > most)
+            self._drive(None, lambda: task.done() or is_overdue())
         if not task.done():
             task.cancel()
             raise NotReached(f"{task.get_name()} did not end within {(self.loop.now - began) / 1e9:g} s")
@@ -185,12 +200,13 @@ class Course:
         for owner, text, error in tasks.unhandled:
             yield f"{text}: {error!r}" + (f" on {owner.name}" if isinstance(owner, Process) else ""), error
 
-    def _drive(self, until: int | None, done: Callable[[], bool] | None) -> bool:
+    def _drive(self, until: int | None, done: Callable[[], bool] | None, *, goal: int | None = None) -> bool:
         __tracebackhide__ = True
+        drive = self.scheduler.drive if self._skipper is None else partial(self._skipper.drive, goal=goal)
         with self.loop.entered():
             REPLACEMENTS.running = self._ambient
             try:
-                reached = self.scheduler.drive(until, partial(self._check_step, done) if self.on_step else done)
+                reached = drive(until, partial(self._check_step, done) if self.on_step else done)
             finally:
                 REPLACEMENTS.running = None
         self._raise_failures()

@@ -25,6 +25,7 @@ from sim.base.plan import Plan
 from sim.base.seed import Seed
 from sim.base.trace import Trace
 from sim.host import Host
+from sim.idle import Skipper
 from sim.loop.clock import EPOCH
 from sim.loop.signatures import Memory, StandIn
 from sim.loop.unhandled import parts_of
@@ -85,6 +86,7 @@ class World(Course, Trouble, Generic[P]):
     - ``program``: runs on each machine instead of ``Node``.
     - ``latency``: the minimum and mean delay of the network, in seconds.
     - ``invited``: each node gets an invitation instead of the secret, as a writer or with ``spawn(role="reader")``.
+    - ``skip_idle``: time jumps while only the upkeep of nodes runs. By default it does in a world with a ``host``.
 
     The end of the block raises ``NodeFailed`` for an unhandled exception in a node, and ``NeverFired`` for a fault that
     the test asked for and that had no effect.
@@ -105,6 +107,7 @@ class World(Course, Trouble, Generic[P]):
         keep_trace: bool = False,
         plan: Plan | None = None,
         invited: bool = False,
+        skip_idle: bool | None = None,
     ) -> None:
         Course.__init__(self)
         Trouble.__init__(self)
@@ -141,6 +144,7 @@ class World(Course, Trouble, Generic[P]):
             f"latency {latency[0] * 1e3:g} ms and an exponential draw of {latency[1] * 1e3:g} ms more",
         ]
         self._ambient = Ambient(self.loop, self.seed)
+        self.skip_idle = skip_idle
         self._closed = False
         self._collects = False  # garbage, as it was before this world was entered
         self._lost_apps = LostApps()
@@ -148,6 +152,16 @@ class World(Course, Trouble, Generic[P]):
         REPLACEMENTS.system_calls = SYSTEM_CALLS
         REPLACEMENTS.stand_ins = STAND_INS
         REPLACEMENTS.acquire(self._ambient, self.seed.value)
+
+    @property
+    def skip_idle(self) -> bool | None:
+        """Whether idle time is skipped. A scenario may set it. ``None`` becomes true with the first ``host``."""
+        return self._skip_idle
+
+    @skip_idle.setter
+    def skip_idle(self, wanted: bool | None) -> None:
+        self._skip_idle = wanted
+        self._skipper = Skipper(self.scheduler, self.faults) if wanted else None
 
     # -- nodes -----------------------------------------------------------------------------------------------------
 
@@ -207,6 +221,8 @@ class World(Course, Trouble, Generic[P]):
         entry = entry_point(main, reload, share)
         host = Host(self, self._new_machine(name), entry, args, environ or {})
         self.nodes.append(cast("SimNode[P]", host))
+        if self.skip_idle is None:
+            self.skip_idle = True
         self._boot(host)
         return host
 
@@ -396,6 +412,7 @@ class World(Course, Trouble, Generic[P]):
         """Counts of packets by outcome, of the effects of each fault, and of events of machines and disks."""
         return {
             "seconds": self.now,
+            "skipped_seconds": self.loop.skipped / 1e9,
             "steps": self.loop.steps,
             "frames": dict(self.network.frames),
             "datagrams": dict(self.network.datagrams),

@@ -161,8 +161,7 @@ class Runtime:
         self.reported_drops = Counter[DropReason]()  # some reasons are only reported as events
         self._tunes = config.tune_interpreter
         self._drop = drop = Drops(env, dropped, self.tell)
-        upkeep: dict[Hashable, Callable[[], float]] = dict.fromkeys(PERIODIC, never)
-        upkeep[TICK] = lambda: next_of((at - env.mono()) / SECOND for at in self.stack.swim.forget_times())
+        upkeep: dict[Hashable, Callable[[], float]] = {**dict.fromkeys(PERIODIC, never), TICK: self._forgets_in}
         self._timers = Timers(env, on_due=self._on_due, on_late=self._on_late, upkeep=upkeep)
         self._heard: dict[NodeId, int] = {}  # linked peers: when to tell the stack again that something came
         self._quiet_ns = config.stack.swim.prober.quiet_ns
@@ -492,6 +491,10 @@ class Runtime:
         is_well = self.stack.overlay.cause(link.peer, cause) == "evicted"  # that peer, and so the way over others
         self.delivery.lost(link, is_well=is_well)
         self.feed(do.LinkClosed(link.peer, cause))
+
+    def _forgets_in(self) -> float:
+        """Return the seconds until an absent member may be forgotten."""
+        return next_of((at - self.env.mono()) / SECOND for at in self.stack.swim.forget_times())
 
     def _on_late(self, by_ns: int, busy_ns: int) -> None:
         if by_ns >= HELD_NS:
