@@ -140,6 +140,23 @@ converged = Converged()
 """``converged(world)``: whether all running nodes agree in every space that they share, for ``World.run_until``."""
 
 
+class CaughtUp(Converged):
+    """For programs that never stop writing: also true once all nodes have the writes that any has now."""
+
+    def __init__(self, world: World) -> None:
+        super().__init__()
+        self._clocks = {title: [clock for _, clock, _ in rows] for title, rows in self._copies(world).items()}
+
+    def __call__(self, world: World) -> bool:
+        return super().__call__(world) or all(
+            clock.get(log, 0) >= count
+            for title, rows in self._copies(world).items()
+            for _, clock, _ in rows
+            for earlier in self._clocks.get(title, ())
+            for log, count in earlier.items()
+        )
+
+
 def everybody_sees_everybody(world: World) -> bool:
     """Whether every running node sees every other running node as alive. Pass it to ``World.run_until``."""
     live = [each for each in world.nodes if each.is_member]

@@ -12,7 +12,7 @@ from sim.base.verdict import Violated
 
 def is_directory_right(world: Any) -> bool:
     """Whether every node lists the agents of all nodes that answer, and of no others, as ready for calls."""
-    here = [each for each in world.nodes if each.answers]
+    here = [each for each in world.nodes if each.is_member]
     names = {each.name for each in here}
     return all({found.node.name for found in each.node.agents() if found.is_callable} == names for each in here)
 

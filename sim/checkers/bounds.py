@@ -37,7 +37,7 @@ def _aside(world: World, node: Any) -> int:
     broken = {each.node.id for each in world.nodes if each.name in {*world.dead, *world.forgetful, *world.rotted}}
     heads: Counter[tuple[str, Any]] = Counter()
     for each in world.nodes:
-        if each.answers:
+        if each.is_member:
             for name, replica in each.inside.spaces._replicas.items():
                 for origin, log in replica.logs.items():
                     heads[name, origin] = max(heads[name, origin], log.head.seq)
@@ -52,7 +52,7 @@ def _aside(world: World, node: Any) -> int:
 def check_quiet(world: World) -> None:
     """After convergence and a moment of silence: raise ``Violated`` when something still waits somewhere."""
     for each in world.nodes:
-        if not each.answers:
+        if not each.is_member:
             continue
         counts = waiting(each.node) | {"frames set aside": _aside(world, each.node)}
         if left := {what: count for what, count in counts.items() if count}:

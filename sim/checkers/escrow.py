@@ -39,7 +39,7 @@ def check_rights(world: World, key: str, space: str = "main") -> int:
     true value. For a counter that is never removed."""
     latest: dict[str, Row] = {}
     for each in world.nodes:
-        if each.answers:
+        if each.is_member:
             for actor, row in _rows(each.node, space, key).items():
                 if actor not in latest or row[0] > latest[actor][0]:
                     latest[actor] = row

@@ -91,13 +91,13 @@ class Losses:
         """What an application does: look at what is handed back as lost, and say that it has."""
         self.named |= self._handed_back()
         for each in self._world.nodes:
-            if each.answers:
+            if each.is_member:
                 each.node.space(self._space).clear_rejected_writes()
 
     def _handed_back(self) -> set[str]:
         found: set[str] = set()
         for each in self._world.nodes:
-            if each.answers:
+            if each.is_member:
                 for write in each.node.space(self._space).rejected_writes():
                     if write.path == ("all",) and write.fields.get("present"):
                         found.add(write.fields["element"])

@@ -16,7 +16,7 @@ def _neighbours(node: SimNode) -> set[NodeId]:
 
 
 def _links(world: World) -> dict[str, set[str]]:
-    live = [each for each in world.nodes if each.answers]
+    live = [each for each in world.nodes if each.is_member]
     names = {each.node.id: each.name for each in live}
     return {each.name: {names[peer] for peer in _neighbours(each) if peer in names} for each in live}
 

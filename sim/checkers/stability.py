@@ -30,7 +30,7 @@ def check_floors(world: World, space: str = "main") -> None:
     logs = {
         each.name: _logs(each.node, space)
         for each in world.nodes
-        if each.answers and each.inside.spaces.journal.is_idle
+        if each.is_member and each.inside.spaces.journal.is_idle
     }
     for name, mine in logs.items():
         for origin, log in mine.items():

@@ -29,7 +29,7 @@ class Steps:
         self.compared = 0
         world.on_start.append(self._on_start)
         for each in world.nodes:
-            if each.answers:
+            if each.is_member:
                 self._on_start(each)
 
     def _on_start(self, node: SimNode) -> None:

@@ -123,7 +123,7 @@ class Clients:
         count = 0
         while self._running:
             await asyncio.sleep(exponential(rng, self._pause) / 1e9)
-            if self._running and node.answers:
+            if self._running and node.is_member:
                 count += 1
                 request = Request(node.name, self._draw(rng, f"{node.name}-{count}"))
                 self.requests.append(request)
@@ -165,7 +165,7 @@ class Clients:
         reads = [
             (each.name, world.run(serve(each.node, {"type": "read"}, self.workload)))
             for each in world.nodes
-            if each.answers
+            if each.is_member
         ]
         for task in self._tasks:
             task.cancel()

@@ -130,7 +130,7 @@ class Workload:
             await asyncio.sleep(exponential(rng, self._pause) / 1e9)
             number += 1
             element = f"{node.name}-{number}"
-            if not self._running or not node.answers or not self._world.operation(element):
+            if not self._running or not node.is_member or not self._world.operation(element):
                 continue
             try:
                 self._write(node, element, seed.briefly(f"operation/{element}"))
@@ -212,7 +212,7 @@ class Workload:
     def look(self) -> None:
         """Check on every node what must hold at every moment."""
         self.looks += 1
-        views = [self._look_at(node) for node in self._world.nodes if node.answers]
+        views = [self._look_at(node) for node in self._world.nodes if node.is_member]
         if self._running or self.looks % 4 == 0:
             self._delivery.read(views, self._world.now)
         self.losses.look()
@@ -221,7 +221,7 @@ class Workload:
         if self.looks % 4 == 0:
             check_floors(self._world)
             for node in self._world.nodes:
-                if node.answers:
+                if node.is_member:
                     self._check_list(node)
 
     def _look_at(self, node: SimNode) -> frozenset[str]:
@@ -307,7 +307,7 @@ class Workload:
         for name in sorted(self._taken_back):
             write = self.writes[name]
             node = self._world.named(write.node)
-            if node.answers and node.machine.epoch == write.epoch and not write.refused:
+            if node.is_member and node.machine.epoch == write.epoch and not write.refused:
                 raise Violated(f"{name} was taken back, and its author is not told")
         of_disks = {each.removeprefix("flush: ") for each in self.refused} - {"BoundExceeded"}
         if of_disks and not any(each.kind in ("failing_disk", "rot") and each.fired for each in self._world.faults):

@@ -76,6 +76,8 @@ class Dial:
             host, self._port = split(address)
             if target is None:
                 target = process.machine if host in LOOPBACK_HOSTS else network.machines.get(host)
+            if target is None:
+                target = next((machine for machine in network.machines.values() if machine.name == host), None)
         except ValueError as wrong:
             process.soon(partial(self._fail, DialFault.INVALID, str(wrong)))
             return

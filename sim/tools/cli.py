@@ -16,6 +16,7 @@ from collections.abc import Iterator
 from concurrent.futures import Executor
 from contextlib import contextmanager
 from pathlib import Path
+from shlex import quote
 from typing import Any
 
 import click
@@ -28,15 +29,17 @@ from sim.base.trace import json_of
 from sim.chaos.draws import CLASSES
 from sim.outcome import Outcome
 from sim.scenario import Scenario, UnknownScenario, find, shipped
+from sim.script_run import ON_REQUEST, ScriptRun
 from sim.tools.determinism import check
 from sim.tools.progress import Bar
 from sim.tools.record import Recorder
 from sim.tools.report import data_of, page
-from sim.tools.shrink import RUNS_MAX, Holds, Shrinker, Size
+from sim.tools.shrink import RUNS_MAX, Holds, Shrinker, Shrunk, Size
 from sim.tools.summary import Summary
 from sim.tools.swarm import CHECKED
 from sim.tools.swarm import swarm as swarm_of
 
+APP_RUNS_MAX = 100  # tries to reduce a failure for a first result; `sim shrink FILE` goes further
 DASK_WITHIN_S = 10  # a scheduler answers sooner, or is not there
 INTERRUPTED = 130  # as a shell says of what Ctrl-C ended
 SEED = click.IntRange(0, (1 << 64) - 1)
@@ -118,6 +121,82 @@ class _Told(click.Group):
 def group() -> None:
     """The commands of the simulator. What simulated nodes log is part of the story, not of our output."""
     logging.getLogger("gossamer").addHandler(logging.NullHandler())
+
+
+@group.command()
+@click.argument("script", type=click.Path(exists=True, dir_okay=False))
+@click.argument("args", nargs=-1)
+@click.option("--nodes", type=click.IntRange(1, 1000), default=3, show_default=True, help="The number of machines.")
+@click.option("--seeds", type=click.IntRange(1), default=20, show_default=True, help="The number of runs.")
+@click.option(
+    "--seconds", type=click.IntRange(1), default=20, show_default=True, help="Simulated seconds of faults in each run."
+)
+@click.option(
+    "--fault",
+    "faults",
+    type=click.Choice([*CLASSES]),
+    multiple=True,
+    metavar="KIND",
+    help=f"Draw only this kind; may be repeated. Default: all but {', '.join(ON_REQUEST)}.",
+)
+@click.option("--jobs", type=click.IntRange(1), default=None, help="The number of processes; default: one per core.")
+@click.option("--report", type=_NewFile(), default=None, help="Write the report to this file, also if all runs pass.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+def app(
+    script: str,
+    args: tuple[str, ...],
+    nodes: int,
+    seeds: int,
+    seconds: int,
+    faults: tuple[str, ...],
+    jobs: int | None,
+    report: Path | None,
+    as_json: bool,
+) -> None:
+    """Run an ordinary script on several machines, under faults.
+
+    The machines are called n1, n2, and so on. A run fails if the script raises an error, or if its nodes differ at the
+    end. The first failure is reduced, and saved as a replay file and a report. Put the script's options after --."""
+    if not script.endswith(".py"):
+        raise click.BadParameter(f"{script} is not a Python script: its name has to end in .py")
+    told = find(str(ScriptRun(script, nodes, seconds, faults, args)))
+    summary, began = Summary(script), time.perf_counter()
+    with Bar(seeds, script, quiet=as_json) as bar:
+        results = swarm_of(told.spelled, range(seeds), jobs or os.cpu_count() or 1, fresh=True)
+        for result in results:
+            summary.add(result)
+            bar.advance("")
+            if result.broke:
+                break
+        results.close()  # type: ignore[attr-defined]  # a generator: its processes end with it
+    took = time.perf_counter() - began
+    lines = summary.lines(took)
+    plan, again = Plan(), told.replay(0)
+    if summary.broken:
+        failure = summary.broken[0]
+        if not as_json:
+            say(failure.broke, err=True)
+        try:
+            shrunk = _reduce(told, Plan(seed=failure.seed), APP_RUNS_MAX, quiet=as_json)
+        except Holds:
+            check_it = f"gossamer sim check-determinism {quote(told.spelled)} --seed {failure.seed}"
+            raise click.ClickException(f"the same seed passes now, so something else decides: {check_it}") from None
+        plan, file = shrunk.plan, Path(f"{told.name}-{failure.seed}.replay.json")
+        _write(file, plan.encode())
+        again = f"gossamer sim replay {quote(str(file))}"
+        report = report or Path(f"{told.name}-{failure.seed}.html")
+        lines += [f"reduced from {shrunk.before}", f"to {shrunk.after}"]
+        lines += [f"  {fault.name}: {fault}" for fault in plan.faults or ()]
+        lines.append(f"replay: {again}")
+    if report is not None:
+        _tell(told, plan, None, report, again)
+        lines.append(f"report: {report}")
+    if as_json:
+        say(json.dumps({**summary.told(took, False), "replay": again, "report": report and str(report)}))
+    else:
+        say("\n".join(lines))
+    if summary.broken:
+        raise SystemExit(1)
 
 
 @group.command("list")
@@ -204,11 +283,10 @@ def shrink(what: str, seed: int | None, out: Path | None, runs: int, as_json: bo
         plan = Plan(seed=seed)
     out = out or Path(f"{told.name}-{plan.seed}.replay.json")
     began = time.perf_counter()
-    with Bar(runs, "shrinking", quiet=as_json) as bar:
-        try:
-            shrunk = Shrinker(told, plan, runs_max=runs, on_try=lambda done, size: bar.advance(str(size))).run()
-        except Holds as wrong:
-            raise click.ClickException(str(wrong)) from wrong
+    try:
+        shrunk = _reduce(told, plan, runs, quiet=as_json)
+    except Holds as wrong:
+        raise click.ClickException(str(wrong)) from wrong
     _write(out, shrunk.plan.encode())
     again = f"gossamer sim replay {out}"
     took = time.perf_counter() - began
@@ -311,6 +389,11 @@ def _workers(dask: str | None) -> Iterator[tuple[Executor | None, int]]:
 
 
 # -- what they share -----------------------------------------------------------------------------------------------
+
+
+def _reduce(told: Scenario, plan: Plan, runs: int, *, quiet: bool) -> Shrunk:
+    with Bar(runs, "shrinking", quiet=quiet) as bar:
+        return Shrinker(told, plan, runs_max=runs, on_try=lambda done, size: bar.advance(str(size))).run()
 
 
 def _tell(told: Scenario, plan: Plan, trace: Path | None, report: Path | None, again: str) -> tuple[Outcome, float]:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from gossamer import Agent, Client, Node
+from gossamer import Agent, Client, Node, TaskContext
 from gossamer.sim import NodeFailed, NotReached, World, converged
 
 SECRET = "the secret of this test"
@@ -82,7 +82,7 @@ def test_blocking_clients_run_a_plain_task():
         agent = Agent("shop")
 
         @agent.task("order")
-        def order(ctx, item: str) -> str:
+        def order(ctx: TaskContext, item: str) -> str:
             ctx.step("wait", time.sleep, 5)
             return ctx.once("pay", str.upper, item)
 

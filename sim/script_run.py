@@ -1,0 +1,66 @@
+"""The scenario of ``gossamer sim app``: one script on several machines, under faults that the seed draws."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from urllib.parse import parse_qs, urlencode
+
+from sim.chaos.draws import CLASSES, draw_plan
+from sim.chaos.nemesis import Nemesis
+from sim.convergence import CaughtUp, everybody_sees_everybody
+from sim.running import NotReached
+from sim.world import World
+
+MARK = "::app,"
+WARM_UP_S = 2.0
+RECOVERY_S = 10.0  # after the faults, for restarted programs to do their first work
+AGREE_WITHIN_S = 120.0
+# Few scripts are written to outlive a disk or a machine, so these would hide every other result.
+ON_REQUEST = ("wipe", "death", "failing_disk", "rot")
+
+
+@dataclass(frozen=True)
+class ScriptRun:
+    """Its ``str`` is the name under which all commands and replay files find it. No ``faults``: the usual ones."""
+
+    script: str
+    nodes: int
+    seconds: float
+    faults: tuple[str, ...] = ()
+    args: tuple[str, ...] = ()
+
+    def __str__(self) -> str:
+        values = {"nodes": self.nodes, "seconds": f"{self.seconds:g}", "fault": self.faults, "arg": self.args}
+        return self.script + MARK + urlencode(values, doseq=True).replace("&", ",")
+
+    @classmethod
+    def parse(cls, name: str) -> ScriptRun:
+        """The reverse of ``str``. Raises ``ValueError``."""
+        script, _, query = name.partition(MARK)
+        values = parse_qs(query, keep_blank_values=True, separator=",")
+        (nodes,), (seconds,) = values.get("nodes", ()), values.get("seconds", ())
+        faults = tuple(values.get("fault", ()))
+        if not CLASSES.keys() >= set(faults):
+            raise ValueError(f"not all of {faults} are faults")
+        return cls(script, int(nodes), float(seconds), faults, tuple(values.get("arg", ())))
+
+    def populate(self, world: World) -> None:
+        """Add the machines. A shrunk run has fewer."""
+        for name in world.plan.nodes or [f"n{number + 1}" for number in range(self.nodes)]:
+            world.host(name, self.script, args=self.args)
+
+    def run(self, world: World) -> None:
+        """The script raises no error, and its nodes agree once the faults have ended."""
+        world.run_for(WARM_UP_S)
+        kinds = self.faults or [kind for kind in CLASSES if kind not in ON_REQUEST]
+        nemesis = Nemesis(world, draw_plan(world, self.seconds, kinds))
+        nemesis.run(self.seconds)
+        nemesis.end()
+        world.run_for(RECOVERY_S)
+        world.sometimes(sum(host.is_member for host in world.nodes) > 1, "replicas were compared")
+        agree = CaughtUp(world)
+        try:
+            world.run_until(agree, within=AGREE_WITHIN_S)
+        except NotReached:
+            hint = "" if everybody_sees_everybody(world) else ". The nodes have not met: do they share a secret?"
+            raise NotReached(f"replicas differ after the faults have ended: {agree.explain(world)}{hint}") from None
