@@ -1,0 +1,1 @@
+"""Twenty small apps with one planted bug each. With ``fixed``, each is its correct twin."""
