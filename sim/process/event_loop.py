@@ -14,7 +14,7 @@ import threading
 from asyncio import events, mixins
 from collections import deque
 from collections.abc import Callable, Coroutine
-from concurrent.futures import Executor
+from concurrent.futures import Executor, ThreadPoolExecutor
 from typing import Any, TypeVar, TypeVarTuple
 
 from sim.base.occurrence import OWNER, Occurrence
@@ -198,6 +198,8 @@ class ProcessLoop(SocketLoop, Border):
 
     def run_in_executor(self, executor: Executor | None, work: Callable[[*Ts], T], *args: *Ts) -> asyncio.Future[T]:
         self._check_closed()
+        if executor is None and self._default_executor is None:
+            self._default_executor = ThreadPoolExecutor(thread_name_prefix="asyncio")
         return threads.run_in_executor(self, executor or self._default_executor, work, *args)
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:

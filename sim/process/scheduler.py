@@ -322,6 +322,9 @@ class OsThread(SimThread):
             self._wait_for_end_of_turn()
             if self.has_ended:
                 threading.Thread.join(self.thread)
+        except NotSimulated as error:
+            loop.failures.append((self.process, f"in a thread ({self._place()})", error))
+            self._abort()
         except BaseException:
             self._abort()
             raise
@@ -335,11 +338,15 @@ class OsThread(SimThread):
         if sys.gettrace() is not None:  # a debugger may have stopped it
             _acquire(self._turn_over)
             return
-        frame = sys._current_frames()[self.scheduler.loop.thread]
         raise NotSimulated(
-            f"a thread has waited for {STUCK_S} s at {frame.f_code.co_filename}:{frame.f_lineno} for something that "
-            "is not simulated, such as a terminal or a C driver: replace that in the test"
+            f"a thread has waited for {STUCK_S} s for something that is not simulated, such as a terminal or a C "
+            "driver: replace that in the test"
         )
+
+    def _place(self) -> str:
+        """The line that it runs now."""
+        frame = sys._current_frames().get(self.thread.ident or 0)
+        return "its end" if frame is None else f"{frame.f_code.co_filename}:{frame.f_lineno}"
 
     def _abort(self) -> None:
         """The run has ended during its turn, as by Ctrl-C: stop it at its next line of Python."""
