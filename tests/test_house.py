@@ -89,6 +89,7 @@ DOORS = (
     "mesh/observe/tracing/pipeline.py",  # threads send the last spans to a real collector
     "mesh/integrations/connections/worker.py",  # a thread for the client library of a real server
     "crdt/typed/validation.py", "mesh/work/tasks/journal/failures.py",  # import the class UUID, and generate none
+    "mesh/work/tasks/execution/context.py",  # makes a UUID from the entropy of its node
 )  # fmt: skip
 WORLD_MODULES = frozenset({"time", "uuid", "secrets", "threading", "concurrent", "multiprocessing"})
 WORLD_CALLS = ("os.urandom", "os.getrandom", "datetime.now", "datetime.utcnow", "date.today", "asyncio.to_thread")

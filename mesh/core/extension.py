@@ -245,6 +245,10 @@ class Context:
         """The random numbers of that name."""
         return self._env.rng(stream)
 
+    def entropy(self, size: int) -> bytes:
+        """Random bytes that cannot be guessed."""
+        return self._env.entropy(size)
+
     async def offload(self, work: Callable[[], T]) -> T:
         """The result of ``work``, which runs off the event loop and must be short."""
         return await offloaded(self._env, work)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from contextlib import suppress
+from contextlib import redirect_stdout, suppress
 from pathlib import Path
 from typing import Any
 
@@ -21,7 +21,9 @@ task = Group(
     help="Long work that is submitted once and ends, whatever dies meanwhile.",
     no_args_is_help=True,
     lazy={},
-    sections={"Tasks": ("submit", "list", "show", "watch", "answer", "pause", "resume", "cancel", "retry", "resolve")},
+    sections={
+        "Tasks": ("submit", "list", "show", "watch", "answer", "pause", "resume", "cancel", "retry", "resolve", "check")
+    },
 )
 _id = click.argument("id")
 _by = click.option("--by", default="", help="Who wants it; the node's name by default.")
@@ -227,21 +229,41 @@ def answer(
 
 @task.command()
 @_id
-@click.argument("step")
+@click.argument("step", required=False)
 @click.option("--result", metavar="VALUE", default=None, help="It had its effect: continue with this as its result.")
 @click.option("--run-again", is_flag=True, help="It had no effect: run it again.")
+@click.option("--accept", is_flag=True, help="Continue a held task with the new code. This needs no STEP.")
 @_by
 @node_options
 def resolve(
-    id: str, step: str, result: str | None, run_again: bool, by: str, data: Path | None, mesh: str | None, as_json: bool
+    id: str,
+    step: str | None,
+    result: str | None,
+    run_again: bool,
+    accept: bool,
+    by: str,
+    data: Path | None,
+    mesh: str | None,
+    as_json: bool,
 ) -> None:
-    """Settle an uncertain `once` of a failed task, and let the task continue.
+    """Settle an uncertain `once` of a failed task, or continue a held task.
 
     STEP began, and has no recorded result. Check first whether it had its effect. `gossamer task show ID` names it.
     VALUE is read as the type that the step returns.
+
+    After --accept, recorded calls keep their outcomes and new ones run, also a `once` that was only renamed.
     """
     from mesh.cli.input.arguments import Reading, read_result
 
+    if accept:
+        if result is not None or run_again:
+            raise click.UsageError("--accept continues a held task, and takes neither --result nor --run-again")
+        with client_of(data, mesh) as client:
+            found = _ask(client, "task-accept", id=id, by=by)
+        Output(json=as_json).value(found, "the task continues with the code that its nodes have")
+        return
+    if step is None:
+        raise click.UsageError("Missing argument 'STEP'. Only --accept needs none.")
     if (result is not None) == run_again:
         raise click.UsageError("give either --result VALUE or --run-again")
     with client_of(data, mesh) as client:
@@ -253,6 +275,44 @@ def resolve(
     for warning in reading.warnings:
         complain(*warning)
     Output(json=as_json).value(found, "the step runs again" if run_again else "the task continues with this result")
+
+
+@task.command()
+@_id
+@click.option("--from-step", metavar="STEP", default=None, help="Also run this step again, and those after it.")
+@_by
+@node_options
+def retry(id: str, from_step: str | None, by: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
+    """Send a failed task again; its finished steps stay."""
+    with client_of(data, mesh) as client:
+        if from_step is None:
+            found = _ask(client, "task-wish", id=id, want="retry", by=by)
+        else:
+            found = _ask(client, "task-retry-from", id=id, step=from_step, by=by)
+    Output(json=as_json).value(found, "it is sent again")
+
+
+@task.command()
+@click.argument("file", type=click.Path(path_type=Path))
+@node_options
+def check(file: Path, data: Path | None, mesh: str | None, as_json: bool) -> int:
+    """Replay the open tasks against the code in FILE, before you deploy it.
+
+    It runs no step and writes nothing. Code outside of steps does run, in this process.
+    Exit 0 if all tasks fit the code, and 1 if one would or may be held.
+    """
+    import asyncio
+
+    from mesh.cli.commands import task_check
+    from mesh.cli.input.own_client import own_client
+    from mesh.cli.process.program import agents_in
+
+    # What the application prints must not get into the report.
+    with redirect_stdout(sys.stderr):
+        agents = agents_in(file)
+        with own_client(data, mesh) as client:
+            report = asyncio.run(task_check.check_open_tasks(client, agents))
+    return task_check.print_report(Output(json=as_json), report)
 
 
 def _add_command(name: str, text: str, done: str) -> None:
@@ -269,4 +329,3 @@ def _add_command(name: str, text: str, done: str) -> None:
 _add_command("pause", "Let a task stop at its next step, and stay so.", "it pauses at its next step")
 _add_command("resume", "Let a paused task go on.", "it goes on")
 _add_command("cancel", "End a task where it stands.", "it is canceled")
-_add_command("retry", "Send a failed task again; its finished steps stay.", "it is sent again")

@@ -197,6 +197,37 @@ class TaskResolve(TaskChange, frozen=True, tag="task-resolve"):
         return task_fields(node, task)
 
 
+class TaskAccept(TaskChange, frozen=True, tag="task-accept"):
+    """Let a held task continue with the code that its nodes have."""
+
+    id: TaskId
+    by: Annotated[str, Meta(max_length=256)] = ""
+
+    async def need(self, node: CoreNode) -> Need:
+        return await task_need(node, self.id, "write")
+
+    async def apply(self, tasks: Tasks, node: Members) -> Any:
+        task = await _find_task(tasks, self.id)
+        await task.resolve(accept=True, by=self.by)
+        return task_fields(node, task)
+
+
+class TaskRetryFrom(TaskChange, frozen=True, tag="task-retry-from"):
+    """Retry a failed task from one of its steps."""
+
+    id: TaskId
+    step: str
+    by: Annotated[str, Meta(max_length=256)] = ""
+
+    async def need(self, node: CoreNode) -> Need:
+        return await task_need(node, self.id, "write")
+
+    async def apply(self, tasks: Tasks, node: Members) -> Any:
+        task = await _find_task(tasks, self.id)
+        await task.retry(self.by, from_step=self.step)
+        return task_fields(node, task)
+
+
 class TaskWatch(ControlQuery, ControlStream, frozen=True, tag="task-watch"):
     """Stream the events of a task after number ``after``, until it ends.
 

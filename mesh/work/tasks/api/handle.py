@@ -23,6 +23,7 @@ from mesh.work.agents.results import as_type
 from mesh.work.agents.waiting import without_slot
 from mesh.work.tasks.journal import values
 from mesh.work.tasks.journal.entries import (
+    Accepted,
     Answered,
     Command,
     Requested,
@@ -452,9 +453,20 @@ class TaskHandle(Generic[Result]):
         """
         await self._request("cancel", by)
 
-    async def retry(self, by: str = "") -> None:
-        """Run a failed task again. The step that failed it runs again, and all other outcomes are kept."""
-        await self._request("retry", by)
+    async def retry(self, by: str = "", *, from_step: str | None = None) -> None:
+        """Run a failed task again. The step that failed it runs again, and all other outcomes are kept.
+
+        With ``from_step``, that step runs again too, and so do the steps, questions and sleeps that ended after it.
+        Each ``once`` and child keeps its outcome. Raises ``UsageError`` if the task cannot go back to that step.
+        """
+        if from_step is None:
+            await self._request("retry", by)
+            return
+        if not isinstance(from_step, str):
+            raise TypeError(f"`from_step` is the name of a step, not {from_step!r:.80}")
+        await self._refresh()
+        command = Requested("retry", self._by(by), self._tasks.new_id(), from_step=from_step)
+        await self._command(command, "to retry a task")
 
     async def _request(self, do: Literal["pause", "resume", "cancel", "retry"], by: str) -> None:
         status = await self._refresh()
@@ -464,14 +476,33 @@ class TaskHandle(Generic[Result]):
         command = Requested(do, self._by(by), self._tasks.new_id())
         await self._command(command, f"to {do} a task")
 
-    async def resolve(self, step: str, result: Any = None, *, run_again: bool = False, by: str = "") -> None:
-        """Decide the outcome of the ``once`` step named ``step`` in a failed task.
+    async def resolve(
+        self,
+        step: str | None = None,
+        result: Any = None,
+        *,
+        run_again: bool = False,
+        by: str = "",
+        accept: bool = False,
+    ) -> None:
+        """Decide the outcome of the ``once`` step named ``step`` in a failed task, or continue a held task.
 
         First check whether the step had its effect. The task continues with ``result`` as the step's result, or runs
         the step again if ``run_again`` is true.
 
-        Raises ``NotUncertain``, ``TaskOver`` or ``NoQuorum``, and ``ValueError`` if both are given.
+        With ``accept``, a task that is held after a deploy continues with the new code, and needs no ``step``. Its
+        recorded calls keep their outcomes, and new ones run, also a ``once`` that was only renamed.
+
+        Raises ``NotUncertain``, ``TaskOver`` or ``NoQuorum``, and ``ValueError`` for more than one choice.
         """
+        if accept:
+            if run_again or result is not None:
+                raise ValueError("accept=True continues a held task, and takes neither a result nor run_again=True")
+            await self._refresh()
+            await self._command(Accepted(self._by(by), self._tasks.new_id()), "to continue a held task")
+            return
+        if step is None:
+            raise TypeError("give the name of the `once` to resolve, or accept=True for a held task")
         if run_again and result is not None:
             raise ValueError("give the step's result, or run_again=True, not both")
         what = f"the result of the step {step!r}"
@@ -594,10 +625,16 @@ class TaskHandle(Generic[Result]):
         return f"<TaskHandle {self.id}, {self.known.task.name or 'not heard of yet'}, {self.known.state}>"
 
 
-def new_source(task: TaskHandle) -> Source:
-    """Return a reader at the beginning of the journal of a task that was just submitted."""
+def source_of(task: TaskHandle) -> Source:
+    """Return the reader of a task that was submitted or refreshed through this handle."""
     source = task._history.source
     assert source is not None
+    return source
+
+
+def new_source(task: TaskHandle) -> Source:
+    """Return a reader at the beginning of the journal of a task that was just submitted."""
+    source = source_of(task)
     # The unread source of a new task has its entries already. A new one would ask the keepers, which can fail.
     return source if source.is_behind else source.again()
 

@@ -97,8 +97,7 @@ class ChildHandle(TaskHandle[Result]):
             self._following = None
 
     async def _request(self, do: Literal["pause", "resume", "cancel", "retry"], by: str) -> None:
-        if do == "retry":
-            raise _cannot_restart("retry")
+        assert do != "retry"
         if do == "cancel":
             await self._children.give_up(self._name)
             await self._send(do, by)
@@ -127,7 +126,19 @@ class ChildHandle(TaskHandle[Result]):
         await self._refresh()
         await self._command(signal, "a signal")
 
-    async def resolve(self, step: str, result: Any = None, *, run_again: bool = False, by: str = "") -> None:
+    async def retry(self, by: str = "", *, from_step: str | None = None) -> None:
+        """Raises ``Fatal``: the parent would keep the end that it has recorded."""
+        raise _cannot_restart("retry")
+
+    async def resolve(
+        self,
+        step: str | None = None,
+        result: Any = None,
+        *,
+        run_again: bool = False,
+        by: str = "",
+        accept: bool = False,
+    ) -> None:
         """Raises ``Fatal``: the parent would keep the end that it has recorded."""
         raise _cannot_restart("resolve")
 

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, ParamSpec, TypeVar, cast, overload
-from uuid import UUID, uuid4
+from uuid import UUID
 
 from msgspec.structs import replace
 
@@ -345,7 +345,7 @@ class TaskContext(BaseTaskContext):
         """Return a random UUID, and record it. A replay gets the same one. ``name`` is as for ``now``."""
 
         async def make_id() -> str:
-            return uuid4().hex
+            return UUID(bytes=self._attempt.own.entropy(16), version=4).hex
 
         return self._sample("uuid", name, make_id, UUID)
 

@@ -45,7 +45,7 @@ async def _wait_for_branches(attempt: Attempt, operation: Operation) -> None:
             others = _unblocked(attempt.open_operations)
             enclosing = {step for call in skipped for step in call.steps}
             is_on_the_way = any(other.name in enclosing for other in others)
-            is_active = attempt.has_timer or any(
+            is_active = attempt.has_own_work or any(
                 not other.waits or other.is_held_back or other.name in attempt.status.outcomes for other in others
             )
             may_come = is_on_the_way or (is_active and loop.time() < ends)

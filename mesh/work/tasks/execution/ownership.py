@@ -29,12 +29,19 @@ class Ownership:
     """
 
     def __init__(
-        self, journal: Journal, key: KeySettlement, slots: Slots, clock: SharedClock, wall_ms: Callable[[], int]
+        self,
+        journal: Journal,
+        key: KeySettlement,
+        slots: Slots,
+        clock: SharedClock,
+        wall_ms: Callable[[], int],
+        entropy: Callable[[int], bytes],
     ) -> None:
         self.journal = journal
         self.key = key
         self.clock = clock
         self.wall_ms = wall_ms
+        self.entropy = entropy
         self.epoch = 0
         self.has_slot = True
         self.is_leaving = False  # the task moves at its next safe point

@@ -135,6 +135,10 @@ class ReplayCheck:
                 del self._missing[name]
         return [call for call in self._missing.values() if kind in (None, call.kind)]
 
+    def pass_step(self, step: str) -> None:
+        """Stop expecting the calls inside ``step``, which this replay does not enter."""
+        self._missing = {name: call for name, call in self._missing.items() if step not in call.steps}
+
     def _has_passed(self, step: str) -> bool:
         status = self._journal.status
         return step in self._called and (step in status.outcomes or step in status.cancelled)

@@ -144,7 +144,7 @@ class Worker:
         # The slot is taken before the run begins, or the next offer of the same message would count it as free.
         slots.take()
         key = KeySettlement(self._context, self._store.records, journal, self._store.journal)
-        own = Ownership(journal, key, slots, self._store.records.clock, self._context.now_ms)
+        own = Ownership(journal, key, slots, self._store.records.clock, self._context.now_ms, self._context.entropy)
         run = Run(self._node, self._context, self._engine, own, functions, offer, self._me)
         self.runs[offer.id] = run
         work = self._run(run, row.header, is_granted=is_granted, is_own=is_own)

@@ -88,6 +88,8 @@ class Reasons:
         match self.state_of(status):
             case "unknown":
                 return "its keepers were not asked yet"
+            case "pending" if status.call_records.hold:
+                return status.call_records.hold
             case "processing" | "scheduled" if status.is_queued:
                 return "it is ready to continue, and waits for a free slot of its agent on its node"
             case "processing" | "scheduled" if status.key_obstacle:

@@ -41,6 +41,7 @@ AGAIN_S = 0.01
 AGAIN_MAX_S = 0.5
 ID_CHARS_MAX = 128
 SETTLES_KEYS_SINCE = 3  # the version of the protocol
+REWINDS_SINCE = 3  # from which members know ``Requested.from_step``
 KEYED_TASK = "a task under this key"  # in errors
 
 
@@ -391,6 +392,9 @@ class TaskStore:
         needs_run = not isinstance(command, Requested) or command.do == "retry"
         if needs_run and self._context.within(status.task.namespace) is not self._context:
             raise MeshError(f"the namespace of the task {status.id} has become private: submit it again")
+        is_rewind = isinstance(command, Requested) and command.from_step is not None
+        if is_rewind and any(peer.is_present and peer.version < REWINDS_SINCE for peer in self._context.peers.values()):
+            raise MeshError("a member runs release 0.3, which cannot retry from a step: upgrade it; nothing changed")
         if not self._context.allows(self._context.id, WRITE_RECORDS):
             await forward(self._context, Steer(status.id, command, what))
             return
