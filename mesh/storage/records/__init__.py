@@ -2,7 +2,8 @@
 
 A write counts when a majority of the record's keepers has it. Begin with ``log``, which has the rules and why they are
 safe. ``keeper`` applies them on one node, and ``reader`` and ``writer`` use them from any node. ``records`` creates and
-finds records. ``reconciler`` brings a copy up to date, and ``repair`` replaces keepers.
+finds records. ``reconciler`` brings a copy up to date, and ``repair`` replaces keepers. ``bulk`` does both for
+many records at once.
 
 keeper       A member that stores a copy of the record and votes: an acceptor in Paxos. A record names up to three.
 coordinator  The first keeper that can vote. It begins changes of the keepers. Nodes may disagree on which one it is.

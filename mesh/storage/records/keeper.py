@@ -11,6 +11,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from typing import Protocol
 
 from msgspec.structs import replace
@@ -19,6 +20,7 @@ from mesh.base.errors import StorageFault
 from mesh.core.extension import JOIN_S, Context
 from mesh.state.store import Store
 from mesh.storage.clock_steps import KeeperClock
+from mesh.storage.records.bulk_answers import BulkAnswers
 from mesh.storage.records.index import FIRST
 from mesh.storage.records.log import extended, refusal, truncated
 from mesh.storage.records.members import Members
@@ -43,12 +45,14 @@ from mesh.storage.records.wire import (
     Kind,
     Lacks,
     Line,
+    Many,
     Note,
     Offer,
     Question,
     Read,
     Row,
     Stays,
+    Survey,
     Term,
     Time,
     Watch,
@@ -57,6 +61,7 @@ from mesh.storage.records.wire import (
 )
 from mesh.transport.identity import NodeId
 
+BULK_MIN = 32  # open records from which a keeper maintains them in batches
 FOUND_MAX = 4  # headers in the answer to a ``Find``
 SKIPPED_PART_BYTES = 4 << 10  # a part that is left out is still read from disk, so it counts this much in a page
 DISKLESS_BYTES_MAX = 64 << 20  # the limit on a node that keeps its records in memory
@@ -94,6 +99,7 @@ class Keeper:
         self._has_old = has_old
         self.clock = KeeperClock(context, "mesh.records")
         self.store = RecordStore(store, self._on_written, self._on_fault)
+        self.bulk = BulkAnswers(self.store)
         self.on_change: Callable[[str], object] = lambda key: None  # a copy changed on disk, or was removed
         self.on_status: Callable[[str], object] = lambda key: None  # a copy was loaded, or may have been verified
         self.on_behind: Compare = lambda key, members=(), is_new=False: None  # a copy is missing, or may lack lines
@@ -132,6 +138,16 @@ class Keeper:
                 raise self.fault
             yield
         await self.store.buffer.written()
+
+    @property
+    def has_many(self) -> bool:
+        """Whether it would be costly to ask the other keepers about each open record."""
+        return len(self.store.open) >= BULK_MIN
+
+    def is_sound(self, key: str) -> bool:
+        """Whether this node has a complete open copy with which nothing is known to be wrong."""
+        row = self.store.open.get(key)
+        return row is not None and bool(row.header.head) and key not in self.doubted and key not in self.damaged
 
     def may_continue(self, key: str) -> bool:
         """Whether a task may continue from this copy, with a majority or after the wait of a minority."""
@@ -178,11 +194,15 @@ class Keeper:
                 return await self._on_lacks(question)
             case Find():
                 return await self._on_find(question.id)
+            case Survey():
+                return await self.bulk.survey(question.marks)
             case _ if self.fault is not None:
                 # All of the remaining questions lead to a write.
                 return REFUSED
             case Create():
                 return await self._on_create(question)
+            case Many():
+                return await self.bulk.apply(question, partial(self._answer, asker=asker))
             case Offer():
                 return await self._on_offer(question, asker)
         assert not isinstance(question, Read)

@@ -216,12 +216,22 @@ class Reader:
             self._sources = list(row.header.config.keepers)
             self._page = Answer(Code.DONE, row.header, term, row.lines[self.seq :]) if self.is_behind else None
 
+    def _is_left_to_repair(self) -> bool:
+        """Whether this node's copy is compared with the others in bulk, which saves a poll for each reader."""
+        keeper = self._keeper
+        key = self.header.key
+        config = self.header.config
+        if not keeper.has_many or not keeper.is_sound(key) or key in keeper.unverified:
+            return False
+        members = self._members
+        return members.me in config.voters and members.is_able(members.me) and not members.missing(config)
+
     async def _refresh(self, watch: Watch) -> bool:
         """Read from one keeper, and leave a watch there. Return whether ``header`` has changed."""
         members = self._members
         before = self.header
         # One keeper is not enough after keepers came or went: it may be the one that has missed lines.
-        if self._incarnations != members.incarnations(before.config):
+        if self._incarnations != members.incarnations(before.config) and not self._is_left_to_repair():
             await self.poll()
             if progress(self.header) != progress(before):
                 return True

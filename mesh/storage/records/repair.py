@@ -1,7 +1,8 @@
 """Keeps each record on its keepers, and chooses other keepers when members come, go or stop.
 
 An open record is compared with its other copies a moment after it changed, and when one of its keepers returns. One
-that does not change costs nothing. Its coordinator changes its keepers, with a majority.
+that does not change costs nothing. Its coordinator changes its keepers, with a majority. A node with many records
+tries both in ``bulk`` first.
 
 Keepers change without a majority in four cases: see ``_is_last_of_two``, ``_may_finish_growing``, ``_survivors`` and
 ``_take_over``.
@@ -18,7 +19,10 @@ from mesh.base.errors import MeshError, StorageFault
 from mesh.core.extension import Context
 from mesh.core.hand_over import Round, fate, hand_over
 from mesh.storage.batcher import ANSWERED_S
+from mesh.storage.records.batches import Batches, Job
+from mesh.storage.records.bulk import Bulk, Outcome
 from mesh.storage.records.client import Client
+from mesh.storage.records.departure import Departure
 from mesh.storage.records.electorate import ABSENT_S
 from mesh.storage.records.events import MajorityOverridden
 from mesh.storage.records.keeper import Keeper
@@ -61,6 +65,9 @@ class Repair:
         self._members = client.members
         self._store = keeper.store
         self._reconciler = Reconciler(context, client, keeper)
+        self._bulk = Bulk(context, client, keeper)
+        self._batches = Batches(context, self._repair_batch)
+        self._departure = Departure(client, keeper.store)
         self._sealed = SealedRecords(context, client, keeper)
         self.retention = Retention(context, keeper)
         self.on_tick: Callable[[], object] = lambda: None
@@ -83,6 +90,8 @@ class Repair:
         self._background: list[Any] = []
         keeper.on_behind = self.compare
         keeper.on_learner = self._keep_as_learner
+        keeper.bulk.on_out_of_step = self._check
+        keeper.bulk.abstains = self._departure.abstains
 
     def close(self) -> None:
         """End the upkeep at once: the node's store is closed from now on, so nothing may take another step on it."""
@@ -126,6 +135,13 @@ class Repair:
         self._queue[key] = tuple(dict.fromkeys((*members, *earlier_hints)))
         self._start_workers()
 
+    def _check(self, key: str) -> None:
+        """Compare an open copy that is likely to have all entries."""
+        if key in self._batches:
+            self._due[key] = None
+        elif not self._add_to_batch(key, compares=True):
+            self.compare(key)
+
     def _keep_as_learner(self, key: str) -> None:
         self._learning_until[key] = self._context.clock() + LEARNING_S
 
@@ -136,7 +152,7 @@ class Repair:
         await self._keeper.load()
         self._resumed_at = self._context.began
         for key in self._store.open:
-            self.compare(key)
+            self._check(key)
         self._background = [
             self._context.spawn(self._sealed.run(), "sealed records"),
             self._context.spawn(self.retention.run(), "retention of records"),
@@ -193,7 +209,7 @@ class Repair:
         self._changed = {}
         for key in due:
             if key in self._store.open:
-                self.compare(key)
+                self._check(key)
         if wakes_readers:
             self._watches.wake_all()
         # After a fault the keeper refuses all writes, so none would show that the disk works again.
@@ -214,7 +230,7 @@ class Repair:
                 has_keeper_returned = not returned.isdisjoint(config.members)
                 # In the other two cases the record may have moved to a member that this copy does not name.
                 if has_keeper_returned or key in self._keeper.unverified or self._members.missing(config):
-                    self.compare(key)
+                    self._check(key)
         self._sealed.on_members(returned)
         # A reader may have left its watch on a keeper that has failed.
         self._watches.wake_all()
@@ -226,7 +242,7 @@ class Repair:
         # The id decides which members replace keepers, but not whether any do. So records can share a verdict.
         verdicts: dict[tuple[object, ...], bool] = {}
         for key, row in self._store.open.items():
-            if key in self._running or key in self._queue:
+            if key in self._running or key in self._queue or key in self._batches:
                 continue
             header = row.header
             config = header.config
@@ -243,7 +259,7 @@ class Repair:
                 is_due = self._is_coordinator(config) and self._should_change(header)
                 should_change = is_due or self._may_take_over(config)
                 verdicts[situation] = should_change
-            if should_change:
+            if should_change and not self._add_to_batch(key, compares=False):
                 self._queue[key] = None
         self._start_workers()
 
@@ -259,7 +275,7 @@ class Repair:
         if config.joining or not header.is_config_committed:
             return True
         if self._members.target(header.id, config.keepers) != config.keepers:
-            return True
+            return not self._departure.abstains(config)
         return self._members.stand_ins(header.id, config) != config.stand_ins
 
     def _may_take_over(self, config: Config) -> bool:
@@ -310,6 +326,58 @@ class Repair:
         (other,) = [keeper for keeper in config.keepers if keeper != me]
         return self._members.has_ended(other)
 
+    # -- many records ------------------------------------------------------------------------------------------------
+
+    def _add_to_batch(self, key: str, *, compares: bool) -> bool:
+        """Return False if the record has to be treated alone."""
+        if not self._keeper.has_many or not self._keeper.is_sound(key) or key in self._running or key in self._queue:
+            return False
+        self._batches.add(key, Job(self._store.open[key].header.config.members, compares))
+        return True
+
+    async def _repair_batch(self, job: Job, keys: list[str]) -> None:
+        """As ``_repair``. Records that are not the usual case are queued for that."""
+        try:
+            failed = await self._bulk.compare(keys, job.keepers) if job.compares else []
+            for key in failed:
+                self.compare(key)
+            remaining = [key for key in keys if key not in self._queue and key not in self._running]
+            await self._change_all([self._store.open[key].header for key in remaining if key in self._store.open])
+        except (MeshError, StorageFault):
+            self._due.update(dict.fromkeys(keys))
+        self._start_workers()
+
+    async def _change_all(self, headers: list[Header]) -> None:
+        members = self._members
+        changes: dict[Config, list[Header]] = {}
+        for header in headers:
+            config = header.config
+            if self._may_take_over(config):
+                self._queue[header.key] = None
+            elif members.me not in config.members:
+                # A kept copy is compared until this node is a keeper again, or has been replaced.
+                self._due[header.key] = None
+            elif self._is_coordinator(config) and self._should_change(header):
+                joint = Config(config.keepers, joining=members.target(header.id, config.keepers))
+                if joint.joining != joint.keepers and self._is_stable(header):
+                    changes.setdefault(joint, []).append(header)
+                else:
+                    self._queue[header.key] = None
+        for joint, alike in changes.items():
+            outcomes = await self._bulk.change_keepers(alike, joint.joining)
+            for key, outcome in outcomes.items():
+                if outcome is Outcome.ALONE:
+                    self._queue.setdefault(key, None)
+                elif outcome is Outcome.LATER:
+                    self._due[key] = None
+
+    def _is_stable(self, header: Header) -> bool:
+        """Whether a change of keepers can begin from this copy, by the usual steps."""
+        config = header.config
+        if config.joining or config.stand_ins or not header.is_config_committed or self._members.missing(config):
+            return False
+        return self._keeper.is_sound(header.key) and header.key not in self._keeper.unverified
+
     # -- one record --------------------------------------------------------------------------------------------------
 
     def _start_workers(self) -> None:
@@ -341,6 +409,9 @@ class Repair:
         is_done = True
         if hints is not None:
             is_done = await self._reconciler.reconcile(key, hints, is_learner=key in self._learning_until)
+            # The readers on such a node do not ask the other keepers themselves.
+            if self._keeper.has_many:
+                self._watches.wake(key)
         row = self._store.open.get(key)
         if row is not None and row.header.head and self._may_take_over(row.header.config):
             return await self._take_over(key)
@@ -477,6 +548,13 @@ class Repair:
 
     async def move(self) -> Round:
         """Copy sealed records. Open ones are only counted, since their coordinators move them."""
+        departure = self._departure
+        await departure.confirm()
+        if departure.has_abstained and not departure.is_early:
+            # It is needed after all, and would wait in vain for the changes that it has missed.
+            departure.has_abstained = False
+            for key in self._store.open:
+                self._check(key)
         await self._sealed.hand_over()
         if self._sealed.should_spread:
             # One page in each round, so that a record that is sealed meanwhile is made safe first.
@@ -503,7 +581,11 @@ class Repair:
 
     def _count_left(self) -> int:
         has_successors = bool(self._members.successors)
-        delaying = sum(self._delays_stop(row.header, has_successors) for row in self._store.open.values())
+        headers = [row.header for row in self._store.open.values()]
+        keeper_sets = {header.config.keepers for header in headers}
+        skipped = {keepers for keepers in keeper_sets if self._departure.abstains(Config(keepers))}
+        awaited = [header for header in headers if header.config.joining or header.config.keepers not in skipped]
+        delaying = sum(self._delays_stop(header, has_successors) for header in awaited)
         return self._sealed.left + delaying
 
     def _delays_stop(self, header: Header, has_successors: bool) -> bool:

@@ -23,6 +23,7 @@ from mesh.base.errors import StorageFault
 from mesh.state.store import Store
 from mesh.storage.records.index import SealedIndex, entry_of, key_of
 from mesh.storage.records.log import stamp_of
+from mesh.storage.records.marks import key_sum
 from mesh.storage.records.wire import Header, Line, Row, decode_line, decode_row, encode, id_of
 from mesh.storage.write_buffer import REMOVED, WriteBuffer
 
@@ -58,6 +59,7 @@ class RecordStore:
         self.buffer = WriteBuffer(store, self._begin_write, self._on_lost)
         self.open: dict[str, Row] = {}
         self._open_ids: dict[str, tuple[str, ...]] = {}  # by id: the keys in ``open``
+        self.keys_by_sum: dict[int, str] = {}  # of ``open``; see ``marks``
         self.unreadable: set[str] = set()  # keys whose header the disk has damaged
         self.successors: list[bytes] = []
         self._recent: dict[str, Row] = {}
@@ -82,6 +84,7 @@ class RecordStore:
                 self._removed = list(map(max, self._removed, _stamps.unpack(raw)))
         self.open = {}
         self._open_ids = {}
+        self.keys_by_sum = {}
         for row in rows.values():
             self._keep_open(row)
 
@@ -194,6 +197,7 @@ class RecordStore:
     def _keep_open(self, row: Row) -> None:
         key = row.header.key
         if key not in self.open:
+            self.keys_by_sum[key_sum(key)] = key
             id = row.header.id
             self._open_ids[id] = (*self._open_ids.get(id, ()), key)
         self.open[key] = row
@@ -201,6 +205,7 @@ class RecordStore:
     def _close(self, header: Header) -> None:
         if self.open.pop(header.key, None) is not None:
             self.buffer.set(f"o/{header.key}", REMOVED)
+            self.keys_by_sum.pop(key_sum(header.key), None)
             id = header.id
             others = tuple(key for key in self._open_ids.pop(id) if key != header.key)
             if others:

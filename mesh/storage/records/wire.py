@@ -28,6 +28,7 @@ Key: TypeAlias = Annotated[str, Meta(pattern=r"^[^/]{1,128}/[0-9a-f]{1,16}\Z")]
 
 Member: TypeAlias = Annotated[bytes, Meta(min_length=32, max_length=32)]
 Members: TypeAlias = Annotated[tuple[Member, ...], Meta(max_length=8)]
+Marks: TypeAlias = Annotated[bytes, Meta(max_length=16 << 10)]  # see ``marks``
 Head: TypeAlias = Annotated[bytes, Meta(max_length=HEAD_BYTES_MAX)]
 
 
@@ -268,11 +269,67 @@ class Lacks(Struct, array_like=True, frozen=True, tag=14, gc=False):
     is_refill: bool = False  # the asker is not stopping, so records that were evicted do not count
 
 
+class Survey(Struct, array_like=True, frozen=True, tag=15, gc=False):
+    """Return how your copies differ from the marked ones. A result is a position in ``Answer.tails``, or negative."""
+
+    marks: Marks
+
+
+class Tail(Struct, array_like=True, frozen=True, gc=False):
+    """A copy, by what it has beyond another one. Many records share this."""
+
+    lines: tuple[Line, ...]
+    promised: Number  # 0 unless it is above the ballot of the last line
+    uncommitted: Number  # how many of its last lines
+
+
+class Phase(IntEnum):
+    """The question that a ``Many`` stands for."""
+
+    PREPARE = 0  # a ``Fetch`` for a new keeper
+    CLAIM = 1
+    APPEND = 2
+    COMMIT = 3
+
+
+class Many(Struct, array_like=True, frozen=True, tag=16, gc=False):
+    """One step of a change of keepers, for each copy that equals a marked one. A result is a ``Code``, or negative."""
+
+    phase: Phase
+    config: Config  # of the records after this step
+    ballot: Number = 0
+    marks: Marks = b""
+
+    @property
+    def line(self) -> Line:
+        """What ``Phase.APPEND`` adds."""
+        return Line(regular_term(self.ballot), Kind.CONFIG, encode(self.config))
+
+
+# The results for a copy that does not match its mark.
+DIFFERENT = -1  # it is missing, or has other entries
+OUT_OF_STEP = -2  # it seems to differ only in changes of keepers
+
 Notice: TypeAlias = Append | Commit | Changed
 """The questions that can be sent without a reply. They may then be lost or overtaken."""
 
 Question: TypeAlias = (
-    Create | Withdraw | Claim | Append | Commit | Read | Find | Fetch | Offer | Note | Changed | Time | Stays | Lacks
+    Create
+    | Withdraw
+    | Claim
+    | Append
+    | Commit
+    | Read
+    | Find
+    | Fetch
+    | Offer
+    | Note
+    | Changed
+    | Time
+    | Stays
+    | Lacks
+    | Survey
+    | Many
 )
 
 
@@ -318,6 +375,8 @@ class Answer(Struct, array_like=True, frozen=True, gc=False):
     has_old: bool = False  # for ``Find``: whether this node stores records of format 2
     successors: Members | None = None  # for ``Find``: see ``Keeper.successors``
     lacking: list[Number] = []  # for ``Lacks``: positions in its names
+    results: list[int] = []  # for ``Survey`` and ``Many``: one for each mark
+    tails: list[Tail] = []
 
 
 encode = msgspec.msgpack.Encoder().encode
