@@ -14,6 +14,7 @@ from mesh.core.config import NodeConfig
 from mesh.protocol.prober import ProberConfig
 from mesh.protocol.stack import StackConfig
 from mesh.protocol.swim import SwimConfig
+from mesh.work.agents.digests import digest
 from sim.base.verdict import Violated
 from sim.module_state import ModuleState
 from sim.node import SimNode
@@ -70,7 +71,8 @@ def survives(
     step. Raises ``TypeError`` for a plain function that calls its context.
 
     If the task fails also without a fault, this warns, and the text of its error is the result. So check ``result``.
-    It also warns if a step changes a module's global, which a real restart would lose.
+    It also warns if a step changes a module's global, which a real restart would lose, and if a replay passes other
+    arguments to a call, as after ``uuid4()`` outside of steps.
     """
     __tracebackhide__ = True
     agent, made = getattr(task, "task", (None, None))
@@ -99,16 +101,25 @@ def survives(
             "restart loses it: return what later steps need from the step",
             stacklevel=2,
         )
+    varying: dict[str, None] = {}
     for fault in faults:
         for number, point in enumerate(wanted.points):
             found, case = trial.run(fault, number), f"{made.name!r} with its node {FAULTS[fault]} {point}"
             if not found.is_uncertain and not same(wanted.result, found.result):
                 raise Violated(f"{case} came to {found.result!r}, undisturbed to {wanted.result!r}")
+            varying |= dict.fromkeys(found.varying)
             if found.skipped:
                 raise Violated(
                     f"{case} took another path on replay: it did not call {found.skipped[0]!r} again. What decides its "
                     "path must come from its arguments or from a step, not from a clock, a random number or its node"
                 )
+    if varying:
+        # This is no error, since an argument such as a time for a log may rightly vary.
+        warnings.warn(
+            f"a replay of {made.name!r} gives {', '.join(varying):.500} other arguments than the first run. Take what "
+            "varies from a step, `ctx.now()` or `ctx.uuid()`",
+            stacklevel=2,
+        )
     return Survived(wanted.result, *(len(wanted.points) * (each in faults) for each in FAULTS))
 
 
@@ -126,6 +137,7 @@ class _Outcome(NamedTuple):
     points: list[str]
     is_uncertain: bool
     skipped: list[str]
+    varying: Sequence[str] = ()  # the calls that got other arguments in a replay
 
 
 @dataclass(slots=True)
@@ -137,6 +149,8 @@ class _Observer:
     is_uncertain: bool = False
     called: dict[tuple[int, str], set[str]] = field(default_factory=dict)  # names, by an owner's epoch and node
     replayed: dict[tuple[int, str], list[str]] = field(default_factory=dict)  # those that no checkpoint has followed
+    first_arguments: dict[str, list[tuple[Any, bytes]]] = field(default_factory=dict)  # with their digests, by call
+    varying: list[str] = field(default_factory=list)
 
     @contextmanager
     def watching(self, agent: Agent, made: TaskFunction) -> Iterator[None]:
@@ -184,6 +198,9 @@ class _Observer:
                     name = name or (arguments[0] if arguments else named["question"])
                     name = name.task[1].name if hasattr(name, "task") else name
                     what = f"{kind}({name!r})"
+                    # A name that has failed may be used again, and the calls in a step may differ from try to try.
+                    if name not in called and STEP.get() is None:
+                        self._compare(what, [*arguments, *named.values()])
                     called.add(name)
                     if STEP.get() is None:  # what a finished step has called is not called again
                         replayed.append(name)
@@ -202,6 +219,12 @@ class _Observer:
 
         options = wrap(context, "step", "once", "ask", "sleep", "checkpoint", "submit").options
         setattr(context, "options", lambda **named: wrap(options(**named), "step", "once"))  # noqa: B010
+
+    def _compare(self, call: str, arguments: list[Any]) -> None:
+        first = self.first_arguments.setdefault(call, [(value, digest(value)) for value in arguments])
+        # One object in both runs is shared by the nodes of the test, such as a list in which it collects effects.
+        if any(new is not old and digest(new) != was for new, (old, was) in zip(arguments, first, strict=False)):
+            self.varying.append(call)
 
     async def _await(self, work: Coroutine[Any, Any, Any], what: str) -> Any:
         from mesh import Uncertain
@@ -281,7 +304,9 @@ class _Trial:
                 injected.asked = False  # the task may end before a fault has had any effect
             status = task.known
             skipped = observer.skipped(status.epoch, {*status.outcomes, *status.begun, *status.questions})
-            return _Outcome(status.state, result, [*observer.points], observer.is_uncertain, skipped)
+            # In a cut, both sides may run a step, and pass different results on.
+            varying = observer.varying if fault == "kill" else []
+            return _Outcome(status.state, result, [*observer.points], observer.is_uncertain, skipped, varying)
 
     @contextmanager
     def _world(self) -> Iterator[World]:
@@ -303,6 +328,8 @@ class _Trial:
         deadline = loop.time() + self.within
         while not (await asyncio.wait([following], timeout=min(UNANSWERED_S, deadline - loop.time())))[0]:
             status = task.known
+            if status.call_records.hold:
+                raise Violated(f"{self.made.name!r} does not end: {status.call_records.hold}")
             asked = status.open_questions
             if status.seq == seen and asked and status.next_ms is None and not any(each.until_ms for each in asked):
                 raise Violated(f"{self.made.name!r} asks {asked[0].name!r}, and `answers` has only {[*self.answers]}")
