@@ -206,6 +206,7 @@ __all__ = [
     "RouteWaiting",
     "RowRefused",
     "Scan",
+    "ScoreWeights",
     "Set",
     "Space",
     "SpaceDropped",
@@ -346,6 +347,7 @@ if TYPE_CHECKING:
         ValueRefused,
         WritesUndone,
     )
+    from mesh.base.score_weights import ScoreWeights
     from mesh.base.state_config import StateConfig
     from mesh.base.urls.errors import AdapterError, InvalidUrl, MissingExtra
     from mesh.base.urls.url import Url
@@ -641,6 +643,7 @@ else:
         "RightDenied": "mesh.protocol.facts.RightDenied",
         "AuditLogAltered": "mesh.audit.events.AuditLogAltered",
         "AuditConfig": "mesh.base.audit_config.AuditConfig",
+        "ScoreWeights": "mesh.base.score_weights.ScoreWeights",
         "MemoryRegistry": "mesh.integrations.registries.memory.MemoryRegistry",
         "Discovery": "mesh.transport.base.Discovery",
         "Hint": "mesh.transport.base.Hint",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncGenerator
 from typing import Annotated, Any
 
@@ -10,6 +11,10 @@ from msgspec import Meta
 from mesh.control.node_requests import Process
 from mesh.core.control_request import ControlRequest, ControlStream, Name, Priority, Seconds, member
 from mesh.core.node import CoreNode
+from mesh.messaging.content.received import Message
+from mesh.transport.codec import decode_value
+
+TAPPED_MAX = 256  # messages that wait for a slow reader; further ones are only counted
 
 
 class Send(ControlRequest, frozen=True, tag="send"):
@@ -80,6 +85,40 @@ class Subscribe(ControlStream, frozen=True, tag="subscribe"):
                         "sender": str(message.sender),
                         "id": message.id,
                     }
+
+
+class Tap(ControlStream, frozen=True, tag="tap"):
+    """The messages that this node's handlers receive from now on. ``{"dropped": n}`` counts those not shown."""
+
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+        waiting = asyncio.Queue[Message[bytes]](TAPPED_MAX)
+        dropped = 0
+
+        def on_message(message: Message[bytes]) -> None:
+            nonlocal dropped
+            if waiting.full():
+                dropped += 1
+            else:
+                waiting.put_nowait(message)
+
+        remove = node._registry.taps.add(on_message)
+        try:
+            while True:
+                message = await waiting.get()
+                yield {
+                    "id": message.id,
+                    "sender": str(message.sender),
+                    "to": str(node.id),
+                    "time": message.time and message.time.isoformat(timespec="milliseconds"),
+                    "ttl": message.ttl,
+                    "priority": message.priority,
+                    "body": decode_value(message.body, extended=True),
+                }
+                if dropped:
+                    count, dropped = dropped, 0
+                    yield {"dropped": count}
+        finally:
+            remove()
 
 
 class DeadLetters(ControlRequest, frozen=True, tag="dead-letters"):

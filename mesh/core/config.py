@@ -8,6 +8,7 @@ from typing import Any, Literal, TypeAlias
 from gossamer.moved import with_old_settings
 from mesh.base.archive_config import ArchiveConfig
 from mesh.base.audit_config import AuditConfig
+from mesh.base.score_weights import ScoreWeights
 from mesh.base.state_config import StateConfig
 from mesh.messaging.config import MessagingConfig
 from mesh.protocol.stack import StackConfig
@@ -43,6 +44,8 @@ class NodeConfig:
     archive: ArchiveConfig = field(default_factory=ArchiveConfig)
     # The node's audit log.
     audit: AuditConfig = field(default_factory=AuditConfig)
+    # The choice of an agent for a call.
+    score_weights: ScoreWeights = field(default_factory=ScoreWeights)
     # The first TCP port on which the node tries to listen.
     port: int = DEFAULT_PORT
     # Seconds between checks whether the addresses of this machine have changed.

@@ -23,7 +23,7 @@ from mesh.messaging.calls.requests import PRIORITIES, Priority
 from mesh.messaging.content.answer_type import answer_as
 from mesh.messaging.content.body import encode_body
 from mesh.messaging.content.handler import Handler, MessageHandler, RequestHandler, check_name
-from mesh.messaging.content.metadata import NOTHING, Context
+from mesh.messaging.content.metadata import NOTHING, SENDER_BYTES, Context, Envelope
 from mesh.messaging.content.trace import Cause
 from mesh.messaging.durable.message import DeadLetter, PendingLetter
 from mesh.messaging.topics.group import Group, topic_of
@@ -32,7 +32,7 @@ from mesh.messaging.topics.subscription import Subscription
 from mesh.protocol.joining import JOIN_S
 from mesh.protocol.reasons import DropCounts, DropReason
 from mesh.state.space import Space
-from mesh.transport.base import SECOND
+from mesh.transport.base import MILLISECOND, SECOND
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import MESSAGE, request_need
 
@@ -179,6 +179,7 @@ class Messenger:
                 "ack=True cannot be combined with durable=True: a durable message is acknowledged after this call"
             )
         raw, context = encode_body(body), runtime.delivery.causes.of(cause, key)
+        context = self._stamped(runtime, context, ttl, priority)
         with self._registry.hooks.calling("send", "", peer, context, cause) as about:
             if ack:
                 await runtime.delivery.direct.deliver(peer, raw, about, ACK_S if ttl is None else ttl, priority)
@@ -189,6 +190,11 @@ class Messenger:
                 return await runtime.delivery.outbox.put(peer, raw, about, ttl, to if isinstance(to, str) else "")
             await runtime.delivery.direct.send(peer, raw, about, ttl, priority)
             return ""
+
+    def _stamped(self, runtime: Runtime, context: Context, ttl: float | None, priority: Priority) -> Context:
+        ttl_s = None if ttl is None or ttl == inf else float(ttl)
+        now_ms = runtime.env.now() // MILLISECOND
+        return context._with_envelope(Envelope(self.id[:SENDER_BYTES], now_ms, ttl_s, priority))
 
     def dead_letters(self) -> builtins.list[DeadLetter]:
         """Durable messages of this node that could not be delivered, the oldest first."""
@@ -365,6 +371,7 @@ class Messenger:
         if runtime.guard is not None:
             runtime.guard.require(MESSAGE)
         context = runtime.delivery.causes.of_topic(cause)
+        context = self._stamped(runtime, context, None, "normal")
         with self._registry.hooks.calling("broadcast", "", None, context, cause) as about:
             await runtime.topics.broadcast(body, about)
 

@@ -130,6 +130,30 @@ def subscribe(pattern: str, data: Path | None, mesh: str | None, as_json: bool) 
                 out.note(f"{show(message['topic'])} = {show(message['body'])}  ({names.of(message['sender'])})")
 
 
+@command()
+@node_options
+def tap(data: Path | None, mesh: str | None, as_json: bool) -> None:
+    """Print the messages that the node's handlers receive, until Ctrl-C.
+
+    Each has its time, sender, priority and ttl. For topics, use `gossamer subscribe`.
+    """
+    from mesh.cli.output.member_names import Names
+    from mesh.cli.output.values import show
+
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # ends like Ctrl-C: exit 0
+    out = Output(json=as_json)
+    with suppress(KeyboardInterrupt), client_of(data, mesh) as client:
+        names = Names(client)
+        for message in client.stream("tap"):
+            if as_json:
+                out.value(message)
+            elif "dropped" in message:
+                out.note(f"({message['dropped']} messages are not shown)")
+            else:
+                fields = " ".join(f"{name}={message[name] or '-'}" for name in ("time", "priority", "ttl", "id"))
+                out.note(f"{fields} {show(message['body'])}  ({names.of(message['sender'])})")
+
+
 @command("pending-letters")
 @click.argument("action", type=click.Choice(("list", "discard")), default="list")
 @click.argument("to", metavar="[TO]", required=False)

@@ -43,7 +43,7 @@ gossamer = Group(
             "get", "put", "incr", "decr", "add", "remove", "edit", "delete", "watch", "dump", "digest", "drop-space",
             "export", "import", "blob",
         ),
-        "Messages": ("send", "request", "publish", "subscribe", "pending-letters", "dead-letters"),
+        "Messages": ("send", "request", "publish", "subscribe", "tap", "pending-letters", "dead-letters"),
         "Locks and consensus": ("voters", "lock", "leader", "kv"),
         "Other systems": ("mcp", "gateway", "bridge"),
         "Access": ("secret", "admin", "invite", "revoke", "grant", "namespace", "audit"),

@@ -285,6 +285,8 @@ class Handlers:
         A letter that comes again goes to those only that did not take it yet, as long as this is remembered.
         """
         await self._begun.wait()
+        if self._registry.taps:
+            self._registry.taps(Message(body, peer, letter, context))
         known, took = self._partly.pop(peer, ("", [])) if letter else ("", [])
         if known != letter:
             took = []

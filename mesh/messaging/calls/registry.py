@@ -9,11 +9,12 @@ from inspect import unwrap
 from types import FunctionType
 from typing import Any
 
-from mesh.base.callbacks import write
+from mesh.base.callbacks import Callbacks, write
 from mesh.base.errors import AccessDenied
 from mesh.messaging.calls.hooks import Hooks
 from mesh.messaging.content.guard import Guard
 from mesh.messaging.content.handler import Handler
+from mesh.messaging.content.received import Message
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import request_need
 from mesh.trust.principal import Principal
@@ -31,6 +32,7 @@ class Registry:
         self.by_name: dict[str, Handler] = {}
         self.on_message: tuple[Handler, ...] = ()
         self.hooks = Hooks()
+        self.taps = Callbacks[Callable[[Message[bytes]], None]]()  # see each message before its handlers, undecoded
         self.guard: Guard | None = None  # of the current run
 
     def denial(self, sender: NodeId, name: str) -> AccessDenied | None:

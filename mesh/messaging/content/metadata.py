@@ -5,6 +5,7 @@
     by      keys of the nodes on whose behalf the sender acts, the first one first
     key     idempotency key
     via     the brokers and meshes that a bridged message has passed; messages that it causes do not inherit it
+    sent    the ``Envelope`` of a message; it is not inherited either
 
 On the wire a MessagePack map of those; entries of a newer version are kept and handed on. Claims, not proofs: each node
 vouches for the one before it. Source: W3C Trace Context, level 1 (2021), sections 3.2 and 3.3.
@@ -16,7 +17,7 @@ import re
 from abc import abstractmethod
 from dataclasses import dataclass, field
 from random import Random
-from typing import Annotated, Any
+from typing import Annotated, Any, Literal, NamedTuple
 
 import msgspec
 from msgspec import Meta
@@ -31,6 +32,7 @@ KEY_CHARS_MAX = 128
 STATE_CHARS_MAX = 512  # the standard asks for 512 at least
 STATE_ENTRY_CHARS = 128  # longer entries are the first to be dropped (3.3.1.5)
 MORE_BYTES_MAX = 512  # what this version does not know
+SENDER_BYTES = 4  # of the id in an envelope
 TRACE_BYTES, ID_BYTES, SPAN_BYTES = 25, 16, 8
 SAMPLED = 1  # the one flag of level 1; "other bits must be set to zero" (3.2.2.5)
 RECORDED = 0x80  # between nodes only: the sender keeps a span of this message, and so should its handler
@@ -84,6 +86,16 @@ class Trace:
         return Trace(self.id, f"{rng.getrandbits(64) or 1:016x}", self.flags, self.state)
 
 
+class Envelope(NamedTuple):
+    """When and how a message was sent. A member of 0.3 copies this into the messages that its handler sends, so
+    ``sender`` has the first bytes of the id of the node to which it applies."""
+
+    sender: bytes
+    at_ms: Annotated[int, Meta(ge=-(1 << 45), le=1 << 47)]  # a ``datetime`` can hold it
+    ttl_s: float | None = None
+    priority: Literal["high", "normal", "low"] = "normal"
+
+
 @dataclass(frozen=True, slots=True)
 class Context:
     """The immutable metadata that is sent with a body, such as its trace."""
@@ -94,6 +106,7 @@ class Context:
     more: tuple[tuple[str, bytes], ...] = ()  # entries this version does not know, encoded
     is_recorded: bool = field(default=False, compare=False)
     via: str = ""
+    envelope: Envelope | None = field(default=None, compare=False)
 
     @property
     def about(self) -> bytes:
@@ -110,9 +123,15 @@ class Context:
             fields["key"] = self.key
         if self.via:
             fields["via"] = self.via
+        if (envelope := self.envelope) is not None:
+            has_options = envelope.ttl_s is not None or envelope.priority != "normal"
+            fields["sent"] = envelope if has_options else (envelope.sender, envelope.at_ms)
         for name, raw in self.more:
             fields[name] = msgspec.Raw(raw)
         return msgspec.msgpack.encode(fields) if fields else b""
+
+    def _with_envelope(self, envelope: Envelope) -> Context:
+        return Context(self.trace, self.on_behalf_of, self.key, self.more, self.is_recorded, self.via, envelope)
 
     def handed_on(self, sender: NodeId, rng: Random) -> Context:
         """Return the metadata for a call that is caused by this message from ``sender``. Raises ``ChainTooLong``."""
@@ -152,6 +171,7 @@ _trace = msgspec.msgpack.Decoder(Annotated[bytes, Meta(min_length=TRACE_BYTES, m
 _state = msgspec.msgpack.Decoder(Annotated[str, Meta(max_length=STATE_CHARS_MAX)])
 _key = msgspec.msgpack.Decoder(Annotated[str, Meta(max_length=KEY_CHARS_MAX)])
 _via = msgspec.msgpack.Decoder(Annotated[str, Meta(max_length=MORE_BYTES_MAX)])
+_envelope = msgspec.msgpack.Decoder(Envelope)
 _by = msgspec.msgpack.Decoder(_Chain)
 
 
@@ -175,12 +195,13 @@ def read_about(about: bytes) -> Context:
         by = _by.decode(fields.pop("by")) if "by" in fields else []
         key = _key.decode(fields.pop("key")) if "key" in fields else ""
         via = _via.decode(fields.pop("via")) if "via" in fields else ""
+        envelope = _envelope.decode(fields.pop("sent")) if "sent" in fields else None
     except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError, ValueError) as wrong:
         raise ValueRefused(f"the metadata of a message is malformed ({wrong})") from None
     more = tuple((name, bytes(raw)) for name, raw in sorted(fields.items())) if fields else ()
     if more and sum(len(raw) for _, raw in more) > MORE_BYTES_MAX:
         raise ValueRefused(f"unknown entries in metadata may have at most {MORE_BYTES_MAX} bytes")
-    return Context(trace, tuple(map(NodeId, by)), key, more, is_recorded, via)
+    return Context(trace, tuple(map(NodeId, by)), key, more, is_recorded, via, envelope)
 
 
 def _state_of(text: str) -> str:

@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 from contextvars import ContextVar
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar
+from datetime import UTC, datetime
+from typing import Any, Generic, Literal, TypeVar
 
-from mesh.messaging.content.metadata import NOTHING, Accompanied, Context, Trace
+from mesh.messaging.content.metadata import NOTHING, Accompanied, Context, Envelope, Trace
 from mesh.transport.identity import NodeId
 from mesh.trust.principal import Principal
 
@@ -40,6 +41,28 @@ class Message(Called, Generic[T]):
     id: str = ""
     context: Context = NOTHING
     caller: Principal | None = None
+
+    @property
+    def time(self) -> datetime | None:
+        """When it was sent, by the sender's clock, in UTC. None if the sender runs 0.3."""
+        envelope = self._envelope()
+        return None if envelope is None else datetime.fromtimestamp(envelope.at_ms / 1000, UTC)
+
+    @property
+    def ttl(self) -> float | None:
+        """The ``ttl`` with which it was sent, in seconds, or None."""
+        envelope = self._envelope()
+        return None if envelope is None else envelope.ttl_s
+
+    @property
+    def priority(self) -> Literal["high", "normal", "low"]:
+        """The ``priority`` with which it was sent."""
+        envelope = self._envelope()
+        return "normal" if envelope is None else envelope.priority
+
+    def _envelope(self) -> Envelope | None:
+        envelope = self.context.envelope
+        return envelope if envelope is not None and self.sender.startswith(envelope.sender) else None
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,6 +18,7 @@ from mesh.base.durations import to_seconds
 from mesh.core.extension import UNREACHED
 from mesh.core.node import CoreNode
 from mesh.core.stale_handles import require_current
+from mesh.storage.blobs.cache import BlobCache
 from mesh.storage.blobs.chunks import Fingerprint, is_name
 from mesh.storage.blobs.download import Download
 from mesh.storage.blobs.extension import LIST
@@ -66,6 +67,7 @@ class Blobs:
     def __init__(self, node: CoreNode, shard: Shard) -> None:
         self._node, self._shard, self._context = node, shard, shard.context
         self._offload: Work = shard.context.offload
+        self._cache = BlobCache(shard.context.config.state.blob_cache_bytes_max)
         self._staged = count(1)
         self._taken_for: str | None = None  # a namespace
 
@@ -183,15 +185,34 @@ class Blobs:
 
     async def read(self, ref: BlobRef | str) -> AsyncGenerator[bytes, None]:
         """Yield the parts of a blob in order. A part that is damaged on one keeper is read from another."""
-        id, name = name_of(ref), Fingerprint()
+        id = name_of(ref)
         await self._wait_for_mesh()
-        async with aclosing(Download(self._shard, await locate(self._shard, id)).parts()) as parts:
-            async for data in parts:
-                name.add(data)
-                if data:
-                    yield data
+        # The keepers are asked also for a cached blob, which may have been deleted.
+        header = await locate(self._shard, id)
+        cached = self._cache.get(id)
+        if cached is not None:
+            for data in cached:
+                yield data
+            return
+        name = Fingerprint()
+        size = header.head["size"]
+        is_kept = self._cache.reserve(size)
+        kept: list[bytes] = []
+        try:
+            async with aclosing(Download(self._shard, header).parts()) as parts:
+                async for data in parts:
+                    name.add(data)
+                    if data:
+                        if is_kept:
+                            kept.append(data)
+                        yield data
+        finally:
+            if is_kept:
+                self._cache.release(size)
         if str(name) != id:
             raise BlobDamaged(id, [])
+        if is_kept:
+            self._cache.add(id, kept)
 
     async def __aiter__(self) -> AsyncIterator[BlobRef]:
         await self._wait_for_mesh()

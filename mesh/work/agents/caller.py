@@ -90,7 +90,7 @@ class Caller:
         self._metrics = metrics
         self._context, self._node, self._directory = context, context.node, directory
         self._rng, self._clock = context.rng("agents"), context.clock
-        self.scheduler = Scheduler[Key]()
+        self.scheduler = Scheduler[Key](context.config.score_weights)
         self._transfers, self._spans = Transfers(context), context.spans
 
     def call(

@@ -1,6 +1,6 @@
 """Chooses the provider for a call, by what this node has measured itself.
 
-A score is 0.4 performance + 0.4 match + 0.2 free capacity, each from 0 to 1. Two of the best are drawn at random and
+A score weighs performance, match and free capacity, each from 0 to 1. Two of the best are drawn at random and
 the better one is taken (Mitzenmacher 2001, "The power of two choices"), so that many callers with the same view do not
 all choose the same provider. Old measurements decay, so a provider that was slow is tried again.
 """
@@ -13,6 +13,8 @@ from dataclasses import dataclass
 from random import Random
 from typing import Generic, TypeVar
 
+from mesh.base.score_weights import ScoreWeights
+
 K = TypeVar("K", bound=Hashable)
 
 SECOND = 1_000_000_000
@@ -22,19 +24,6 @@ EQUAL = 0.01  # between two scores that differ by less, the choice is random
 SMOOTHING = 0.3  # the weight of the newest call
 LIMIT_USUAL = 64  # concurrent calls that a provider without a limit is assumed to handle well (a guess)
 SEEN_MAX = 4096  # providers tracked; the least recently used one is dropped first
-
-
-@dataclass(frozen=True, slots=True)
-class Weights:
-    """How much each part of a score counts."""
-
-    performance: float = 0.4
-    match: float = 0.4
-    free: float = 0.2
-
-    def __post_init__(self) -> None:
-        if min(self.performance, self.match, self.free) < 0 or not self.performance + self.match + self.free > 0:
-            raise ValueError(f"need weights of 0 or more, one of them above 0, got {self}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,8 +61,8 @@ class _Stats:
 class Scheduler(Generic[K]):
     """Scores of providers, from the calls of one node."""
 
-    def __init__(self, weights: Weights | None = None) -> None:
-        self.weights = weights or Weights()
+    def __init__(self, weights: ScoreWeights | None = None) -> None:
+        self.weights = weights or ScoreWeights()
         self._seen: OrderedDict[K, _Stats] = OrderedDict()
 
     def began(self, key: K) -> None:

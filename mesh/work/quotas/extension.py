@@ -62,6 +62,11 @@ class QuotaExtension(Extension):
         if context.has_space(SPACE) and context.space(SPACE).retired:
             context.spawn(self._charge_rejected(), "quotas")  # writes may have been rejected during the start
 
+    def start(self) -> None:
+        # Other members would wait in vain for the reservations of an earlier run to expire.
+        if any("reserved" in self.context.space(SPACE).map(LEDGERS).map(key) for key in self._keys()):
+            _ = self.quotas
+
     @property
     def quotas(self) -> Quotas:
         """All quotas of this node. Raises ``Closed``."""

@@ -4,7 +4,7 @@ Only an actor can change its own row of a bounded counter, so the rights of a re
 marked as abandoned and stay in the counter. The node that reclaims them grants itself as many, and books that.
 
     limit   = all rights in the counter - reclaimed - charged - excess
-    balance = rights of abandoned actors - reclaimed - charged - excess
+    balance = rights of abandoned actors + expired reservations - reclaimed - charged - excess
 
 A positive balance can be reclaimed. A negative one is an overdraft: more rights are in circulation than the limit has.
 Every node then withholds that many units, until one has repaid them. All terms are shared state, so the accounts become
@@ -15,6 +15,8 @@ right again whatever happened concurrently.
     reclaimed  counter: rights granted in place of abandoned ones, less those repaid
     charged    actor -> [units that it used up in writes that were rejected, the length of its log at that time]
     excess     actor -> the most units by which it has seen give-backs exceed takes; the largest entry counts
+    reserved   id -> a ``Reservation``
+    expired    set: the ids of reservations whose units may be reclaimed
     claims     actor -> whether it is reclaiming now (``quota_reclaim.py``)
     used       actor -> counter: rights of a rate limit that it was handed, and that were used in the current period
 
@@ -30,13 +32,21 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, NamedTuple
 
 from crdt import Bounded, Map
 from mesh.state.space import Space
 from mesh.work.quotas.extension import LEDGERS, TOTALS, node_of
 
 UNITS_MAX = 1 << 62  # of one operation
+
+
+class Reservation(NamedTuple):
+    """Rights of ``actor`` that may be reclaimed when its node has been down for ``ttl_s``."""
+
+    actor: str
+    units: int
+    ttl_s: float
 
 
 class Ledger:
@@ -70,7 +80,7 @@ class Ledger:
     def _balance(self, entries: dict[str, Any]) -> int:
         abandoned = entries.get("abandoned", ())
         holders = self.counter.holders if abandoned else {}
-        return sum(holders.get(actor, 0) for actor in abandoned) - self._booked(entries)
+        return sum(holders.get(actor, 0) for actor in abandoned) + _expired_units(entries) - self._booked(entries)
 
     def _booked(self, entries: dict[str, Any]) -> int:
         charged = sum(units for units, _ in entries.get("charged", {}).values())
@@ -158,6 +168,37 @@ class Ledger:
         """Write down a new excess. Several nodes may do that at once."""
         if self.has_new_excess:
             self._map.map("excess")[self.space.actor] = min(self._excess(self._read()), UNITS_MAX)
+
+    # -- reservations ------------------------------------------------------------------------------------------------
+
+    @property
+    def reservations(self) -> dict[str, Reservation]:
+        """The reservations of all nodes, by id."""
+        return {id: Reservation(*fields) for id, fields in self._read().get("reserved", {}).items()}
+
+    @property
+    def unexpired_reservations(self) -> dict[str, Reservation]:
+        expired = self._read().get("expired", ())
+        return {id: reservation for id, reservation in self.reservations.items() if id not in expired}
+
+    def reserve(self, id: str, reservation: Reservation) -> None:
+        self._map.map("reserved")[id] = list(reservation)
+
+    def expire(self, ids: Iterable[str]) -> None:
+        """Allow any node to reclaim the units of these reservations."""
+        with self.space.transaction():
+            for id in ids:
+                self._map.set("expired").add(id)
+
+    def end_reservation(self, id: str) -> None:
+        """Remove a reservation of this node, and repay what was reclaimed of it. Repeating this is harmless."""
+        reservation = self.reservations.get(id)
+        with self.space.transaction():
+            if id in self._read().get("expired", ()):
+                self._map.set("expired").discard(id)
+            if reservation is not None:
+                del self._map.map("reserved")[id]
+                self._repay(min(reservation.units, self.counter.rights, -self.balance))
 
     # -- abandoned rights --------------------------------------------------------------------------------------------
 
@@ -266,6 +307,13 @@ class Ledger:
         if units:
             self._map.map("used").counter(self.space.actor).decrement(units)
         return units
+
+
+def _expired_units(entries: dict[str, Any]) -> int:
+    """Those of an abandoned actor count already, among its rights."""
+    reserved = entries.get("reserved", {})
+    expired = (Reservation(*reserved[id]) for id in entries.get("expired", ()) if id in reserved)
+    return sum(reservation.units for reservation in expired if reservation.actor not in entries.get("abandoned", ()))
 
 
 def _booked_excess(entries: dict[str, Any]) -> int:

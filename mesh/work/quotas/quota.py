@@ -20,6 +20,7 @@ from math import inf
 
 from crdt.core.errors import InvalidValue
 from crdt.types.counter import AMOUNT_MAX, whole
+from mesh.base.durations import positive_seconds
 from mesh.base.errors import Closed, MeshError
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
@@ -35,6 +36,7 @@ from mesh.work.quotas.extension import LEDGERS, SHARE, SPACE, keys_in, node_of, 
 from mesh.work.quotas.hand_over import HandOver
 from mesh.work.quotas.ledger import UNITS_MAX, Ledger
 from mesh.work.quotas.reclaim import Reclaimer
+from mesh.work.quotas.reservations import Reservations
 from mesh.work.quotas.usage import Usage
 from mesh.work.quotas.waiters import Waiters
 
@@ -63,6 +65,7 @@ class Quota:
         self.ledger = Ledger(quotas.space, key)
         self.reclaimer = Reclaimer(quotas.node, quotas.context, key, self.ledger, self._count_as_used)
         self._usage = Usage(FOREVER_NS if per is None else int(per * SECOND))
+        self._reservations = Reservations(quotas.context, self.ledger, self._usage, lambda: quotas.is_closed)
         self._returning = 0  # units that were given back before this node knew what is taken
         self._empty: dict[NodeId, float] = {}  # holders that had nothing to give lately, and when
         self._waiters = Waiters()
@@ -120,20 +123,27 @@ class Quota:
             log.warning(text, self.key, units, returned)
 
     @asynccontextmanager
-    async def hold(self, units: int = 1, *, wait: float | timedelta = 0.0) -> AsyncIterator[None]:
+    async def hold(
+        self, units: int = 1, *, wait: float | timedelta = 0.0, ttl: float | timedelta | None = None
+    ) -> AsyncIterator[None]:
         """Use ``units`` for the duration of a block: ``async with quota.hold():``.
 
         This can limit the number of concurrent calls, for example. If this node fails, the units become free when it
         restarts or is retired. ``wait`` is as in ``take``. Raises ``QuotaExceeded``.
 
+        With ``ttl`` the units also become free when a majority has seen this node down for that long. The block itself
+        may run longer. It is not interrupted if the node is only cut off.
+
         Units of a rate limit also count as taken when the block begins: they are free ``per`` seconds later, or at its
         end if it runs longer.
         """
+        ttl_s = None if ttl is None else positive_seconds("ttl", ttl)
         await self._wait_for(units, wait)
         began = self._now()
         self._usage.held += units
         try:
-            yield
+            async with nullcontext() if ttl_s is None else self._reservations.reserve(units, ttl_s):
+                yield
         finally:
             self._usage.held -= units
             if self.per is not None:

@@ -1,4 +1,4 @@
-"""Reclaims the rights of retired nodes, on one node at a time.
+"""Reclaims the rights of retired nodes and of expired reservations, on one node at a time.
 
 A claimant writes its claim to the disks of a majority, and then reads from a majority. Two majorities share a member,
 so of two claimants at least one sees the other's claim or its result. A claimant proceeds only when it sees no other
@@ -19,6 +19,7 @@ from mesh.work.quotas.events import QuotaReclaimed
 from mesh.work.quotas.extension import CLOCK, node_of
 from mesh.work.quotas.hand_over import covers, until
 from mesh.work.quotas.ledger import Ledger
+from mesh.work.quotas.reservations import overdue
 
 RECLAIM_S = 4.0  # guess: for three commits and three round trips
 ANSWER_S = 1.0  # for one member to report its clock
@@ -82,7 +83,7 @@ class Reclaimer:
         return [actor for actor in self._ledger.holders if self._context.is_retired(node_of(actor))]
 
     def _is_due(self) -> bool:
-        return self._ledger.balance > 0 or bool(self._retired())
+        return self._ledger.balance > 0 or bool(self._retired() or overdue(self._context, self._ledger))
 
     def _is_possible(self) -> bool:
         is_present, members = self._context.is_present, self._context.voters()
@@ -109,6 +110,7 @@ class Reclaimer:
             await until(lambda: not self._rivals())
         elif self._space.actor == actor:  # else a write to disk failed, and the claim may be undone
             self._ledger.abandon(self._retired(), revoke=True)
+            self._ledger.expire(overdue(self._context, self._ledger))
             if units := self._ledger.reclaim():
                 self._on_reclaimed(units)
                 self._context.emit(QuotaReclaimed(self._key, units))
@@ -118,18 +120,20 @@ class Reclaimer:
 
         It asks all members that are present, as any of them may have the last writes of a retired node.
         """
-        members, retired = self._context.voters(), self._retired()
+        members = self._context.voters()
+        reserving = [reservation.actor for reservation in self._ledger.unexpired_reservations.values()]
+        actors = sorted({*self._retired(), *reserving})
         asked = filter(self._context.is_present, members)
-        answers = await asyncio.gather(*(self._clock_of(member, retired) for member in asked))
+        answers = await asyncio.gather(*(self._clock_of(member, actors) for member in asked))
         clocks = [clock for clock in answers if clock is not None]
         if not _is_majority(len(clocks), members):
             raise TimeoutError
         await until(lambda: all(covers(self._space, clock) for clock in clocks))
 
-    async def _clock_of(self, member: NodeId, retired: list[str]) -> dict[str, int] | None:
+    async def _clock_of(self, member: NodeId, actors: list[str]) -> dict[str, int] | None:
         with suppress(MeshError):
             clock: dict[str, int] | None = await self._context.request(
-                member, CLOCK, [self._key, retired], timeout=ANSWER_S
+                member, CLOCK, [self._key, actors], timeout=ANSWER_S
             )
             return clock
         return None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
 from random import Random
 
@@ -9,7 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from mesh.work.agents.provider_choice import SECOND, Provider, Scheduler, Weights
+from gossamer import Agent, Node, NodeConfig, ScoreWeights
+from gossamer.sim import World
+from mesh.work.agents.provider_choice import SECOND, Provider, Scheduler
 
 
 def seen(scheduler: Scheduler[str], key: str, ms: float, *, succeeded: bool = True, at: int, running: int = 0) -> None:
@@ -100,4 +103,24 @@ def test_an_order_has_everybody_once_with_scores_from_0_to_1(history, seed) -> N
 
 def test_weights_are_checked() -> None:
     with pytest.raises(ValueError, match="above 0"):
-        Weights(performance=0, match=0, free=0)
+        ScoreWeights(performance=0, match=0, free=0)
+
+
+def test_a_node_scores_by_the_weights_of_its_config() -> None:
+    agent = Agent("translator", max_concurrency=4)
+
+    @agent.capability("translate", max_concurrency=4)
+    async def translate() -> None:
+        await asyncio.sleep(5)
+
+    async def score_during_a_call(node: Node) -> float:
+        node.add(agent)
+        call = asyncio.ensure_future(node.call("translate"))
+        await asyncio.sleep(1)
+        (row,) = node.explain_call("translate")
+        await call
+        return row["score"]
+
+    with World(seed=1) as world:
+        (host,) = world.spawn(config=NodeConfig(score_weights=ScoreWeights(performance=0, match=1, free=4)))
+        assert world.run_in(host, score_during_a_call(host.node)) == (1 + 4 * 0.75) / 5
