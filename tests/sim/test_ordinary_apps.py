@@ -63,7 +63,9 @@ def test_sim_app_passes_a_script_that_never_stops_writing(folder):
 
 @pytest.mark.slow
 def test_sim_app_reduces_an_error_to_its_fault_and_writes_the_report(folder):
-    bug = "    seen = node.set('s'); assert node.name not in seen, 'started twice'; seen.add(node.name); time.sleep(999)"
+    bug = (
+        "    seen = node.set('s'); assert node.name not in seen, 'started twice'; seen.add(node.name); time.sleep(999)"
+    )
     (folder / "twice.py").write_text(NODE.format(secret="'the secret of this test'") + bug)
     done = sim(folder, "app", "twice.py", "--jobs", 1, "--", "--colour", "a, b")
     assert done.returncode == 1

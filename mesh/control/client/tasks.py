@@ -119,13 +119,13 @@ class RemoteTasks(Reasons):
 
     def __init__(self, connection: Callable[[], Connection], name: str) -> None:
         super().__init__(
-            self._is_there, lambda: connection().agents.values(), lambda: connection().env.now() // MILLISECOND
+            self._state_of_member, lambda: connection().agents.values(), lambda: connection().env.now() // MILLISECOND
         )
         self._connection, self.name, self.store = connection, name, self
 
-    def _is_there(self, node: NodeId) -> bool:
+    def _state_of_member(self, node: NodeId) -> str | None:
         member = self._connection().members.get(str(node))
-        return member is not None and member.state in ("alive", "suspect")
+        return None if member is None else member.state
 
     @property
     def is_running(self) -> bool:

@@ -14,6 +14,7 @@ from mesh.core.extension import Context
 from mesh.core.node import CoreNode
 from mesh.storage.records.records import Records
 from mesh.storage.records.wire import Config
+from mesh.transport.identity import NodeId
 from mesh.trust.policy import WRITE_RECORDS, Need
 from mesh.work.agents.directory import Directory
 from mesh.work.agents.runner import Runner
@@ -67,7 +68,7 @@ class Engine(Reasons):
         metrics: TaskMetrics,
         engine_of: Callable[[Context], Engine],
     ) -> None:
-        super().__init__(context.is_present, directory.records, context.now_ms)
+        super().__init__(self._state_of_member, directory.records, context.now_ms)
         self._node = node
         self._context = context
         self.metrics = metrics
@@ -89,6 +90,10 @@ class Engine(Reasons):
         self._schedules: dict[Any, str] = {}  # the background work of each schedule, and its namespace
         self._directory = directory
         self._registry: KeyRegistry | None = None
+
+    def _state_of_member(self, member: NodeId) -> str | None:
+        peer = self._context.peers.get(member)
+        return None if peer is None else peer.state
 
     def _new_importer(self) -> TaskImporter:
         # Most nodes never meet a task of format 2, and need not load this code.

@@ -136,6 +136,7 @@ class Attempt:
         self._is_busy = False
         self._is_backing_off = False
         self._is_paused = False
+        self.on_suspended: Callable[[Attempt], object] = lambda attempt: None
         self._update_timer: asyncio.TimerHandle | None = None
 
         # How it has ended, for ``Run`` to judge.
@@ -179,6 +180,16 @@ class Attempt:
     def has_timer(self) -> bool:
         """Whether the function, or a step with open calls, has a pending timer of asyncio."""
         return any(order.scope.next_timer() < inf for order in self._open_orders())
+
+    @property
+    def only_waits(self) -> bool:
+        """Whether all of the function is in waits that the journal shows."""
+        if self.why is not None or self.is_closed or not self.activity.is_suspended or self.has_own_work:
+            return False
+        # Outside of a call it may be waiting for anything, such as a socket.
+        is_in_call = self.is_plain or self._main in self._branches.values()
+        has_other_waits = self.activity.waiting != len(self._branches)
+        return is_in_call and not has_other_waits and all(call.name in self.status.waits for call in self._branches)
 
     @property
     def has_own_work(self) -> bool:
@@ -536,6 +547,8 @@ class Attempt:
             own.give_slot()
             self.limits.pause()
         self._record_state(is_suspended)
+        if is_suspended:
+            self.on_suspended(self)
 
     def _record_state(self, is_suspended: bool) -> None:
         status = self.status

@@ -97,6 +97,10 @@ class Ownership:
             if holds():
                 _wake(woken)
 
+    def has_news(self) -> bool:
+        """Return whether entries are under way, or a ``wait`` is about to return."""
+        return not self.journal.is_idle or any(woken.done() for woken in self._waiting)
+
     def settle_key(self) -> None:
         """Begin to settle the key of the task, unless that is under way. ``notify`` follows."""
 

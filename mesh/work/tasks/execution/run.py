@@ -1,7 +1,7 @@
 """Runs one task on the node that owns it: takes it over, makes its attempts, and writes its end.
 
 The last entry of a run is ``Ended``, or ``Released`` if another owner is to continue. A run whose task another node has
-taken over writes neither.
+taken over writes neither, nor does one whose node stops while the task is parked.
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ from mesh.work.tasks.execution.children import BACKOFF_STREAM, Children
 from mesh.work.tasks.execution.context import TaskContext
 from mesh.work.tasks.execution.engine_access import EngineAccess
 from mesh.work.tasks.execution.ownership import Ownership
+from mesh.work.tasks.execution.parking import Parking
 from mesh.work.tasks.execution.replay import STEP_CHARS_MAX, bounded_names
 from mesh.work.tasks.execution.tracebacks import log_fields, traceback_of
 from mesh.work.tasks.journal import failures, values
@@ -43,6 +44,7 @@ from mesh.work.tasks.journal.entries import (
     Defaulted,
     Ended,
     Filled,
+    Parked,
     Released,
     Started,
     StateChanged,
@@ -112,6 +114,8 @@ class Run:
         self._children: Children | None = None
         self._task: asyncio.Task[Any] | None = None  # the one that runs ``execute``
         self._watch_timer: asyncio.TimerHandle | None = None
+        self._parking = Parking(own)
+        self._parked: Parked | None = None  # how the task was waiting when this node began to stop
         self._is_cut_off = False
         self._needs_cleanup = False  # the last attempt timed out, and the steps in its ``finally`` blocks did not run
 
@@ -214,7 +218,12 @@ class Run:
         if self.status.child_records:
             self.children().watch_all()
         last_entry = await self._make_attempts(function, filled.encoded)
-        await self._finish(last_entry)
+        parked = self._parked
+        is_unchanged = parked is not None and parked.after == self.status.count and self._journal.is_idle
+        if not is_unchanged or last_entry != Released(NODE_IS_LEAVING):
+            await self._finish(last_entry)
+        elif self.status.parked is None:
+            await self._wait_for_keepers(self._journal.write(parked, decision=True))
 
     async def _record_start(self, function: TaskFunction, *, must_wait: bool) -> None:
         """Begin a new epoch with this node as the owner."""
@@ -325,6 +334,7 @@ class Run:
         # A canceled task is replayed only for its ``finally`` blocks. Its end must not wait for other tasks.
         own.request_slot(force=True)
         attempt = Attempt(own, function.timeout, function.stalled, retries=function.retries, code=function.code)
+        attempt.on_suspended = self._parking.consider
         self.attempt = attempt
         context = TaskContext(attempt, self.children, restored)
         began = self._context.clock()
@@ -335,6 +345,7 @@ class Run:
         finally:
             self.metrics.processing_time.observe(self._context.clock() - began)
             self.attempt = None
+            self._parking.cancel()
             own.notify()
         if attempt.why == "fenced" or self._journal.is_lost:
             # This node may write no more, and a write to a lost journal would never return.
@@ -500,6 +511,12 @@ class Run:
         """Release the task at its next safe point."""
         self.own.is_leaving = True
         self.update()
+
+    def stop(self) -> None:
+        """``leave``, since this node stops. A task that only waits is left parked instead."""
+        if self.attempt is not None and not self.own.is_leaving:
+            self._parked = self._parking.entry_for(self.attempt)
+        self.leave()
 
     def abort(self) -> None:
         """Release the task now."""

@@ -266,9 +266,10 @@ class Worker:
             run.leave()
 
     async def stop(self, grace_s: float) -> None:
-        """Take no more tasks. Give running steps ``grace_s`` to finish, and release all tasks."""
+        """Take no more tasks. Give running steps ``grace_s`` to finish, and release or park all tasks."""
         self._is_stopping = True
-        self.drain()
+        for run in [*self.runs.values()]:
+            run.stop()
         with suppress(TimeoutError):
             async with asyncio.timeout(grace_s):
                 for run in [*self.runs.values()]:

@@ -579,6 +579,14 @@ class AttemptFailed(Entry, frozen=True, tag="attempt"):
     traceback: str = ""
 
 
+class Parked(Entry, frozen=True, tag="parked"):
+    """The task needs no node until the next entry, or until ``until_ms``. See ``parking``."""
+
+    after: int  # the number of entries that its owner had seen; it is void if a command has come between
+    until_ms: int | None = None  # the first deadline of its waits
+    duration_ms: int = 0  # of that wait
+
+
 class Released(Entry, frozen=True, tag="left"):
     """The owner gives the task up, so that another node can continue it."""
 
@@ -684,6 +692,7 @@ AnyEntry: TypeAlias = (
     | Queued
     | Progress
     | AttemptFailed
+    | Parked
     | Released
     | Ended
     | Migrated

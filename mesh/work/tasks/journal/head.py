@@ -6,7 +6,7 @@ from typing import Literal, TypeAlias
 
 import msgspec
 
-from mesh.work.tasks.journal.entries import Preference
+from mesh.work.tasks.journal.entries import Parked, Preference
 
 State: TypeAlias = Literal[
     "created",
@@ -79,6 +79,7 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     is_backing_off: bool = False
     unsettled: bytes = b""  # the fingerprint of the arguments, while the key is not settled
     is_resumable: bool = False
+    parked: Parked | None = None
 
 
 decode_head = msgspec.msgpack.Decoder(Head).decode

@@ -213,6 +213,11 @@ class Journal(ABC):
             raise error
         return False
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether a majority has all that was written, and all commands that were read are reported."""
+        return not self._pending and self._sending is None
+
     def fill(self) -> tuple[int, int]:
         """Return the bytes that no majority has yet, and their limit."""
         return self.backlog, BACKLOG_BYTES_MAX

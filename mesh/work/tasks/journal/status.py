@@ -60,6 +60,7 @@ from mesh.work.tasks.journal.entries import (
     OnceStarted,
     Overdue,
     Paced,
+    Parked,
     Progress,
     QuestionId,
     Queued,
@@ -170,7 +171,7 @@ class Status:
     ``digests``, ``is_backing_off``, ``is_queued``, ``retry_text``, ``overdue``, ``paces``, ``held_from``,
     ``is_resumable``, ``inbox``, ``awaited_signals``, ``child_questions``, ``refused_answers``, ``read_questions``,
     ``asking``, ``first_question``, ``next_question``, ``find_question``, ``origin_of``, ``answer_to``,
-    ``leases``, ``is_repeatable``,
+    ``leases``, ``parked``, ``is_repeatable``,
     ``defaults``, ``call_records``, ``cancel_positions``, ``checkpoint_position``,
     ``is_withheld``, ``onces``, ``results``, ``is_key_settled``, ``key_obstacle``, ``may_lose_key``.
     """
@@ -251,6 +252,7 @@ class Status:
     was_resolved: bool = False  # the last retry came with a ``Resolved``
     backoff: AttemptFailed | None = None  # set during the pause before the next attempt
     overdue: Overdue | None = None
+    parked: Parked | None = None  # set while that is the last entry
     released: Released | None = None  # set until the next owner starts
     end: Ended | None = None
     is_final: bool = False
@@ -518,6 +520,7 @@ class Status:
             has_attached=bool(self.attached),
             is_backing_off=self.is_backing_off,
             is_resumable=self.is_resumable,
+            parked=self.parked,
             unsettled=b"" if self.is_key_settled else task.fingerprint,
         )
 
@@ -613,6 +616,7 @@ class Status:
 
     def apply(self, entry: AnyEntry | None) -> None:
         """Apply the next entry. None stands for an entry of a later release, which only takes up a position."""
+        self.parked = entry if isinstance(entry, Parked) and entry.after == self.count and not self.is_over else None
         self.count += 1
         if isinstance(entry, Signaled) and entry.id in self.accepted:
             return

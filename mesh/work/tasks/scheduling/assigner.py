@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter, defaultdict
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
@@ -61,6 +61,7 @@ CHECK_GAP_S = 0.05  # start times that are closer together are checked together
 ASK_EVERY_S = 5.0  # how often owners are asked whether they still run their tasks
 ANSWER_S = 5.0
 GRANT_S = 0.5  # a node that got a task from the former coordinator writes its start within this time
+WAKE_EARLY_MS = 2000  # a parked task gets an owner this long before its deadline, which that node then keeps exactly
 ORPHAN_S = 3.0  # a node that has just joined may add its agents within this time
 
 log = escaping_logger("gossamer.tasks")
@@ -98,11 +99,24 @@ class OpenTask:
     lost_epoch: int = -1  # of an owner that has answered that it does not run the task
     cause: str = ""  # what became of its last owner, for the next offer
     is_writing: bool = False  # this node is writing to its record
-    released_at: float = 0.0  # the delay after a release counts from here
+    released_at: float = 0.0  # when it was seen to be released or parked
     not_before: float = 0.0  # until then it may have an assignee that this node does not know of
     recheck_ms: int | None = None  # when to evaluate it again
     recheck_s: float | None = None
     is_due: bool = False  # the shared clock has reached its start time
+    is_woken: bool = False  # it is parked, and its deadline is near
+
+    @property
+    def is_parked(self) -> bool:
+        """Whether it needs no owner for now."""
+        return self.head.parked is not None and not self.is_woken and self.assignee is None
+
+    def began_ms(self, deadline_ms: int) -> int:
+        """Return when the duration began that ends at this deadline."""
+        head = self.head
+        if head.parked is not None and head.parked.until_ms is not None:
+            return head.parked.until_ms - head.parked.duration_ms
+        return head.ended_ms or self.delayed_since_ms or deadline_ms - head.ttl_ms
 
     @property
     def kind(self) -> Kind:
@@ -136,7 +150,7 @@ class OpenTask:
             return self.assignee
         head = self.head
         is_settled = head.state in ENDED and self.is_committed
-        if not head.owner or head.left or is_settled:
+        if not head.owner or head.left or is_settled or self.is_parked:
             return None
         return node_id(head.owner)
 
@@ -180,6 +194,7 @@ class Assigner:
         self._have_members_changed = True
         self._arrived_at = 0.0  # when a member last arrived, or the agents changed
         self._asked_at = 0.0
+        self._unparked: dict[str, None] = {}  # the tasks whose owners are asked at once
         self._checked_at = 0.0
         self._due_at = inf  # the next start time, if it is near
         self._wake = asyncio.Event()
@@ -222,7 +237,10 @@ class Assigner:
                 await self._check_timers()
             if now - self._asked_at >= ASK_EVERY_S:
                 self._asked_at = now
-                self._ask_owners()
+                self._ask_owners(self._open)
+            elif self._unparked:
+                self._ask_owners(self._unparked)
+            self._unparked.clear()
             self._send_offers()
 
     # -- changes of records, members and agents ----------------------------------------------------------------------
@@ -238,6 +256,8 @@ class Assigner:
         if task is None:
             task = self._add(key, row.header)
         elif row.header.head != task.header.head:
+            if task.is_parked:
+                self._unpark(key)
             self._update_head(task, decode_head(row.header.head))
         task.header = row.header
         self._evaluate(key, task)
@@ -262,9 +282,10 @@ class Assigner:
         if has_started or has_stopped:
             task.assignee = None
             task.assignee_fate = "none"
-        if head.next_ms != task.head.next_ms:
+        if head.next_ms != task.head.next_ms or head.parked is not None:
             task.released_at = self._context.clock()
         task.head = head
+        task.is_woken = False
 
     def _drop(self, key: str) -> None:
         task = self._open.pop(key, None)
@@ -327,11 +348,10 @@ class Assigner:
         for task in self._open.values():
             head = task.head
             if task.recheck_s is not None:
-                left_s.append(task.released_at + head.delay_ms / 1000 - self._context.clock())
+                due_at = task.recheck_s if task.is_parked else task.released_at + head.delay_ms / 1000
+                left_s.append(due_at - self._context.clock())
             if task.recheck_ms is not None:
-                began_ms = task.delayed_since_ms
-                if not task.is_early:
-                    began_ms = head.ended_ms or began_ms or task.recheck_ms - head.ttl_ms
+                began_ms = task.delayed_since_ms if task.is_early else task.began_ms(task.recheck_ms)
                 deadline_ms = task.recheck_ms + self._records.clock.shift_ms(began_ms, task.id)
                 left_s.append((deadline_ms - self._context.now_ms()) / 1000)
         return min(left_s)
@@ -360,13 +380,12 @@ class Assigner:
                 self._evaluate(key, task, now_ms)
 
     async def _check_deadlines(self, timed: dict[str, OpenTask]) -> None:
-        """Check the ttl of tasks that have not begun, and the retention of those that have ended."""
+        """Check the ttl of tasks that have not begun, the deadlines of parked ones, and the retention of ended ones."""
         for key, task in timed.items():
             deadline_ms = task.recheck_ms
             if deadline_ms is None or task.is_early or self._open.get(key) is not task:
                 continue
-            began_ms = task.head.ended_ms or task.delayed_since_ms or deadline_ms - task.head.ttl_ms
-            now_ms = await self._records.clock.now_ms(began_ms, task.id)
+            now_ms = await self._records.clock.now_ms(task.began_ms(deadline_ms), task.id)
             # If this node's clock is ahead, ``_enqueue`` holds back a task that has not expired.
             may_be_held_back = task.head.ttl_ms and key not in self.queue
             if (now_ms >= deadline_ms or may_be_held_back) and self._open.get(key) is task:
@@ -401,6 +420,9 @@ class Assigner:
             if fate == "alive":
                 return
             task.lose_assignee(fate)
+        if task.is_parked and self._stays_parked(key, task, now_ms):
+            self.queue.discard(key)
+            return
         owner = self._fate_of(node_id(head.owner)) if head.owner else task.assignee_fate
         if owner == "alive" and task.lost_epoch == head.epoch:
             owner = "lost"
@@ -432,6 +454,32 @@ class Assigner:
                 if task.is_early and decision.until_ms is not None:
                     self._wake_for_start(decision.until_ms - self._context.now_ms())
                 self.queue.discard(key)
+
+    def _stays_parked(self, key: str, task: OpenTask, now_ms: int | None) -> bool:
+        """Whether a parked task is left alone. If so, plan the check of its deadline."""
+        parked = task.head.parked
+        assert parked is not None
+        owner = self._context.peers.get(node_id(task.head.owner))
+        # An owner that has failed is replaced as usual, so that the failure shows in the state of the task.
+        if owner is not None and owner.state == "down":
+            return False
+        if parked.until_ms is None:
+            return True
+        wake_ms = parked.until_ms - WAKE_EARLY_MS
+        # Whatever the clocks show, no more than the whole duration can be left.
+        latest_s = task.released_at + (parked.duration_ms - WAKE_EARLY_MS) / 1000
+        if self._context.clock() >= latest_s or (now_ms is not None and now_ms >= wake_ms):
+            task.is_woken = True
+            self._unpark(key)
+            return False
+        task.recheck_ms = wake_ms
+        task.recheck_s = latest_s
+        return True
+
+    def _unpark(self, key: str) -> None:
+        # Its owner was not asked about it meanwhile, and may have restarted.
+        self._unparked[key] = None
+        self._wake.set()
 
     def _fate_of(self, node: NodeId) -> Owner:
         peer = self._context.peers.get(node)
@@ -711,11 +759,11 @@ class Assigner:
     def _ask_owners_soon(self) -> None:
         self._asked_at = -ASK_EVERY_S
 
-    def _ask_owners(self) -> None:
+    def _ask_owners(self, about: Iterable[str]) -> None:
         """Ask each owner whether it still runs its tasks. A node can lose them without ever being reported down."""
         owned: dict[NodeId, list[str]] = defaultdict(list)
-        for key, task in self._open.items():
-            owner = task.expected_node()
+        for key in about:
+            owner = self._open[key].expected_node() if key in self._open else None
             if owner is not None and self._fate_of(owner) == "alive":
                 owned[owner].append(key)
         for owner, keys in owned.items():

@@ -30,16 +30,16 @@ class Offering(NamedTuple):
 class Reasons:
     """Explains tasks to a user, on a node or in a client.
 
-    ``is_present`` returns whether a member is alive or only suspected. ``wall_ms`` returns the time of this machine.
+    ``member_state`` returns the state of a member, if it is known. ``wall_ms`` returns the time of this machine.
     """
 
     def __init__(
         self,
-        is_present: Callable[[NodeId], bool],
+        member_state: Callable[[NodeId], str | None],
         agents: Callable[[], Iterable[AgentRecord]],
         wall_ms: Callable[[], int],
     ) -> None:
-        self._is_present = is_present
+        self._member_state = member_state
         self._agents = agents
         self._wall_ms = wall_ms
 
@@ -58,13 +58,16 @@ class Reasons:
         """Return the state of a task, corrected by what this node knows of its owner."""
         _, owner = status.epoch
         is_released = status.state == "pending"
-        return self._state(status.state, owner, is_released, status.request.do)
+        return self._state(status.state, owner, is_released, status.request.do, status.parked is not None)
 
-    def _state(self, state: State, owner: str, is_released: bool, request: str) -> State:
+    def _state(self, state: State, owner: str, is_released: bool, request: str, is_parked: bool) -> State:
         if not owner or state in ENDED or is_released or state == "paused":
             return state
+        owner_state = self._member_state(node_id(owner))
+        if is_parked and owner_state != "down":
+            return state
         # An owner that crashes writes nothing, so the journal alone would show the task as running.
-        if state != "recovering" and self._is_present(node_id(owner)):
+        if state != "recovering" and owner_state in ("alive", "suspect"):
             return state
         # No node takes a task over after a request to pause it, so it is not recovering.
         return "paused" if request == "pause" else "recovering"

@@ -76,7 +76,7 @@ class TaskList(builtins.list[TaskSummary]):
 async def list_tasks(
     store: TaskStore,
     members: Callable[[], list[Member]],
-    state_of: Callable[[State, str, bool, str], State],
+    state_of: Callable[[State, str, bool, str, bool], State],
     *,
     state: State | None = None,
     name: str | None = None,
@@ -123,7 +123,7 @@ async def list_tasks(
                 continue
             if is_asking and head.is_child_asking:
                 continue
-            actual_state = state_of(head.state, head.owner, bool(head.left), head.request)
+            actual_state = state_of(head.state, head.owner, bool(head.left), head.request, head.parked is not None)
             if state in (None, actual_state):
                 found.append(summary(id, head, actual_state, is_provisional))
         if limit is None or len(found) > limit or not is_truncated:
