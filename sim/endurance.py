@@ -33,7 +33,7 @@ PROBE_MS = 20_000
 SETTLE_S = 1.0  # until all nodes know each other and their agents
 DURING_S = 0.05  # a call that takes longer is also interrupted at this time
 OUTAGE_S = 180.0  # of a cut or a freeze: the others take over, and a node that is cut off continues too
-UNANSWERED_S = 3600.0  # a question without an answer or a timeout fails the test after twice this time
+UNANSWERED_S = 3600.0  # a question without an answer or a timeout fails the test once it was open for this time
 RESTART_S = 1.0  # the only node that can run the task is started again after this time
 NEEDS_THREAD = "the simulator runs a plain function in one step"  # in the error that ``TaskContext`` raises
 
@@ -315,7 +315,7 @@ class _Trial:
         names = [f"n{number + 1}" for number in range(self.nodes + 1)]
         if self.caller:
             names = [self.caller, *(each for each in names if each != self.caller)][: len(names)]
-        with World(self.seed, order="fifo", invited=bool(private or self.caller)) as world:
+        with World(self.seed, order="fifo", invited=bool(private or self.caller), skip_idle=True) as world:
             for node in world.spawn(names=names, config=_patient()):
                 for namespace in private:
                     world.grant(node.name, "namespace", namespace, at=node)
@@ -326,16 +326,21 @@ class _Trial:
         """Raises ``Violated`` for a task that does not end."""
         loop, seen = asyncio.get_running_loop(), -1
         deadline = loop.time() + self.within
-        while not (await asyncio.wait([following], timeout=min(UNANSWERED_S, deadline - loop.time())))[0]:
+        pause_s = UNANSWERED_S
+        while not (await asyncio.wait([following], timeout=min(pause_s, deadline - loop.time())))[0]:
             status = task.known
             if status.call_records.hold:
                 raise Violated(f"{self.made.name!r} does not end: {status.call_records.hold}")
             asked = status.open_questions
-            if status.seq == seen and asked and status.next_ms is None and not any(each.until_ms for each in asked):
+            is_unanswered = asked and status.next_ms is None and not any(each.until_ms for each in asked)
+            is_over = loop.time() >= deadline - 0.001
+            if is_unanswered and (status.seq == seen or (is_over and pause_s > UNANSWERED_S)):
                 raise Violated(f"{self.made.name!r} asks {asked[0].name!r}, and `answers` has only {[*self.answers]}")
-            if loop.time() >= deadline - 0.001:
+            if is_over:
                 raise NotReached(f"{self.made.name!r} is {status.state} after {self.within:g} s; raise `within=`")
             seen = status.seq
+            # Each look ends a jump over idle time.
+            pause_s = UNANSWERED_S if is_unanswered else 4 * pause_s
         following.result()
 
     async def _inject(self, world: World, node: SimNode, fault: Fault | None) -> None:

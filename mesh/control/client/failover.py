@@ -29,6 +29,7 @@ from mesh.transport.offload import offloaded
 from mesh.transport.process_forks import keep
 from mesh.transport.system import SystemEnv
 from mesh.transport.tasks import start_later
+from mesh.transport.upkeep import Upkeep
 from mesh.trust.invite import Invite
 from mesh.work.agents.client_requests import Changes, MemberRights, WatchMesh, from_plain
 from mesh.work.agents.records import AgentRecord
@@ -347,7 +348,7 @@ class Failover:
         backoff = Backoff(2 * LOOK_S, LOOK_MAX_S, self.env.rng("backoff"))
         pause = LOOK_S
         while True:
-            with suppress(TimeoutError):
+            with suppress(TimeoutError), Upkeep():
                 async with asyncio.timeout(pause):
                     await self._look_now.wait()
             self._look_now.clear()
@@ -370,7 +371,8 @@ class Failover:
             if is_minority and (found := await self._ask_any(down)) and _alive(found[1].members.values()) > alive:
                 self._better = [found[0]]
                 session.close()
-            await asyncio.sleep(AGAIN_S)  # however many requests are refused
+            with Upkeep():
+                await asyncio.sleep(AGAIN_S)  # however many requests are refused
 
     async def _find_stronger(self, session: LinkSession, members: Mapping[str, Member | None], keys: list[str]) -> bool:
         """Whether one of the members with these ``keys`` serves this client. It is then the next one to be dialed."""

@@ -16,6 +16,7 @@ from mesh.core.control_request import ControlQuery, ControlRequest, ControlStrea
 from mesh.core.extension import UNKNOWN_MEMBERS
 from mesh.core.membership import Member
 from mesh.core.node import CoreNode
+from mesh.transport.upkeep import Upkeep
 from mesh.trust.policy import READ_TASKS, WRITE_RECORDS, Need
 from mesh.trust.statements import Access
 from mesh.work.tasks.api.handle import TaskHandle
@@ -250,7 +251,8 @@ class TaskWatch(ControlQuery, ControlStream, frozen=True, tag="task-watch"):
                 last_reason = ""
                 try:
                     while self.reasons:
-                        done, _ = await asyncio.wait([next_event], timeout=REASON_S)
+                        with Upkeep():
+                            done, _ = await asyncio.wait([next_event], timeout=REASON_S)
                         if done:
                             break
                         reason = task.reason
