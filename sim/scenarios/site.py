@@ -1,6 +1,7 @@
 """The life of a site: servers, a laptop, a branch behind NAT and scripts, through nights and power cuts.
 
-A day lasts a few simulated minutes. What was confirmed, paid and stored is recorded outside the nodes.
+The events of a day take a few simulated minutes. The long form adds the idle hours, which are skipped. What was
+confirmed, paid and stored is recorded outside the nodes.
 """
 
 from __future__ import annotations
@@ -21,7 +22,9 @@ from sim.scenario import scenario
 from sim.world import World
 
 DAYS = 3
-INVOICES = 6  # each server submits all of them at each start
+DAY_S = 86_400
+INVOICES = 6  # of a period; each server submits all of them at each start
+PERIOD_DAYS = 5  # less than the week for which tasks and their keys are kept
 READINGS, READING_BYTES = 50, 20_000  # of a sensor, each day
 SCRIPT_RUNS = 2  # each day
 SHORT_NIGHT_S = 20.0  # from one boot to the next, at most
@@ -72,6 +75,7 @@ class Site:
         self.durable: set[str] = set()  # orders that were confirmed, or flushed on a disk
         self.wrong_answers: list[str] = []
         self.runs = 0
+        self.period = 0
         self.may_be_alone = self.rng.random() < 0.5
 
         spawn = partial(world.spawn, program=partial(shop, self.paid), alone=self.may_be_alone)
@@ -92,7 +96,8 @@ class Site:
                 task = await node.submit("pay", {"invoice": invoice}, key=invoice)
                 self.tasks[invoice] = task.id
 
-        await asyncio.gather(*(submit(f"invoice-{number}") for number in range(INVOICES)))
+        first = self.period * INVOICES
+        await asyncio.gather(*(submit(f"invoice-{number}") for number in range(first, first + INVOICES)))
 
     async def look_up(self, node: Node) -> None:
         """Any error is right, except one that says that the thing does not exist."""
@@ -134,8 +139,15 @@ class Site:
         node.register("camera").set(self.rng.randbytes(READING_BYTES))
         self.world.run_in(self.hub, node.space().confirm("all"))
         self.blobs.append(self.world.run_in(self.hub, node.blobs.put(b"a price list")))
+        self.begin_period(0)
+
+    def begin_period(self, period: int) -> None:
+        """Submit new invoices. The tasks of earlier ones may expire."""
+        node = self.hub.node
+        self.period = period
+        self.tasks.clear()
         self.world.run_in(self.hub, self.submit_invoices(node))
-        self.world.run_until(lambda: len(self.paid) == INVOICES, within=SETTLE_S)
+        self.world.run_until(lambda: len(self.paid) == (period + 1) * INVOICES, within=SETTLE_S)
 
     def day(self, number: int) -> None:
         world = self.world
@@ -148,6 +160,11 @@ class Site:
         for _ in range(SCRIPT_RUNS):
             with world.latency(0.01, least=self.rng.choice([0.001, 0.15]), between=(self.script, self.servers)):
                 self.run_script()
+
+    def rest_until(self, day: int) -> None:
+        self.world.run_for(day * DAY_S - self.world.now)
+        if day % PERIOD_DAYS == 0:
+            self.begin_period(day // PERIOD_DAYS)
 
     def move_laptop(self, day: int) -> None:
         """It is closed without a word. Before it returns, it takes an order offline."""
@@ -211,13 +228,15 @@ class Site:
         return all(self.durable.issubset(machine.node.set("orders")) for machine in machines)
 
 
-def live(world: World, days: int) -> None:
+def live(world: World, days: int, *, whole_days: bool = False) -> None:
     site = Site(world)
     site.open()
     first = site.cost()
     for day in range(days):
         site.day(day)
         site.night()
+        if whole_days:
+            site.rest_until(day + 1)
         site.check_answers()
     site.check_cost(first)
     if not site.laptop.alive:

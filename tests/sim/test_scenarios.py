@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partialmethod
 from pathlib import Path
 
 import pytest
@@ -47,6 +48,20 @@ def test_found_a_site_pays_once_finds_its_blobs_and_serves_its_scripts(seed):
 def test_a_site_holds_for_ten_times_as_long():
     with World(seed=0) as world:
         site.live(world, 10 * site.DAYS)
+
+
+@pytest.mark.soak
+def test_a_site_holds_for_a_year():
+    with World(seed=0, skip_idle=True) as world:
+        site.live(world, 365, whole_days=True)
+        assert world.now > 365 * site.DAY_S
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("name", STORIES)
+def test_a_shipped_story_also_holds_when_idle_time_is_skipped(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(World, "__init__", partialmethod(World.__init__, skip_idle=True))
+    find(name)(0)
 
 
 @scenario(nodes=5)
