@@ -47,7 +47,10 @@ def _parts_of(value: Any) -> dict[str, Any]:
         if len(value) > PARTS_MAX or SCALARS.issuperset(map(type, value)):
             return {}
         return {f"[{index}]": item for index, item in enumerate(value)}
-    fields = value if isinstance(value, dict) else fields_of(value)
+    try:
+        fields = value if isinstance(value, dict) else fields_of(value)
+    except Exception:  # noqa: BLE001 - reading a field may run code of the application
+        return {}
     if not fields or len(fields) > PARTS_MAX or not all(map(_is_field_name, fields)):
         return {}
     return {f".{name}": item for name, item in fields.items()}

@@ -135,6 +135,8 @@ class Attempt:
 OutcomeEntry: TypeAlias = (
     StepCompleted | StepFailed | Answered | TimedOut | TimerFired | Sampled | ChildCreated | Joined | Received
 )
+# An owner that writes one of these has got beyond the replay, so the task is no longer held.
+_Advance: TypeAlias = StepCompleted | OnceStarted | Asked | TimerStarted | Awaited | ChildStarted | Checkpoint
 EntryWithValue: TypeAlias = Progress | Asked | Answered | ChildAnswered | Ended  # its event carries its value
 
 
@@ -1003,7 +1005,6 @@ class Status:
         self.deaths = 0
         self.silent = ()
         self.releases = 0
-        self.call_records.hold = ""
 
     # -- operations ----------------------------------------------------------------------------------------------------
 
