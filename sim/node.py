@@ -13,7 +13,7 @@ from sim.machine.env import OwnEnv, SimEnv, settle_disk
 from sim.machine.machine import Machine, Process
 from sim.machine.storage import Fate
 from sim.node_faults import NodeFaults
-from sim.program import Factory, P
+from sim.program import Factory, P, detach_agents
 
 if TYPE_CHECKING:
     from sim.world import World
@@ -159,6 +159,7 @@ class SimNode(NodeFaults, Generic[P]):
         if not hasattr(self, "node"):
             return
         world.loop.graveyard.append(self.node)
+        detach_agents(self.node)
         if self.name in world.rotted or self.name in world.forgetful:
             world.scarred_lives.setdefault(self.name, []).append((self.machine.epoch, self.node))
 

@@ -38,7 +38,7 @@ class LostApps:
 
     def warnings(self) -> Iterator[str]:
         for node, parts in self._earlier.items():
-            if node.answers and not _app_of(self._programs[node]):
+            if node.is_member and not _app_of(self._programs[node]):
                 yield (
                     f"{node.name} was restarted without its app ({', '.join(parts)}), so its recovery was not tested: "
                     "set the app up in world.host(name, main) or spawn(program=…), which run at each start"

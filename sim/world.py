@@ -38,7 +38,7 @@ from sim.process.entry_point import Main, entry_point
 from sim.process.event_loop import WorldLoop
 from sim.process.scheduler import Scheduler
 from sim.process.stand_ins import STAND_INS
-from sim.program import Factory, P, Program, Q
+from sim.program import Factory, P, Program, Q, detach_agents
 from sim.remarks import RECENT, LostApps, logged_lines
 from sim.running import Course, NodeFailed, NotReached
 from sim.sockets.system_calls import SYSTEM_CALLS
@@ -470,6 +470,7 @@ class World(Course, Trouble, Generic[P]):
             if node.process is not None and node.process.alive:
                 with suppress(ValueError):
                     node.process.end()
+                detach_agents(getattr(node, "node", None))
         self._unwind_threads()
         self.loop.close()
         REPLACEMENTS.release(self._ambient)

@@ -17,6 +17,7 @@ from typing import Any
 from sim.base.seed import Seed
 
 FORMAT = "gossamer replay 1"
+AIMED = "at an await"
 FILE_BYTES_MAX = 16 << 20
 
 
@@ -26,7 +27,11 @@ class BadReplay(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Planned:
-    """A scheduled fault. ``begin`` and ``length`` are in nanoseconds, and ``parameters`` are plain values."""
+    """A scheduled fault. ``begin`` and ``length`` are in nanoseconds, and ``parameters`` are plain values.
+
+    A pause, crash or kill with the parameters ``(node, "at an await", n, seconds)`` picks one in ``n`` of the places
+    where the app waits. It strikes at the first of them that is reached within ``length``, and lasts ``seconds``.
+    """
 
     begin: int
     length: int
@@ -34,7 +39,15 @@ class Planned:
     parameters: tuple[Any, ...]
     name: str = ""
 
+    @property
+    def is_aimed(self) -> bool:
+        """Whether it waits for an ``await`` of the app."""
+        return self.parameters[1:2] == (AIMED,)
+
     def __str__(self) -> str:
+        if self.is_aimed:
+            node, *_, seconds = self.parameters
+            return f"{self.begin / 1e9:7.3f} s  {self.kind} {node} {AIMED} for {seconds:.3f} s"
         shown = " ".join(map(str, self.parameters))
         return f"{self.begin / 1e9:7.3f} s  {self.kind} {shown} for {self.length / 1e9:.3f} s"
 

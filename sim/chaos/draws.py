@@ -3,6 +3,8 @@
 Half the seeds draw a random subset of the fault classes (Groce et al. 2012: swarm testing), half use all of them:
 measured on toy protocols, each half finds bugs that the other misses. Each class draws from a stream of its own, so
 leaving one out changes no other's times.
+
+Pauses, crashes and kills are drawn twice: at random times, and aimed at the app's awaits (``awaits.py``).
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from mesh.transport.base import SECOND
 from sim.base import shapes
-from sim.base.plan import Planned
+from sim.base.plan import AIMED, Planned
 from sim.base.seed import chance, exponential
 from sim.chaos.crash_points import POINTS
 
@@ -88,24 +90,39 @@ ONCE = frozenset({"wipe", "death"})  # of these one at most: whoever else had it
 MAY_MISS = frozenset({"point", "rot", "swizzle"})
 # One trace on every Python: how many steps a task takes, and so what a busy program does, differs between them.
 CORE = tuple(kind for kind in CLASSES if kind != "busy")
+BETWEEN_MACHINES = frozenset({"partition", "one_way", "flapping", "clog", "swizzle"})
+
+AIM_WITHIN_NS = 10 * SECOND
+ONE_IN = (2, 4, 8, 16)  # few places pass over a busy loop, and many reach an app that has few awaits
+# kind: (mean ns between two, the seconds that it may last). The pauses outlast usual timeouts and leases.
+AIMED_CLASSES: dict[str, tuple[int, Sequence[float]]] = {
+    "pause": (3 * SECOND, (0.1, 0.5, 1.5, 3.0, 8.0, 20.0, 45.0, 75.0)),
+    "crash": (8 * SECOND, (0.25, 1.0, 3.0)),
+    "kill": (8 * SECOND, (0.25, 1.0, 3.0)),
+}
 
 
 def draw_plan(world: World, seconds: float, classes: Sequence[str] = tuple(CLASSES)) -> list[Planned]:
     """Draw faults for the next ``seconds`` from the world's seed, ordered by their start.
 
-    ``classes`` are the kinds of faults to draw. In a replay, this returns the recorded faults.
+    ``classes`` are the kinds of faults to draw. Some pauses, crashes and kills wait for an ``await`` of the app, and
+    such a pause lasts up to 75 s. In a replay, this returns the recorded faults.
     """
     if world.plan.faults is not None:
         return list(world.plan.faults)
     some = world.seed.stream("nemesis").random() < 0.5
     names = [each.name for each in world.nodes]
-    plan = []
+    plan: list[Planned] = []
     for kind in classes:
         rng = world.seed.stream(f"nemesis/{kind}")
         within = chance(rng, SWARM_CHANCE) or not some
         between, lasts, parameters = CLASSES[kind]
+        if not within or len(names) < (2 if kind in BETWEEN_MACHINES else 1):
+            continue
+        if kind in AIMED_CLASSES:
+            plan += _aimed(world.seed.briefly(f"nemesis/{kind}/aimed"), kind, names, round(seconds * 1e9))
         at, number = exponential(rng, between), 0
-        while within and at < seconds * 1e9 and not (number and kind in ONCE):
+        while at < seconds * 1e9 and not (number and kind in ONCE):
             number += 1
             length, left = exponential(rng, lasts) if lasts else 0, round(seconds * 1e9) - at
             if kind == "swizzle":
@@ -117,6 +134,17 @@ def draw_plan(world: World, seconds: float, classes: Sequence[str] = tuple(CLASS
         plan = [each for each in plan if each is death or not (is_about(each, death) and each.begin > death.begin)]
     plan.sort(key=lambda each: (each.begin, each.kind))
     world.planned += plan
+    return plan
+
+
+def _aimed(rng: Random, kind: str, names: Sequence[str], end: int) -> list[Planned]:
+    between, durations = AIMED_CLASSES[kind]
+    plan: list[Planned] = []
+    at = 0 if chance(rng, 0.3) else exponential(rng, between)  # an app may do all its work at once
+    while at < end:
+        parameters = (rng.choice(names), AIMED, rng.choice(ONE_IN), rng.choice(durations))
+        plan.append(Planned(at, min(AIM_WITHIN_NS, end - at), kind, parameters, f"{kind}.aimed.{len(plan) + 1}"))
+        at += exponential(rng, between)
     return plan
 
 

@@ -5,13 +5,16 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
+from heapq import heappop, heappush
 from typing import TYPE_CHECKING
 
 from mesh.transport.base import SECOND, StorageFault
 from sim.base import shapes
 from sim.base.plan import Planned
+from sim.chaos.awaits import Trap, Traps
 from sim.chaos.crash_points import arm
 from sim.chaos.draws import CLASSES, MAY_MISS, is_about
+from sim.host import Host
 
 if TYPE_CHECKING:
     from sim.base.faults import Fault
@@ -21,6 +24,7 @@ if TYPE_CHECKING:
 RETRY_NS = SECOND  # a node whose start failed is started again
 AGAIN_NS = SECOND // 4  # a fault that could not begin, or has not bitten when its time is over, is looked at again
 GRACE_NS = 15 * SECOND  # and so much longer than the faults' time at most
+LONG_PAUSE_S = 5.0  # of the aimed pauses beyond this, one lasts at a time: the others must be able to take over
 
 
 class Nemesis:
@@ -36,46 +40,65 @@ class Nemesis:
         self._drawn = {each.name for each in world.planned}
         self._faults: list[Fault] = []
         self._lives: dict[str, Callable[[], bool]] = {}  # whether the program that a fault holds up still runs
-        self._pending: list[tuple[int, int, Callable[[], None]]] = []  # (ns of the world, number, act)
+        self._pending: list[tuple[int, int, Callable[[], None]]] = []  # a heap of (ns of the world, number, act)
+        self._failing_disks: dict[SimNode, list[Fault]] = {}
         self._number = 0
         self._began = 0
+        self._traps = Traps(world.loop, world.seed)
+        self._aimed_pauses: dict[Fault, float] = {}  # with their seconds
+        # A host may use no disk, clock or datagram. Waiting for those faults to bite would only prolong each run.
+        self._is_patient = not any(isinstance(node, Host) for node in world.nodes)
 
     def _at(self, when: int, act: Callable[[], None]) -> None:
         self._number += 1
-        self._pending.append((when, self._number, act))
+        heappush(self._pending, (when, self._number, act))
 
     def run(self, seconds: float) -> None:
         """Advance virtual time and inject the planned faults.
 
-        This takes longer if a drawn fault has had no effect yet.
+        This takes longer if a drawn fault has had no effect yet, or a pause at an ``await`` is not over.
         """
         world = self._world
+        world.start_hosts()
         began = self._began = world.loop.now
         until = began + world.wait(seconds)
         number = len(world.waits) - 1
         for each in self.plan:
             self._at(began + each.begin, partial(self._begin, each, began + each.begin))
         self._run_to(until)
-        while self._waits() and world.loop.now < until + GRACE_NS:
+        while self._pausing() or (self._waits() and world.loop.now < until + GRACE_NS):
             self._run_to(world.loop.now + AGAIN_NS)
             world.stretched[number] = world.loop.now - began
 
     def _run_to(self, until: int) -> None:
-        while self._pending:
-            at, number, act = min(self._pending, key=lambda each: each[:2])
-            if at > until:
-                break
-            self._pending = [each for each in self._pending if each[1] != number]
-            self._world.run_to(at)
+        world = self._world
+        while True:
+            is_due = bool(self._pending) and self._pending[0][0] <= until
+            stop = self._pending[0][0] if is_due else until
+            if world.loop.on_wait is not None and stop > world.loop.now + AGAIN_NS:
+                world.run_to(world.loop.now + AGAIN_NS)  # an aimed crash may add its restart meanwhile
+                continue
+            world.run_to(stop)
+            if not is_due:
+                return
+            _, _, act = heappop(self._pending)
             act()
-        self._world.run_to(until)
+
+    def _pausing(self) -> float:
+        """The seconds of the longest aimed pause that holds up a program now, or 0."""
+        lasting = (
+            seconds for fault, seconds in self._aimed_pauses.items() if fault.active and self._lives[fault.key]()
+        )
+        return max(lasting, default=0.0)
 
     def _waits(self) -> list[str]:
-        """The drawn faults that have not begun, or have not bitten."""
+        """The drawn faults that have not begun or not bitten, and are worth waiting for."""
+        if not self._is_patient:
+            return []
         begun = {each.key: each for each in self._world.faults}
         due = [each for each in self.plan if each.name in self._drawn and each.kind not in MAY_MISS]
         idle = [each for each in due if each.name not in begun or not begun[each.name].fired]
-        return [each.name for each in idle if not self._is_excused(each)]
+        return [each.name for each in idle if not each.is_aimed and not self._is_excused(each)]
 
     def _is_excused(self, planned: Planned) -> bool:
         """Whether it can bite no more: a node it needs is dead for good, or a program it held up ended first."""
@@ -87,16 +110,27 @@ class Nemesis:
 
         Drawn faults that had no effect are counted in ``world.stats``.
         """
-        self._world.count("drawn in vain", len(self._waits()))
+        fired = {fault.key for fault in self._world.faults if fault.fired}
+        self._world.count("drawn in vain", len({each.name for each in self.plan} & self._drawn - fired))
+        self._traps.clear()
         for fault in self._faults:
             fault.remove()
         self._pending.clear()
         for node in self._world.nodes:
-            if not node.alive and node.name not in self._world.dead:
+            if self._is_down(node):
                 node.restart()
 
+    def _is_down(self, node: SimNode) -> bool:
+        """Whether it is to be started again. A program that has finished by itself is not."""
+        has_finished = isinstance(node, Host) and node.exit_code is not None
+        return not node.alive and not has_finished and node.name not in self._world.dead
+
     def _restart(self, node: SimNode) -> None:
-        if node.alive or node.name in self._world.dead:
+        if not self._is_down(node):
+            return
+        if isinstance(node, Host) and any(fault.active for fault in self._failing_disks.get(node, ())):
+            # No program can be expected to start then, and the error would end its ``main``.
+            self._at(self._world.loop.now + RETRY_NS, lambda: self._restart(node))
             return
         try:
             node.restart()
@@ -107,6 +141,9 @@ class Nemesis:
         """``due``: when it was to begin; it may be a little later, since a restart takes its time."""
         world, is_drawn = self._world, planned.name in self._drawn
         node = world.named(planned.parameters[0]) if planned.kind in _OF_A_NODE else None
+        if node is not None and planned.is_aimed:
+            self._arm(planned, node, due)
+            return
         if node is not None and not _can_begin(planned.kind, node):
             if is_drawn and node.name not in world.dead:
                 again = world.loop.now + AGAIN_NS
@@ -125,6 +162,41 @@ class Nemesis:
             self._lives[planned.name] = lambda: process is not None and process.alive
         over = due + planned.length
         self._at(over, lambda: self._over(planned, fault, over))
+
+    def _arm(self, planned: Planned, node: SimNode, due: int) -> None:
+        *_, one_in, seconds = planned.parameters
+        strike = self._pause_at if planned.kind == "pause" else self._crash_at
+        self._traps.arm(node.name, planned.name, Trap(one_in, partial(strike, planned, node, seconds)))
+        self._at(due + planned.length, partial(self._traps.disarm, node.name, planned.name))
+
+    def _pause_at(self, planned: Planned, node: SimNode, seconds: float, place: str) -> bool:
+        process = node.process
+        if process is None or not node.answers or min(seconds, self._pausing()) > LONG_PAUSE_S:
+            return False
+        with self._world.naming(planned.name):
+            fault = node.pause(seconds)
+        fault.text += f" {place}"
+        fault.asked = False
+        self._faults.append(fault)
+        self._aimed_pauses[fault] = seconds
+        self._lives[fault.key] = lambda: process.alive
+        return True
+
+    def _crash_at(self, planned: Planned, node: SimNode, seconds: float, place: str) -> bool:
+        world, process = self._world, node.process
+        if process is None or not node.answers or planned.name in world.plan.left_out:
+            return False
+
+        def crash() -> None:
+            if process.alive:
+                with world.naming(planned.name):
+                    fault = node.kill() if planned.kind == "kill" else node.crash()
+                fault.text += f" {place}"
+                self._at(world.loop.now + max(AGAIN_NS, round(seconds * 1e9)), lambda: self._restart(node))
+
+        process.pause()  # it makes no further step, and ends as soon as none of its code is on the stack
+        world.loop.soon(crash)
+        return True
 
     def _over(self, planned: Planned, fault: Fault, due: int) -> None:
         """Its time is over: it ends now, or when it has bitten."""
@@ -197,7 +269,9 @@ class Nemesis:
             case "slow_disk":
                 return node.slow_disk(values[1])
             case _:
-                return node.failing_disk(values[1])
+                fault = node.failing_disk(values[1])
+                self._failing_disks.setdefault(node, []).append(fault)
+                return fault
 
 
 _OF_A_NODE = frozenset(CLASSES) - {
@@ -213,4 +287,6 @@ def _can_begin(kind: str, node: SimNode) -> bool:
     """What ends a program, or holds it up, needs one."""
     if kind in ("crash", "wipe", "kill", "death"):
         return node.alive
+    if kind == "point":
+        return node.is_member and hasattr(node.node, "_runtime")
     return kind not in _HOLDS_UP or node.answers

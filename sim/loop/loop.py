@@ -52,7 +52,7 @@ class SimLoop(Border):
     """The event loop of a world, in virtual time. ``picks`` chooses among ready tasks; ``None`` runs them in order.
 
     Internal: ``calendar``, ``timers``, ``tasks``, ``machines``, ``graveyard``, ``skipped``, ``has_ready``, ``thread``,
-    ``add_timer``, ``next_number``.
+    ``add_timer``, ``on_wait``, ``next_number``.
     """
 
     __slots__ = ("_instant_began", "_upkeep_at", "calendar", "now", "steps")  # faster than a dict of over 30 entries
@@ -84,6 +84,8 @@ class SimLoop(Border):
         self._handlers: dict[Owner | None, Callable[[Any, dict[str, Any]], object] | None] = {}
         self.thread = threading.get_ident()  # the one that has the turn; all others live in the real world
         self._drives = 0
+        # Called with True before a handle runs and with False after it; without a handle where a thread waits.
+        self.on_wait: Callable[[Owner | None, asyncio.Handle | None, bool], None] | None = None
 
     # -- time ------------------------------------------------------------------------------------------------------
 
@@ -240,6 +242,8 @@ class SimLoop(Border):
             return
         self.steps += 1
         owner = handle._context.get(OWNER)  # type: ignore[attr-defined]
+        if self.on_wait is not None:
+            self.on_wait(owner, handle, True)
         if owner is None or owner.running:
             try:
                 handle._run()
@@ -247,6 +251,8 @@ class SimLoop(Border):
                 if owner is None:
                     raise
                 self.failures.append((owner, "by sys.exit", wrong))
+            if self.on_wait is not None:
+                self.on_wait(owner, handle, False)
         else:
             self._withhold(owner, handle)
 

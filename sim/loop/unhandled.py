@@ -17,23 +17,27 @@ class Unhandled:
     """The first error of each kind and text, for each process."""
 
     def __init__(self) -> None:
-        self._errors: dict[tuple[Owner | None, str], tuple[str, BaseException]] = {}
-        self._received: list[BaseException] = []  # by the test, most recently
+        self._errors: dict[tuple[Owner | None, asyncio.Task[Any] | None, str], tuple[str, BaseException]] = {}
 
     def __iter__(self) -> Iterator[tuple[Owner | None, str, BaseException]]:
-        return ((owner, text, error) for (owner, _), (text, error) in self._errors.items())
+        for (owner, task, _), (text, error) in self._errors.items():
+            if task is None or error in parts_of(task._exception):
+                yield owner, text, error
 
-    def add(self, owner: Owner | None, text: str, error: BaseException) -> None:
-        if len(self._errors) < KEPT_MAX and error not in self._received:
-            self._errors.setdefault((owner, repr(error)), (text, error))
+    def add(
+        self, owner: Owner | None, text: str, error: BaseException, *, if_it_ends: asyncio.Task[Any] | None = None
+    ) -> None:
+        """Keep an error. With ``if_it_ends``, it counts only if that task ends with it."""
+        if len(self._errors) < KEPT_MAX:
+            self._errors.setdefault((owner, if_it_ends, repr(error)), (text, error))
 
     def excuse(self, raised: BaseException) -> None:
         """Forget the errors that the test has received as ``raised``, or as a part of it."""
-        self._received = parts_of(raised)
-        self._errors = {key: kept for key, kept in self._errors.items() if kept[1] not in self._received}
+        received = parts_of(raised)
+        self._errors = {key: (text, error) for key, (text, error) in self._errors.items() if error not in received}
 
 
-def parts_of(error: BaseException) -> list[BaseException]:
+def parts_of(error: BaseException | None) -> list[BaseException]:
     """Return the error, its causes, and the members of its groups."""
     found: dict[int, BaseException] = {}
     pending: list[BaseException | None] = [error]

@@ -39,7 +39,6 @@ from sim.loop.clock import EPOCH
 from sim.loop.loop import SimLoop
 from sim.loop.redirect import bound_date_methods, can_redirect, copy_of, redirect
 from sim.loop.step_timeout import Patience
-from sim.loop.unhandled import parts_of
 from sim.machine import unsimulated
 from sim.machine.machine import Process
 
@@ -112,17 +111,9 @@ class Ambient:
     def on_refusal(self, error: NotSimulated) -> None:
         """Fail the run at its end, even if ``gather`` or an ``except`` hides the error."""
         owner = OWNER.get()
-        keep = partial(self._loop.tasks.unhandled.add, owner, "the program needs what is not simulated", error)
-        if owner is not None:
-            keep()
-        elif asyncio._get_running_loop() is not None and (task := asyncio.current_task()) is not None:
-            # The test's own coroutine may expect the error. So it counts only if it ends a task.
-
-            def on_done(task: asyncio.Task[Any]) -> None:
-                if task._exception is not None and error in parts_of(task._exception):
-                    keep()
-
-            task.add_done_callback(on_done)
+        is_of_test = owner is None and asyncio._get_running_loop() is not None
+        task = asyncio.current_task() if is_of_test else None  # the test's own coroutine may expect the error
+        self._loop.tasks.unhandled.add(owner, "the program needs what is not simulated", error, if_it_ends=task)
 
     def on_unsimulated(self, what: str, target: object) -> None:
         """List a machine's first use of files, or of a C driver."""

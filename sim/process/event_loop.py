@@ -90,6 +90,8 @@ class ProcessLoop(SocketLoop, Border):
             thread.wake(SPIN_NS)
             thread.block()
         for _ in range(len(ready)):
+            if world.on_wait is not None:
+                world.on_wait(process, ready[0], True)
             if not process.running or world.failures or thread.scheduler.is_closed:
                 thread.wake(0)  # the scheduler knows whether and when it may continue
                 thread.block()
@@ -100,6 +102,8 @@ class ProcessLoop(SocketLoop, Border):
                 handle._context.run(owner.adopt_context)
             world.steps += 1
             handle._run()
+            if world.on_wait is not None:
+                world.on_wait(process, handle, False)
 
     def _enqueue(self, handle: asyncio.Handle) -> None:
         self._ready.append(handle)

@@ -193,6 +193,11 @@ class SimThread:
         """End its turn, and return after the next ``wake``."""
         if not self.scheduler.is_closed or self._unwinds >= UNWINDS_MAX:
             self._switch_out()
+        if (on_wait := self.scheduler.loop.on_wait) is not None and self.process is not None and self.process.alive:
+            on_wait(self.process, None, True)
+            if self.process.stops:  # a fault has struck here
+                self.wake(0)
+                self._switch_out()
         if self.scheduler.is_closed:
             self._unwinds += 1
             raise ThreadEnded

@@ -195,10 +195,18 @@ class Shrinker:
 
     def _shrink_lengths(self) -> None:
         for number, each in enumerate(self._plan.faults or ()):
-            if each.length > SHORTEST_NS:
+            if (shorter := _halved(each)) is not None:
                 faults = list(self._plan.faults or ())
-                faults[number] = replace(each, length=each.length // 2)
+                faults[number] = shorter
                 self._try(replace(self._plan, faults=tuple(faults)))
+
+
+def _halved(planned: Planned) -> Planned | None:
+    """The fault with half of its duration; None if it is short already."""
+    if planned.is_aimed:
+        *aim, seconds = planned.parameters
+        return replace(planned, parameters=(*aim, seconds / 2)) if seconds * 1e9 > SHORTEST_NS else None
+    return replace(planned, length=planned.length // 2) if planned.length > SHORTEST_NS else None
 
 
 def _without(planned: Planned, node: str) -> Planned | None:

@@ -39,7 +39,7 @@ def spawn_all(world: World, set_up: Callable[[Node, Agent], object], action: Act
                 await action(node)
 
         if name == "c":
-            agent.loop(every=1.0)(act)
+            agent.every(1.0)(act)
         else:
             set_up(node, agent)
         node.add(agent)
