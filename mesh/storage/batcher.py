@@ -86,6 +86,7 @@ class Batcher(Generic[Q, A]):
         self._notify = notify
         self._context, self._name, self._here, self._decode = context, name, here, decode
         self._queues: dict[NodeId, Queue] = {}
+        self._answered = 0.0  # when the latest answered request was sent
         self._lingering: dict[NodeId, asyncio.TimerHandle] = {}  # the queues that have only deferred questions
         self._prompt: set[NodeId] = set()  # the members that answered their last request well within ``LINGER_S``
 
@@ -175,6 +176,8 @@ class Batcher(Generic[Q, A]):
                     queue.in_flight = []
                     continue
                 outcomes = await self._outcomes(member, questions, raws)
+                if not isinstance(outcomes[0], MeshError):
+                    self._answered = max(self._answered, queue.since)
                 if isinstance(outcomes[0], MeshError) or loop.time() - queue.since > LINGER_S / 2:
                     self._prompt.discard(member)
                 else:
