@@ -16,6 +16,7 @@ from collections import deque
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Executor, ThreadPoolExecutor
 from typing import Any, TypeVar, TypeVarTuple
+from weakref import WeakSet
 
 from sim.base.occurrence import OWNER, Occurrence
 from sim.base.task import SimFuture, SimTask
@@ -71,6 +72,8 @@ class ProcessLoop(SocketLoop, Border):
         self._signals: set[int] = set()
         self.owner = process.sibling(self._take_occurrence)
         self.owner.event_loop = self
+        self.owner.on_end[self._leave_queues] = None
+        self.primitives: WeakSet[object] = WeakSet()  # the queues, locks and events that its tasks have waited for
 
     # -- running ---------------------------------------------------------------------------------------------------
 
@@ -141,6 +144,14 @@ class ProcessLoop(SocketLoop, Border):
         for timer in self.timers():
             timer.cancel()
         super().close()
+
+    def _leave_queues(self, _: Process) -> None:
+        """A task of a crashed process would else take the next item of a queue that the test shares."""
+        for primitive in self.primitives:
+            for name in ("_getters", "_putters", "_waiters"):
+                waiters = getattr(primitive, name, None) or []
+                for future in [future for future in waiters if future.get_loop() is self]:
+                    waiters.remove(future)
 
     def __del__(self) -> None:
         """A crashed process closes nothing."""
@@ -284,7 +295,10 @@ def _without_factory(_: Scheduler, original: Function, runner: Any) -> None:
 @stand_in(mixins._LoopBoundMixin, "_get_loop")
 def _any_loop(_: Scheduler, __: Function, primitive: object) -> asyncio.AbstractEventLoop | None:
     """A test may share an ``asyncio.Queue`` or ``Event`` with its hosts, and a host with its next start."""
-    return asyncio._get_running_loop()
+    loop = asyncio._get_running_loop()
+    if isinstance(loop, ProcessLoop):
+        loop.primitives.add(primitive)
+    return loop
 
 
 @stand_in(asyncio, "all_tasks")

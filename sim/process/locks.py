@@ -112,6 +112,20 @@ def _wait_for_notice(_: Scheduler, original: Function, condition: Any, timeout: 
     return original(condition, timeout)
 
 
+def _notifying(original: Function) -> Function:
+    def notify(condition: Any, n: int = 1) -> None:
+        # A thread of a crashed process would use up the notice, and its successor would keep waiting.
+        for waiter in [*condition._waiters]:
+            if any(thread.process and not thread.process.alive for thread in _waiting.get(waiter, ())):
+                condition._waiters.remove(waiter)
+        original(condition, n)
+
+    return notify
+
+
+STAND_INS.append((threading.Condition, "notify", _notifying))
+
+
 @stand_in(queue.SimpleQueue, "get")
 def _get(scheduler: Scheduler, original: Function, items: Any, block: bool = True, timeout: float | None = None) -> Any:
     if block and items.empty() and (timeout is None or timeout > 0):

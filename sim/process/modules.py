@@ -14,6 +14,7 @@ from typing import Any
 from sim.base.place import is_of_library
 from sim.process.scheduler import Scheduler
 from sim.process.stand_ins import Function, stand_in
+from sim.process.threads import adapt_anyio
 
 _NEVER = ("gossamer", "conftest", "__main__")  # are loaded anew, wherever they lie
 
@@ -96,4 +97,6 @@ def _import(scheduler: Scheduler, original: Function, spec: Any) -> Any:
     if is_reloaded or not is_of_library(spec.origin or ""):
         return original(spec)
     with scheduler.outside():
-        return original(spec)
+        module = original(spec)
+    adapt_anyio()
+    return module

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, TypeVar
 
 from sim.process.scheduler import Scheduler
@@ -18,17 +19,20 @@ def stand_in(owner: object, *names: str) -> Callable[[F], F]:
     """Decorator: in a running world, call ``function(scheduler, original, *args)`` instead of ``owner.name(*args)``."""
 
     def register(function: F) -> F:
-        def make(original: Function) -> Function:
-            def dispatch(*args: Any, **options: Any) -> Any:
-                __tracebackhide__ = True
-                scheduler = Scheduler.here()
-                if scheduler is None:
-                    return original(*args, **options)
-                return function(scheduler, original, *args, **options)
-
-            return dispatch
-
-        STAND_INS.extend((owner, name, make) for name in names if hasattr(owner, name))
+        STAND_INS.extend((owner, name, partial(dispatching, function)) for name in names if hasattr(owner, name))
         return function
 
     return register
+
+
+def dispatching(function: Function, original: Function) -> Function:
+    """The replacement of ``original`` that ``stand_in`` describes."""
+
+    def dispatch(*args: Any, **options: Any) -> Any:
+        __tracebackhide__ = True
+        scheduler = Scheduler.here()
+        if scheduler is None:
+            return original(*args, **options)
+        return function(scheduler, original, *args, **options)
+
+    return dispatch

@@ -196,3 +196,13 @@ def test_a_thread_that_never_blocks_fails_the_run(monkeypatch):
 
     with pytest.raises(NodeFailed, match=r"a/1 raised in a thread.*goes on and on"):
         run_threads(0, [spin])
+
+
+@pytest.mark.parametrize("kind", [queue.Queue, queue.SimpleQueue, asyncio.Queue])
+def test_a_crashed_reader_takes_no_item_of_a_queue_of_the_test(kind):
+    items = kind()
+    with World() as world:
+        host = world.host("a", items.get)
+        host.crash().remove()
+        items.put_nowait("tea")
+        world.run_until(lambda: host.exit_code == 0)
