@@ -1,7 +1,7 @@
 """The life of a site: servers, a laptop, a branch behind NAT and scripts, through nights and power cuts.
 
-The events of a day take a few simulated minutes. The long form adds the idle hours, which are skipped. What was
-confirmed, paid and stored is recorded outside the nodes.
+The events of a day take a few simulated minutes. In the long form each such day begins a period whose rest is idle.
+What was confirmed, paid and stored is recorded outside the nodes.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from sim.world import World
 DAYS = 3
 DAY_S = 86_400
 INVOICES = 6  # of a period; each server submits all of them at each start
-PERIOD_DAYS = 5  # less than the week for which tasks and their keys are kept
+PERIOD_DAYS = 5  # two of them outlast the week for which tasks are kept, and absent members are awaited
 READINGS, READING_BYTES = 50, 20_000  # of a sensor, each day
 SCRIPT_RUNS = 2  # each day
 SHORT_NIGHT_S = 20.0  # from one boot to the next, at most
@@ -161,10 +161,10 @@ class Site:
             with world.latency(0.01, least=self.rng.choice([0.001, 0.15]), between=(self.script, self.servers)):
                 self.run_script()
 
-    def rest_until(self, day: int) -> None:
-        self.world.run_for(day * DAY_S - self.world.now)
-        if day % PERIOD_DAYS == 0:
-            self.begin_period(day // PERIOD_DAYS)
+    def rest_until(self, period: int) -> None:
+        self.world.run_for(period * PERIOD_DAYS * DAY_S - self.world.now)
+        self.world.run_in(self.hub, self.look_up(self.hub.node))
+        self.begin_period(period)
 
     def move_laptop(self, day: int) -> None:
         """It is closed without a word. Before it returns, it takes an order offline."""
@@ -228,14 +228,15 @@ class Site:
         return all(self.durable.issubset(machine.node.set("orders")) for machine in machines)
 
 
-def live(world: World, days: int, *, whole_days: bool = False) -> None:
+def live(world: World, days: int, *, rests: bool = False) -> None:
+    """Live through so many days with events. With ``rests`` they are ``PERIOD_DAYS`` apart."""
     site = Site(world)
     site.open()
     first = site.cost()
     for day in range(days):
         site.day(day)
         site.night()
-        if whole_days:
+        if rests:
             site.rest_until(day + 1)
         site.check_answers()
     site.check_cost(first)

@@ -53,7 +53,7 @@ def test_a_site_holds_for_ten_times_as_long():
 @pytest.mark.soak
 def test_a_site_holds_for_a_year():
     with World(seed=0, skip_idle=True) as world:
-        site.live(world, 365, whole_days=True)
+        site.live(world, 365 // site.PERIOD_DAYS, rests=True)
         assert world.now > 365 * site.DAY_S
 
 
