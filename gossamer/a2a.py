@@ -13,8 +13,10 @@ try:
     from mesh.base.http.callers import Caller, Callers, Tokens
     from mesh.base.http.tls import Certificates, Tls
     from mesh.integrations.a2a.backend import A2ABackend
+    from mesh.integrations.a2a.blocks import ToolCall, ToolResult, from_block, to_block
     from mesh.integrations.a2a.executor import A2AExecutorAgent
     from mesh.integrations.a2a.gateway import A2AGateway
+    from mesh.integrations.a2a.parts import from_a2a, to_a2a
     from mesh.integrations.gateway.http.endpoint import Endpoint
     from mesh.integrations.gateway.http.oidc import Oidc
     from mesh.integrations.gateway.http.outbound import NotAllowed, Outbound
@@ -36,4 +38,10 @@ __all__ = [
     "Outbound",
     "Tls",
     "Tokens",
+    "ToolCall",
+    "ToolResult",
+    "from_a2a",
+    "from_block",
+    "to_a2a",
+    "to_block",
 ]

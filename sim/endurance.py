@@ -52,6 +52,7 @@ def survives(
     task: Callable[..., Any], arguments: Any = None, *, answers: Mapping[str, Any] | None = None, nodes: int = 3,
     seed: int = 0, within: float = 86_400.0, same: Callable[[Any, Any], object] = eq,
     faults: Sequence[Fault] = ("kill", "cut", "freeze"), agents: Sequence[Agent] = (), caller: str | None = None,
+    signals: Sequence[tuple[str, Any]] = (),
 ) -> Survived:  # fmt: skip
     """Check that ``task``, a function with ``@agent.task``, returns the same result when its node fails.
 
@@ -59,6 +60,7 @@ def survives(
     context. All runs use virtual time.
 
     - ``answers``: the answer to each question of the task, and of its children.
+    - ``signals``: pairs of a name and a value, which are sent in this order after the submission.
     - ``agents``: further agents that its nodes run, for children and calls that its own agent does not offer.
     - ``caller``: the name of the writer that submits it, for ``ctx.caller`` and ``callers=``.
     - ``within``: the time limit of one run, in virtual seconds.
@@ -81,7 +83,7 @@ def survives(
     if unknown := [each for each in faults if each not in FAULTS]:
         raise ValueError(f"faults is a list of {', '.join(map(repr, FAULTS))}; {unknown[0]!r} is none of them")
     others = tuple(each for each in agents if each is not agent)
-    trial = _Trial(task, agent, made, arguments, answers or {}, nodes, seed, within, others, caller)
+    trial = _Trial(task, agent, made, arguments, answers or {}, nodes, seed, within, others, caller, signals)
     state = ModuleState(task)
     wanted = trial.run(watch=state.compare)
     if wanted.state == "rejected":
@@ -193,7 +195,7 @@ class _Observer:
                 if kind == "checkpoint":
                     for each in self.replayed.values():
                         each.clear()
-                elif kind != "sleep":
+                elif kind not in ("sleep", "receive"):
                     name = kind in ("ask", "submit") and named.get("name")
                     name = name or (arguments[0] if arguments else named["question"])
                     name = name.task[1].name if hasattr(name, "task") else name
@@ -217,7 +219,7 @@ class _Observer:
                 setattr(thing, kind, wrapped(kind, getattr(thing, kind)))
             return thing
 
-        options = wrap(context, "step", "once", "ask", "sleep", "checkpoint", "submit").options
+        options = wrap(context, "step", "once", "ask", "receive", "sleep", "checkpoint", "submit").options
         setattr(context, "options", lambda **named: wrap(options(**named), "step", "once"))  # noqa: B010
 
     def _compare(self, call: str, arguments: list[Any]) -> None:
@@ -261,6 +263,7 @@ class _Trial:
     within: float
     others: tuple[Agent, ...]
     caller: str | None
+    signals: Sequence[tuple[str, Any]]
 
     def run(self, fault: Fault | None = None, point: int = -1, watch: Callable[[], None] = lambda: None) -> _Outcome:
         """One run, in which the owner has ``fault`` at the point of that number. Each point calls ``watch``."""
@@ -331,7 +334,7 @@ class _Trial:
             status = task.known
             if status.call_records.hold:
                 raise Violated(f"{self.made.name!r} does not end: {status.call_records.hold}")
-            asked = status.open_questions
+            asked = [question for question in status.asking if not status.origin_of(question.name)]
             is_unanswered = asked and status.next_ms is None and not any(each.until_ms for each in asked)
             is_over = loop.time() >= deadline - 0.001
             if is_unanswered and (status.seq == seen or (is_over and pause_s > UNANSWERED_S)):
@@ -369,9 +372,12 @@ class _Trial:
         try:
             while True:
                 with suppress(KeepersUnreachable):  # it has too few keepers until the fault is over
+                    if task.known.count and task.known.parent is None:
+                        await self._send_signals(task)
                     async for event in task.events():
                         asked = event.text if event.text in self.answers else event.question or ""
-                        if event.question is not None and asked in self.answers:
+                        is_own = event.question is not None and not task.known.origin_of(event.text)
+                        if is_own and asked in self.answers:
                             with suppress(*ignored):
                                 await task.answer(self.answers[asked], question=event.text)
                         observer.is_uncertain |= task.known.parent is not None and ": Uncertain: " in event.text
@@ -383,6 +389,13 @@ class _Trial:
         finally:
             for each in children.values():
                 each.cancel()
+
+    async def _send_signals(self, task: TaskHandle) -> None:
+        from mesh import TaskOver
+
+        with suppress(TaskOver):
+            for number, (name, value) in enumerate(self.signals):
+                await task.signal(name, value, key=str(number))
 
     async def _follow_child(self, asker: SimNode, id: str, observer: _Observer) -> None:
         from mesh import UnknownTask

@@ -22,7 +22,20 @@ task = Group(
     no_args_is_help=True,
     lazy={},
     sections={
-        "Tasks": ("submit", "list", "show", "watch", "answer", "pause", "resume", "cancel", "retry", "resolve", "check")
+        "Tasks": (
+            "submit",
+            "list",
+            "show",
+            "watch",
+            "answer",
+            "signal",
+            "pause",
+            "resume",
+            "cancel",
+            "retry",
+            "resolve",
+            "check",
+        )
     },
 )
 _id = click.argument("id")
@@ -225,6 +238,44 @@ def answer(
     if found.get("questions"):
         text += f" {found['answered']!r}; still open: {', '.join(repr(each['name']) for each in found['questions'])}"
     Output(json=as_json).value(found, escape(text))
+
+
+@task.command()
+@_id
+@click.argument("name")
+@value_parameters
+@click.option("--key", default=None, help="Sent again with the same name and key, it counts once.")
+@_by
+@node_options
+def signal(
+    id: str,
+    name: str,
+    words: tuple[str, ...],
+    files: tuple[str, ...],
+    key: str | None,
+    by: str,
+    data: Path | None,
+    mesh: str | None,
+    as_json: bool,
+) -> None:
+    """Send a signal to a task: gossamer task signal ID shipped A17.
+
+    The task keeps it until it calls ctx.receive(NAME). VALUE is given as for an answer, and is null by default.
+    """
+    from mesh.cli.input.arguments import Reading
+    from mesh.cli.input.schemas import Expected
+
+    given = read_input(words, files) if words or files else None
+    with client_of(data, mesh) as client:
+        shown = _ask(client, "task-show", id=id)
+        awaited = shown.get("awaited_signals", {})
+        reading = (
+            Reading(None) if given is None else given.as_answer(Expected.of(awaited.get(name)), f"the signal {name!r}")
+        )
+        found = _ask(client, "task-signal", id=shown["id"], name=name, value=reading.value, key=key, by=by)
+    for warning in reading.warnings:
+        complain(*warning)
+    Output(json=as_json).value(found, "sent" if name in awaited else "sent; the task does not wait for it yet")
 
 
 @task.command()

@@ -16,7 +16,17 @@ INDENT = 11
 RETRY_IN_PYTHON = "; `await task.retry()` sends it again"  # each failed child adds it to the error of its parent
 
 _VALUES = ("arguments", "data", "result")
-_SHOWN_APART = ("question", "data", "questions", "provisional", "unresolved", "result_schemas", "timeline", "children")
+_SHOWN_APART = (
+    "question",
+    "data",
+    "questions",
+    "provisional",
+    "unresolved",
+    "result_schemas",
+    "awaited_signals",
+    "timeline",
+    "children",
+)
 
 
 def print_details(out: Output, task: dict[str, Any], options: list[str]) -> None:
@@ -32,6 +42,9 @@ def print_details(out: Output, task: dict[str, Any], options: list[str]) -> None
             value = value.replace(RETRY_IN_PYTHON, "")
         elif field == "state" and task.get("provisional"):
             value = f"{value} (provisional: {PROVISIONAL})"
+        elif field == "queued_signals":
+            field = "signals"
+            value = "not received yet: " + ", ".join(f"{name!r} ({count})" for name, count in value.items())
         elif field == "pause_requested":
             if not value or task["state"] == "paused":
                 continue
@@ -48,6 +61,9 @@ def print_details(out: Output, task: dict[str, Any], options: list[str]) -> None
         if question["data"] is not None:
             _print_field(out, "data", question["data"])
         suggest("answer", "VALUE", "--question", question["name"])
+    for name in task.get("awaited_signals", ()):
+        _print_field(out, "signal", f"it waits for {name!r}")
+        suggest("signal", name, "VALUE")
     for step in task.get("unresolved", ()):
         _print_field(out, "unresolved", f"{step!r} began and has no result. Check whether it had its effect, then:")
         suggest("resolve", step, "--result", "VALUE")

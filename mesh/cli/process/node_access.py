@@ -38,11 +38,12 @@ class ControlAccess:
 
     async def offers(self) -> dict[str, Offer]:
         found = await self._ask("agents", namespace=self._namespace)
-        named = (each for each in found if self._agent in ("", each["name"]))
+        named = [each for each in found if self._agent in ("", each["name"])]
+        internal = {task["name"] for agent in named for task in agent.get("task_versions", ()) if task.get("internal")}
         active = [each for each in named if not each["stale"] and each["state"] == "active"]
         ready = {each["name"] for each in active if each["ready"]}
         agents = [each for each in active if each["ready"] or each["name"] not in ready]  # as in ``NodeAccess``
-        return all_offers(_described(agents, "capabilities"), _described(agents, "tasks"))
+        return all_offers(_described(agents, "capabilities"), _described(agents, "tasks"), internal)
 
     async def call(self, offer: Offer, arguments: Any) -> Marked:
         fields = {"capability": offer.name, "timeout": CALL_S, **self._fields(offer, arguments)}

@@ -13,7 +13,7 @@ from jsonschema import Draft202012Validator
 from jsonschema.validators import validator_for
 from referencing import Registry
 
-from crdt.typed.schema_reader import Schema, items_of, options_of
+from crdt.typed.schema_reader import Schema, items_of, options_of, rewritten
 from mesh.integrations.gateway.backends.base import describe
 from mesh.integrations.gateway.base.numbers import with_integers
 from mesh.integrations.gateway.base.schemas import as_field, for_clients, is_part
@@ -27,16 +27,24 @@ HINTS = ("read_only", "destructive", "open_world")  # of a tool, as in ``Capabil
 MESSAGE_CHARS_MAX = 1000  # of the text in a progress notification
 
 
-def input_schema(arguments: Schema) -> dict[str, Any]:
+def input_schema(arguments: Schema, *, is_imported: bool = False) -> dict[str, Any]:
     """Convert the schema of a function's arguments to that of a tool's."""
     schema = for_clients(arguments)
+    if not is_imported:
+        schema = rewritten(schema, _with_encoding)
     return {"type": "object", **schema} if _has_names(arguments) else as_field(ARGUMENT, schema)
 
 
-def from_arguments(given: dict[str, Any], arguments: Schema) -> Any:
+def _with_encoding(schema: dict[str, Any]) -> dict[str, Any]:
+    """Ask for the bytes of a pydantic model in base64, like all others."""
+    return schema | {"contentEncoding": "base64"} if schema.get("format") == "binary" else schema
+
+
+def from_arguments(given: dict[str, Any], arguments: Schema, *, is_imported: bool = False) -> Any:
     """Convert the arguments of a tool to those of a function with this schema."""
     value = given if _has_names(arguments) else given.get(ARGUMENT)
-    return _with_files(with_integers(value, arguments), options_of(arguments, arguments), arguments)
+    value = with_integers(value, arguments, has_base64=not is_imported)
+    return _with_files(value, options_of(arguments, arguments), arguments)
 
 
 def _with_files(value: Any, options: list[Schema], root: Schema) -> Any:

@@ -102,7 +102,7 @@ class ToolServer:
             if isinstance(access, NodeToolAccess):
                 access.require_member()
             raise MCPError(types.INVALID_PARAMS, f"no agent offers {params.name!r:.200} now; list the tools again")
-        arguments = from_arguments(given, offer.arguments)
+        arguments = from_arguments(given, offer.arguments, is_imported=offer.is_imported)
         check_size(arguments, "the arguments")
         if offer.is_task:
             return await TaskCall(ctx, access, self._stopping, names.answer).run(offer, arguments)
@@ -233,7 +233,7 @@ def _tool(name: str, target: Target, offer: Offer) -> types.Tool:
     title = offer.title if offer.title and not target.agent else str(target) if name != str(target) else None
     return types.Tool(
         name=name, title=title, description=description.strip() or None,
-        input_schema=input_schema(offer.arguments),
+        input_schema=input_schema(offer.arguments, is_imported=offer.is_imported),
         output_schema=None if offer.is_task else output_schema(offer.result, offer.streams),  # a task may ask instead
         annotations=types.ToolAnnotations(idempotent_hint=offer.idempotent and not offer.is_task, **hints),
     )  # fmt: skip

@@ -192,4 +192,6 @@ def _offer_fields(offer: Capability) -> dict[str, Any]:
         "version": offer.version, "tags": list(offer.tags), "idempotent": offer.idempotent, "streams": offer.streams,
         "description": offer.description, "arguments": offer.arguments, "result": offer.result,
         **({"title": offer.title, "hints": offer.hints} if offer.title or offer.hints else {}),
+        **({"internal": True} if offer.internal else {}),
+        **({"is_imported": True} if offer.is_imported else {}),
     }  # fmt: skip

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import asdict
@@ -178,6 +179,24 @@ class TaskAnswer(TaskChange, frozen=True, tag="task-answer"):
         question = task.question if self.question is None else self.question
         await task.answer(self.value, self.by, question=question, strict=True)
         return {**task_fields(node, task), "answered": question}
+
+
+class TaskSignal(TaskChange, frozen=True, tag="task-signal"):
+    """Send a signal to a task."""
+
+    id: TaskId
+    name: str
+    value: Any = None
+    key: str | None = None
+    by: Annotated[str, Meta(max_length=256)] = ""
+
+    async def need(self, node: CoreNode) -> Need:
+        return await task_need(node, self.id, "write")
+
+    async def apply(self, tasks: Tasks, node: Members) -> Any:
+        task = await _find_task(tasks, self.id)
+        await task.signal(self.name, self.value, self.by, key=self.key)
+        return task_fields(node, task)
 
 
 class TaskResolve(TaskChange, frozen=True, tag="task-resolve"):
@@ -388,6 +407,8 @@ def task_fields(node: Members, task: TaskHandle) -> dict[str, Any]:
         "node": _node_name(node, owner),
         "provisional": status.is_provisional,
         "questions": [_question_fields(asked) for asked in status.open_questions],
+        "awaited_signals": {wait.name: wait.returns for wait in status.awaited_signals},
+        "queued_signals": dict(Counter(signal.entry.name for signal in status.inbox.queued.values())),
         "pause_requested": status.request.do == "pause" and not status.is_over,
         "unresolved": unresolved,
         "result_schemas": _result_schemas(status, unresolved),

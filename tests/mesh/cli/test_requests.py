@@ -29,7 +29,8 @@ ALLOWED = {
         blob-get* blob-list* consensus.read* consensus.watch* voters.list* voters.status* client-now* member-rights*
         watch-agents* trust.statements* trust.cut trust.publish""",
     "by its fields": """get* keys* text* dump* digest* watch space-content* space-value* call call-stream explain-call*
-        task-submit task-show* task-wish task-answer task-resolve task-watch* client-plan* client-submit client-read*
+        task-submit task-show* task-wish task-answer task-signal
+        task-resolve task-watch* client-plan* client-submit client-read*
         client-load* client-note* client-command* export""",
 }
 

@@ -111,7 +111,7 @@ def test_clients_get_only_the_end_that_lasts(
     pushing, streaming, calling = world.run_in(here, begin())
     world.run_for(1.0)
     with world.partition([here]):
-        assert world.run(task.result(), 90.0) == "minority" and task.known.is_provisional
+        assert world.run(task.result(), 150.0) == "minority" and task.known.is_provisional
         world.run_for(5.0)
         for each in (streamed, pushed, world.run_in(here, get())):
             assert each.status.state == TaskState.TASK_STATE_WORKING

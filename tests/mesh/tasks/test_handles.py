@@ -76,7 +76,7 @@ def ended_in_a_minority(world: World, workers: list[str]):
     with world.partition([owner]):
         world.run_for(8.0)
         world.run(other.node.task(task.id).answer("yes"))
-        assert world.run(task.result(), 60.0) == "no answer" and task.known.is_provisional
+        assert world.run(task.result(50.0)) == "no answer" and task.known.is_provisional
         assert [(each.state, each.provisional) for each in world.run(owner.node.tasks())] == [("completed", True)]
     return task
 

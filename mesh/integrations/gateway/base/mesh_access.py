@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Container, Iterable, Mapping, Sequence
 from contextlib import AbstractContextManager, aclosing, nullcontext
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING, Any, Protocol, cast
@@ -198,18 +198,27 @@ class NodeAccess:
         agents = self._available()
         admitting = filter(self.admits, agents)
         capabilities = ((agent.name, agent.tags, each) for agent in admitting for each in agent.capabilities.values())
-        return all_offers(capabilities, _tasks_of(agents))
+        # This includes agents that are away, or a task would be offered while only its older copies run.
+        hidden = () if self.scope.caller is None else internal_names(_tasks_of(self._in_scope()))
+        return all_offers(capabilities, _tasks_of(agents), hidden)
 
     def agents(self, skill: str = "") -> list[AgentRecord]:
         """Return the known agents that are meant, also those that take no calls. With ``skill``, those that have it."""
+        agents = self._in_scope()
+        if not skill:
+            return agents
+        is_hidden = skill in internal_names(_tasks_of(agents))
+        return [
+            agent
+            for agent in agents
+            if skill in agent.capabilities or (not is_hidden and any(task.name == skill for task in agent.tasks))
+        ]
+
+    def _in_scope(self) -> list[AgentRecord]:
         if not self._may_read(self.scope.namespace):
             return []
-        return [
-            each
-            for each in AgentsExtension.of(self._node).list(namespace=self.scope.namespace)
-            if self.scope.agent in ("", each.name)
-            and (not skill or skill in each.capabilities or any(task.name == skill for task in each.tasks))
-        ]
+        agents = AgentsExtension.of(self._node).list(namespace=self.scope.namespace)
+        return [agent for agent in agents if self.scope.agent in ("", agent.name)]
 
     def admits(self, agent: AgentRecord) -> bool:
         """Whether its ``callers`` let this caller call it. Clients have the rights of the gateway's node."""
@@ -343,9 +352,16 @@ def _tasks_of(agents: Iterable[AgentRecord]) -> Iterable[Described]:
     return ((agent.name, agent.tags, each) for agent in agents for each in agent.tasks)
 
 
-def all_offers(capabilities: Iterable[Described], tasks: Iterable[Described]) -> dict[str, Offer]:
-    """Return the offers by name. A name that is both stands for the capability."""
-    found = offers_of(tasks, is_task=True)
+def internal_names(tasks: Iterable[Described]) -> set[str]:
+    """Return the names that any agent or version declares as internal. A submission could reach that one."""
+    return {task.name for _, _, task in tasks if task.internal}
+
+
+def all_offers(
+    capabilities: Iterable[Described], tasks: Iterable[Described], internal: Container[str] = ()
+) -> dict[str, Offer]:
+    """Return the offers by name, without the ``internal`` tasks. A name that is both stands for the capability."""
+    found = {name: offer for name, offer in offers_of(tasks, is_task=True).items() if name not in internal}
     for name, offer in offers_of(capabilities).items():
         found[name] = replace(offer, hidden=found[name].agents) if name in found else offer
     return found

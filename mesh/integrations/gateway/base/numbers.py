@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import base64
 import re
 from collections.abc import Container, Sequence
 from contextlib import suppress
@@ -45,11 +46,14 @@ def may_be_rounded(number: float) -> bool:
     return SAFE_MAX < abs(number) <= INTEGER_MAX
 
 
-def with_integers(value: Any, schema: Schema | None, doubtful: Container[float] = ()) -> Any:
+def with_integers(
+    value: Any, schema: Schema | None, doubtful: Container[float] = (), *, has_base64: bool = False
+) -> Any:
     """``value`` with an ``int`` where ``schema`` wants one, and it has a whole float or a large integer as text.
 
     A ``Written`` becomes its text where a ``Decimal`` is wanted.
     A number in ``doubtful`` raises ``Rounded`` where an integer is wanted, and is logged where no type is.
+    With ``has_base64``, the bytes of a pydantic model are decoded as results encode them. The model would not do that.
     """
     root = schema or {}
 
@@ -69,6 +73,8 @@ def with_integers(value: Any, schema: Schema | None, doubtful: Container[float] 
                 log.warning("%s", problem)
             case float() if value.is_integer() and abs(value) <= SAFE_MAX:
                 return int(value) if _kinds(options) & {"integer", "number"} == {"integer"} else value
+            case str() if has_base64 and _is_model_bytes(options):
+                return _decoded(value)
             case str() if _DIGITS.fullmatch(value) and abs(int(value)) > SAFE_MAX:
                 return int(value) if _kinds(options) & {"integer", "string"} == {"integer"} else value
             case dict():
@@ -87,6 +93,20 @@ def with_integers(value: Any, schema: Schema | None, doubtful: Container[float] 
         return value
 
     return read(value, options_of(root, root), "$")
+
+
+def _is_model_bytes(options: Sequence[Schema]) -> bool:
+    formats = [option.get("format") for option in options if "string" in _kinds([option])]
+    return bool(formats) and all(format == "binary" for format in formats)
+
+
+def _decoded(text: str) -> bytes | str:
+    """Return the bytes that give exactly ``text`` in base64. Any other text stays, and the model reads it as UTF-8."""
+    with suppress(ValueError):
+        raw = base64.b64decode(text, validate=True)
+        if base64.b64encode(raw).decode() == text:
+            return raw
+    return text
 
 
 def _kinds(options: Sequence[Schema]) -> set[str]:
