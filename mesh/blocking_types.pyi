@@ -1426,6 +1426,7 @@ class BlockingTaskContext:
         timeout: float | timedelta | None = None,
         backoff: float | timedelta = 1.0,
         fatal: type[BaseException] | Iterable[type[BaseException]] = ...,
+        process: bool = False,
     ) -> BlockingStepOptions: ...
     @overload
     def submit(

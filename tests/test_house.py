@@ -70,7 +70,7 @@ CORE_NEVER = frozenset(
 
 # The world beside ``Env``: clocks, randomness, threads. Only its two implementations hold the door.
 DOORS = (
-    "mesh/cli/process/guard.py",
+    "mesh/cli/process/guard.py", "mesh/work/tasks/execution/step_program.py",
     "mesh/cli/process/held_command.py",  # they supervise real processes, and never run in a world
     "transport/system/*", "transport/threads.py", "transport/host_names.py", "sim/*",
     "transport/switch_interval.py", "mesh/core/function_threads.py",

@@ -79,6 +79,19 @@ async def call(
         raise as_runtime_error(error) from error
 
 
+class KilledOnCancel(Executor):
+    """Stands for a process in the simulator, which halts the thread of a job when the wait for it is cancelled."""
+
+
+async def call_as_simulated_process(work: Callable[[], Any]) -> Any:
+    """The result of ``work`` in the simulator, where it would have a process of its own on a real machine."""
+    running = asyncio.get_running_loop().run_in_executor(
+        KilledOnCancel(), _outcome, contextvars.copy_context(), RunningLoop(), work
+    )
+    value = _result(*await running)
+    return await value if inspect.isawaitable(value) else value
+
+
 def run_on(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, Any]) -> Any:
     """From a function's thread: the result of ``work``, which runs on ``loop``. If it is cancelled there, this raises
     ``asyncio.CancelledError``, which ``except Exception`` lets pass."""
@@ -136,6 +149,10 @@ async def _in_thread(work: Callable[[], Any], on_thread: Callable[[asyncio.Futur
     except BaseException:
         running.add_done_callback(_discard)
         raise
+    return _result(value, error)
+
+
+def _result(value: Any, error: BaseException | None) -> Any:
     if isinstance(error, SystemExit | KeyboardInterrupt | GeneratorExit | StopIteration):
         raise as_runtime_error(error) from error
     if error is not None:

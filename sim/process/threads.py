@@ -12,6 +12,7 @@ from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from functools import cache
 from typing import Any, TypeVar
 
+from mesh.core.function_threads import KilledOnCancel
 from sim.process.scheduler import OsThread, Scheduler, ThreadEnded
 from sim.process.stand_ins import STAND_INS, Function, dispatching, stand_in
 
@@ -189,6 +190,8 @@ def run_in_executor(
 
     def run() -> None:
         if result.set_running_or_notify_cancel():
+            if isinstance(executor, KilledOnCancel):
+                _halt_on_cancel(waited)
             try:
                 value = work(*args)
             except BaseException as error:  # noqa: BLE001 - raised where the result is awaited
@@ -196,5 +199,14 @@ def run_in_executor(
             else:
                 result.set_result(value)
 
+    waited = asyncio.wrap_future(result, loop=loop)
     threading.Thread(target=run, daemon=True).start()
-    return asyncio.wrap_future(result, loop=loop)
+    return waited
+
+
+def _halt_on_cancel(waited: asyncio.Future[Any]) -> None:
+    """Let the calling thread run no further once ``waited`` is cancelled, not even its ``finally`` blocks."""
+    scheduler = Scheduler.here()
+    assert scheduler is not None
+    thread = scheduler.caller()
+    waited.add_done_callback(lambda _: thread.interruptions.append(thread.halt) if waited.cancelled() else None)

@@ -64,6 +64,7 @@ class Runner:
         self._is_warm, self._is_healthy = not agent.warmups, True
         self.running = 0  # calls in progress
         self._running: Counter[str] = Counter()  # by function
+        self._above_usual: set[str] = set()  # functions whose own limit exceeds the one that the others share
         self.on_release: Callable[[], object] = lambda: None
         self._idle = asyncio.Event()
         self._idle.set()
@@ -90,7 +91,13 @@ class Runner:
         """Return how many tasks ``name`` may start now. ``usual`` is the limit if neither it nor the agent has one."""
         if not self.is_available:
             return 0
-        free = (usual if self.agent.max_concurrency is None else self.agent.max_concurrency) - self.running
+        if self.agent.max_concurrency is not None:
+            free = self.agent.max_concurrency - self.running
+        elif limit is not None and limit > usual:
+            self._above_usual.add(name)
+            free = limit
+        else:
+            free = usual - self.running + sum(self._running[other] for other in self._above_usual)
         return max(0, free if limit is None else min(free, limit - self._running[name]))
 
     def load(self) -> Iterator[tuple[str, tuple[int, int]]]:

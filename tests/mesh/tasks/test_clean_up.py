@@ -99,8 +99,7 @@ def test_each_branch_cleans_up_once(how: str, branches: int, end: str, fault: st
 def test_a_replay_that_is_too_short_is_reported_also_if_an_outer_block_cleans_up(world: World) -> None:
     async def job(ctx: TaskContext) -> None:
         try:
-            with pytest.raises(TimeoutError):
-                await asyncio.wait_for(ctx.ask("ok?"), 70.0)
+            await asyncio.sleep(70.0)
             await ctx.once("hold", work, None)
             await ctx.sleep(999.0)
         finally:

@@ -136,6 +136,7 @@ class TaskContext(BaseTaskContext):
         timeout: float | timedelta | None = None,
         backoff: float | timedelta = 1.0,
         fatal: type[BaseException] | Iterable[type[BaseException]] = (),
+        process: bool = False,
     ) -> StepOptions:
         """Options for steps: ``await ctx.options(retries=5, timeout=30).step("fetch", fetch, url)``.
 
@@ -144,8 +145,10 @@ class TaskContext(BaseTaskContext):
         - ``backoff``: the pause before the second try, in seconds. It is doubled for each further one, up to 5 minutes.
           A longer one stays as it is.
         - ``fatal``: classes of errors after which the step is not tried again.
+        - ``process``: run each try in a new process, which is killed at the ``timeout``, at a cancel, and with the
+          node. The function and its arguments are pickled, and can use neither ``ctx`` nor the node.
         """
-        return StepOptions(self._step, policy_of(retries, timeout, backoff, fatal))
+        return StepOptions(self._step, policy_of(retries, timeout, backoff, fatal, process))
 
     @overload
     def submit(

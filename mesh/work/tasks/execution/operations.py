@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from crdt.typed.hints import Unresolved
 from mesh.base.loggers import escaping_logger
+from mesh.core.function_threads import call_as_simulated_process
 from mesh.messaging.content.part import is_parts
 from mesh.messaging.content.spans import Span
 from mesh.transport.tasks import OBSERVER, start_later
@@ -24,6 +25,7 @@ from mesh.work.tasks.execution.new_calls import admit_call
 from mesh.work.tasks.execution.replay import Operation, bounded_names
 from mesh.work.tasks.execution.scheduler import Scope
 from mesh.work.tasks.execution.step_options import Policy
+from mesh.work.tasks.execution.step_process import StepProcess, pack
 from mesh.work.tasks.execution.tracebacks import log_fields, traceback_of
 from mesh.work.tasks.journal import failures, values
 from mesh.work.tasks.journal.entries import (
@@ -91,7 +93,8 @@ class Step:
         self._operation = operation
         self._name = operation.name
         self._policy = policy
-        self._call = partial(attempt.call, operation.name, function, arguments, named)
+        self._arguments = arguments
+        self._named = named
         self._wanted = values.result_type(function)
         if named.get("returns") is not None and getattr(function, "__module__", None) in CALL_MODULES:
             self._wanted = named["returns"]
@@ -287,10 +290,7 @@ class Step:
         scope_token = OBSERVER.set(scope)
         try:
             with step_span(self._name, is_once=operation.is_once) as self._span:
-                if self._policy.timeout_s is None:
-                    value = await self._call()
-                else:
-                    value = await self._call_within(self._policy.timeout_s)
+                value = await self._call()
             if operation.to_await:
                 await self._check_awaited()
             self._encode(value)
@@ -341,18 +341,38 @@ class Step:
         error.__cause__ = cancel
         return error
 
-    async def _call_within(self, seconds: float) -> Any:
-        """Call the function, and raise ``TookTooLong`` after ``seconds``, or ``Uncertain`` for a ``once``.
+    async def _call(self) -> Any:
+        """Call the function, here or in a process."""
+        function, arguments, named = self._function, self._arguments, self._named
+        if not self._policy.has_process:
+            return await self._within_timeout(self._attempt.call(self._name, function, arguments, named))
+        call = partial(function, *arguments, **named)
+        if self._attempt.own.is_simulated:
+            # Arguments that no real process could get must not pass a test.
+            pack(self._name, (arguments, named))
+            return await self._within_timeout(call_as_simulated_process(call))
+        process = StepProcess(self._name, call, is_once=self._operation.is_once)
+        try:
+            await process.start()
+            return await self._within_timeout(process.result())
+        finally:
+            await process.close()
+
+    async def _within_timeout(self, work: Awaitable[Any]) -> Any:
+        """Return the result of ``work``. Raise ``TookTooLong`` at the step's timeout, or ``Uncertain`` for a ``once``.
 
         That holds also if the function catches the cancel, since what it then returns may be incomplete.
         """
+        seconds = self._policy.timeout_s
+        if seconds is None:
+            return await work
         cause: BaseException | None = None
         try:
             # A fixed deadline would cut a ``once`` inside the step short, so ``_expire`` sets it.
             async with asyncio.timeout(None) as limit:
                 expiry = start_later(self._expire(limit, asyncio.get_running_loop().time() + seconds), "step timeout")
                 try:
-                    value = await self._call()
+                    value = await work
                 finally:
                     expiry.cancel()
             if not limit.expired():
@@ -408,6 +428,8 @@ class Step:
             attempt.own.notify()
         if self._raw is not None:
             entry = StepCompleted(self._name, Raw(self._raw), inner, self._began_ms, self._duration_ms, self._reading)
+            if self._name in attempt.status.begun:
+                attempt.own.keep_once_result(entry)
             try:
                 await attempt.write(operation, entry)
             except UnfitValue as error:

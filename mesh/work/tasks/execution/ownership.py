@@ -47,6 +47,8 @@ class Ownership:
         self.is_leaving = False  # the task moves at its next safe point
         self.must_stop = False  # the task moves at once
         self.threads: dict[str, asyncio.Future[Any]] = {}  # that still run, by the name of their step
+        self.once_results: list[StepCompleted] = []  # those that a majority may lack
+        self.is_simulated = False
         self._slots = slots
         self._is_queued = False  # as last recorded
         self._reports: ProgressReports | None = None
@@ -69,6 +71,12 @@ class Ownership:
         """Write an entry soon."""
         self.flush_reports()
         self.journal.add(entry)
+
+    def keep_once_result(self, entry: StepCompleted) -> None:
+        """Remember a result that is about to be written, in case another node has taken the task over."""
+        if not self.journal.backlog:
+            self.once_results.clear()
+        self.once_results.append(entry)
 
     # -- waiting -----------------------------------------------------------------------------------------------------
 

@@ -25,6 +25,7 @@ from mesh.core.node import CoreNode
 from mesh.messaging.content.part import is_parts
 from mesh.storage.errors import KeepersUnreachable, UnknownRecord
 from mesh.transport.backoff import pause_after
+from mesh.transport.identity import NodeId
 from mesh.work.agents.parameters import ArgumentsRefused
 from mesh.work.agents.task_function import TaskFunction, choose
 from mesh.work.tasks.execution.arguments import read_arguments
@@ -35,6 +36,7 @@ from mesh.work.tasks.execution.engine_access import EngineAccess
 from mesh.work.tasks.execution.ownership import Ownership
 from mesh.work.tasks.execution.parking import Parking
 from mesh.work.tasks.execution.replay import STEP_CHARS_MAX, bounded_names
+from mesh.work.tasks.execution.takeover import Quarantine, grace_left_s, is_suspect, may_be_blocked
 from mesh.work.tasks.execution.tracebacks import log_fields, traceback_of
 from mesh.work.tasks.journal import failures, values
 from mesh.work.tasks.journal.audit_entries import audit_end
@@ -62,6 +64,7 @@ WATCH_AFTER_S = 0.05  # a task that runs longer listens for commands; a shorter 
 OTHER_CODE_S = 30.0  # until a task is offered again if the code does not fit it; doubled with each release
 OTHER_CODE_MAX_S = 3600.0
 REOPEN_S = 1.0  # between tries to read a journal whose keepers are unreachable
+QUARANTINE_REOPEN_S = 10.0  # a task that waits for its turn notices a cancel after this time
 NAMES_SHOWN = 5  # steps that the error of a task lists
 REASON_CHARS_MAX = 3000  # of the reason for a release, which may quote the application's data
 REJECTED_WITHIN_MS = 30_000  # a task that has waited longer may have been valid for the code of its time
@@ -136,7 +139,7 @@ class Run:
             self._children = Children(self._engine, self._context, self.own)
         return self._children
 
-    async def execute(self, *, is_granted: bool, is_own_offer: bool) -> None:
+    async def execute(self, quarantine: Quarantine, *, is_granted: bool, is_own_offer: bool) -> None:
         """Own the task until it ends or moves.
 
         ``is_granted`` means that the offer brought the whole journal and its first ballot, so that it needs no read and
@@ -152,7 +155,7 @@ class Run:
         # coordinator remembers its grant, unless it dies with this node.
         must_record_start = not is_granted or is_own_offer
         try:
-            if is_granted or await self._open():
+            if is_granted or await self._may_take_over(quarantine):
                 with task_span(self._context.spans, journal):
                     await self._take_over(must_record_start=must_record_start)
             else:
@@ -168,10 +171,41 @@ class Run:
             self.bug = bug
         finally:
             journal.close()
+            quarantine.leave(self.own)
             if self._children is not None:
                 self._children.close()
             self.own.give_slot()
             self._cancel_watch_timer()
+
+    async def _may_take_over(self, quarantine: Quarantine) -> bool:
+        """Open the journal, and wait as ``takeover`` describes. Return False to leave the task to its coordinator."""
+        own = self.own
+        while await self._open():
+            if may_be_blocked(self.status, self.offer.cause):
+                _, owner = self.status.epoch
+                if owner != self._me and not await self._is_owner_lost(NodeId.parse(owner)):
+                    return False
+            if not is_suspect(self.status, self.offer.cause):
+                return True
+            quarantine.join(own)
+            if quarantine.has_turn(own):
+                return True
+            own.give_slot()
+            await own.wait(lambda: own.is_leaving or quarantine.has_turn(own), QUARANTINE_REOPEN_S)
+            if own.is_leaving:
+                return False
+        return False
+
+    async def _is_owner_lost(self, owner: NodeId) -> bool:
+        """Wait for a silent owner, and return whether the task still needs another one."""
+        own = self.own
+        context = self._context
+        left_s = grace_left_s(context, owner)
+        if not left_s:
+            return not context.is_present(owner)
+        own.give_slot()
+        await own.wait(lambda: own.is_leaving or not grace_left_s(context, owner), left_s)
+        return not own.is_leaving and not context.is_present(owner) and await self._open()
 
     async def _open(self) -> bool:
         """Read the journal, and return whether this node should take the task over."""

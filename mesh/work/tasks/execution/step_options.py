@@ -26,6 +26,7 @@ class Policy:
     timeout_s: float | None = None
     backoff_s: float = RETRY_S
     fatal: tuple[type[BaseException], ...] = (Fatal,)
+    has_process: bool = False
 
     def pause_s(self, error: BaseException, failed: int, task_retries: int) -> float | None:
         """Return the pause after ``error``, or None if no try follows. ``failed`` tries have failed before it."""
@@ -49,6 +50,7 @@ def policy_of(
     timeout: float | timedelta | None,
     backoff: float | timedelta,
     fatal: type[BaseException] | Iterable[type[BaseException]],
+    process: bool = False,
 ) -> Policy:
     """Check the arguments of ``ctx.options``. Raises ``ValueError`` and ``TypeError``."""
     if retries is not None and (type(retries) is not int or retries < 0):
@@ -60,7 +62,7 @@ def policy_of(
     backoff_s = seconds("backoff", backoff)
     if to_seconds(backoff) < 0:
         raise ValueError(f"backoff is a number of seconds from 0, not {backoff!r}")
-    return Policy(retries, timeout_s, backoff_s, (Fatal, *classes))
+    return Policy(retries, timeout_s, backoff_s, (Fatal, *classes), bool(process))
 
 
 class StepOptions:
@@ -95,6 +97,6 @@ class StepOptions:
     ) -> Coroutine[Any, Any, T]: ...
 
     def once(self, name: str, function: Callable[..., Any], /, *arguments: Any, **named: Any) -> Any:
-        """``ctx.once`` with this ``timeout``, after which it raises ``Uncertain``. It is never tried again, so the
-        other options have no effect."""
+        """``ctx.once`` with ``process``, and this ``timeout``, after which it raises ``Uncertain``. It is never tried
+        again, so the other options have no effect."""
         return self._run(name, function, arguments, named, self._policy, is_once=True)

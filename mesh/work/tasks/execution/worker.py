@@ -19,8 +19,10 @@ from mesh.transport.identity import NodeId
 from mesh.work.agents.runner import Runner
 from mesh.work.agents.task_function import TaskFunction, choose
 from mesh.work.tasks.execution.engine_access import EngineAccess
+from mesh.work.tasks.execution.late_results import LATE_RESULTS_SINCE, save_late_result
 from mesh.work.tasks.execution.ownership import Ownership
 from mesh.work.tasks.execution.run import Run
+from mesh.work.tasks.execution.takeover import Quarantine
 from mesh.work.tasks.journal import failures
 from mesh.work.tasks.journal.entries import Ended
 from mesh.work.tasks.journal.interface import Journal
@@ -64,6 +66,7 @@ class Worker:
         self.runs: dict[str, Run] = {}  # by the key of the record
         self._spawned: dict[str, Any] = {}  # the background work of each run, by the same key
         self._waiting: dict[NodeId, list[Waiting]] = {}  # tasks that found no slot, by their coordinator
+        self._quarantine = Quarantine(context)
         self._offer_received = asyncio.Event()
         self._run_ended = asyncio.Event()
         self._is_announcing = False
@@ -145,6 +148,7 @@ class Worker:
         slots.take()
         key = KeySettlement(self._context, self._store.records, journal, self._store.journal)
         own = Ownership(journal, key, slots, self._store.records.clock, self._context.now_ms, self._context.entropy)
+        own.is_simulated = self._context.is_simulated
         run = Run(self._node, self._context, self._engine, own, functions, offer, self._me)
         self.runs[offer.id] = run
         work = self._run(run, row.header, is_granted=is_granted, is_own=is_own)
@@ -153,14 +157,22 @@ class Worker:
 
     async def _run(self, run: Run, header: Header, *, is_granted: bool, is_own: bool) -> None:
         try:
-            await run.execute(is_granted=is_granted, is_own_offer=is_own)
+            await run.execute(self._quarantine, is_granted=is_granted, is_own_offer=is_own)
             if run.bug is not None:
                 # The run has closed its journal, so the end needs a new one.
                 await self._fail(self._store.journal(header), run, run.bug)
+            elif run.own.once_results and run.own.journal.backlog:
+                self._context.spawn(self._save_late_results(run.own, header), "late results of a task")
         finally:
             del self.runs[run.offer.id]
             del self._spawned[run.offer.id]
             self._run_ended.set()
+
+    async def _save_late_results(self, own: Ownership, header: Header) -> None:
+        # An owner that runs 0.3 would skip the entry, and act on another outcome than the one that counts.
+        may_write = all(peer.version >= LATE_RESULTS_SINCE for peer in self._context.peers.values() if peer.is_present)
+        for result in own.once_results:
+            await save_late_result(self._store.journal(header, is_owner=False), result, own.epoch, may_write=may_write)
 
     async def _fail(self, journal: Journal, run: Run, bug: Exception) -> None:
         """End a task with an internal error. Left to its coordinator, it would look like the death of this node."""

@@ -172,6 +172,22 @@ class StepCompleted(Entry, frozen=True, tag="step"):
     reading: Reading = "strict"
 
 
+class LateResult(Entry, frozen=True, tag="late"):
+    """A ``once`` has returned on the owner of ``epoch``, which had lost the task. See ``StepCompleted``."""
+
+    name: str
+    stored: Raw
+    epoch: int
+    inner: tuple[str, ...]
+    at_ms: int
+    duration_ms: int
+    reading: Reading
+
+    @property
+    def completed(self) -> StepCompleted:
+        return StepCompleted(self.name, self.stored, self.inner, self.at_ms, self.duration_ms, self.reading)
+
+
 class Filled(Entry, frozen=True, tag="filled"):
     """A value from outside the task was completed with the defaults of its type.
 
@@ -652,6 +668,7 @@ AnyEntry: TypeAlias = (
     Submitted
     | Started
     | StepCompleted
+    | LateResult
     | Filled
     | Defaulted
     | CallDigested

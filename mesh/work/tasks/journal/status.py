@@ -54,6 +54,7 @@ from mesh.work.tasks.journal.entries import (
     KeyAwaited,
     KeySearch,
     KeySettled,
+    LateResult,
     Leased,
     LeaseEnded,
     Migrated,
@@ -164,7 +165,8 @@ def was_computing(task: Head | Status) -> bool:
 class Status:
     """The status of a task, computed from its journal. The same entries in the same order give the same status.
 
-    Internal: ``events``, ``count``, ``task``, ``outcomes``, ``filled``, ``cancelled``, ``calls``, ``frontier``,
+    Internal: ``once_epochs``, ``late_results``, ``lacks_result``, ``has_running_once``,
+    ``events``, ``count``, ``task``, ``outcomes``, ``filled``, ``cancelled``, ``calls``, ``frontier``,
     ``begun``, ``resolved``, ``questions``, ``timers``, ``waits``, ``unnamed``, ``checkpoint``, ``deaths``, ``silent``,
     ``releases``, ``keep_ms``, ``request``, ``accepted``, ``is_busy``, ``is_paused``, ``is_orphaned``, ``is_migrated``,
     ``is_retried``, ``was_resolved``, ``backoff``, ``released``, ``end``, ``waiting_state``, ``left``, ``wishes``,
@@ -203,6 +205,8 @@ class Status:
     paces: dict[str, Paced] = field(default_factory=dict)  # by step, with all its entries merged into one
     frontier: str = ""  # the last operation recorded since the checkpoint; a replay has caught up when it calls this
     begun: set[str] = field(default_factory=set)  # each ``once`` that may have run
+    once_epochs: dict[str, int] = field(default_factory=dict)  # of the owner that began each of them
+    late_results: dict[str, StepCompleted] = field(default_factory=dict)  # those that came after ``Uncertain``
     resolved: set[str] = field(default_factory=set)  # each ``once`` whose result a person has given
     questions: dict[str, Asked] = field(default_factory=dict)  # answered ones included
     timers: dict[str, TimerStarted] = field(default_factory=dict)  # by operation, fired ones included
@@ -611,6 +615,18 @@ class Status:
         was_seen = isinstance(outcome.entry, TimerFired) and not outcome.entry.at_ms
         return not was_seen
 
+    @property
+    def has_running_once(self) -> bool:
+        """Whether the last owner has begun a ``once`` that has not ended."""
+        epoch, _ = self.epoch
+        unfinished = self.begun - self.outcomes.keys() - self.cancelled.keys()
+        return any(self.once_epochs.get(name) == epoch for name in unfinished)
+
+    def lacks_result(self, late: LateResult) -> bool:
+        """Return whether that run of the ``once`` is still uncertain. A person may have resolved it since."""
+        is_same_run = late.name in self.begun and self.once_epochs.get(late.name) == late.epoch
+        return is_same_run and not self._has_result(late.name) and not self.is_final
+
     def _has_result(self, name: str) -> bool:
         return name in self.outcomes and isinstance(self.outcomes[name].entry, StepCompleted)
 
@@ -629,6 +645,8 @@ class Status:
                 self.accepted.add(entry.id)
                 self._apply_command(entry)
                 self._add_to_timeline(entry)
+        elif isinstance(entry, LateResult):
+            self._on_late_result(entry)
         elif isinstance(entry, Migrated):
             self.is_migrated = True
         elif self.end is None:
@@ -702,6 +720,7 @@ class Status:
                 self._on_timer_fired(entry)
             case OnceStarted(name=name):
                 self.begun.add(name)
+                self.once_epochs[name], _ = self.epoch
                 self.onces += 1
                 self.frontier = name
                 self._operation_event(name)
@@ -868,6 +887,7 @@ class Status:
 
     def _rewind(self, step: str) -> None:
         for operation in rewind.operations_from(self, step):
+            self._forget_timers_during(operation)
             self._forget_cancel(operation)
             self._forget_wait(operation)
             self._forget_call_order(operation)
@@ -880,6 +900,7 @@ class Status:
         # A recorded cancel, or the filled copy of an earlier result, would override the new outcome.
         self._forget_cancel(name)
         self.filled.pop(name, None)
+        self.late_results.pop(name, None)
         if command.run_again:
             self.begun.discard(name)
             self.resolved.discard(name)
@@ -1031,6 +1052,17 @@ class Status:
         if is_unnamed(operation):
             self.unnamed[operation] = None
 
+    def _on_late_result(self, entry: LateResult) -> None:
+        if not self.lacks_result(entry):
+            return
+        if entry.name in self.outcomes:
+            # The function may have acted on ``Uncertain``, so only a retry can replace that.
+            self.late_results[entry.name] = entry.completed
+        elif self.is_over:
+            self._settle(entry.name, entry.completed)
+        else:
+            self._apply(entry.completed)
+
     def _on_asked(self, entry: Asked) -> None:
         # Each attempt asks again, and an answer may be written just before that. Nothing would end such a wait.
         if entry.name in self.outcomes:
@@ -1096,6 +1128,14 @@ class Status:
         fired = self.paces[step].fired if step in self.paces else None
         return [] if fired is None else fired
 
+    def _forget_timers_during(self, operation: str) -> None:
+        """Give an operation that runs again the whole time of each limit that it has missed."""
+        for step, pace in self.paces.items():
+            if operation in pace.calls:
+                called_ms, seen_ms = pace.calls[operation]
+                later = (timer.at_ms for timer in self._fired_timers(step) if timer.at_ms >= called_ms)
+                self._forget_timers(step, {at_ms for at_ms in later if seen_ms is None or at_ms < seen_ms})
+
     def _forget_timers(self, step: str, times_ms: set[int]) -> None:
         fired = self._fired_timers(step)
         fired[:] = [timer for timer in fired if timer.at_ms not in times_ms]
@@ -1143,6 +1183,8 @@ class Status:
             if operation.startswith(LOST_LEASE):
                 self._forget_block(int(operation.removeprefix(LOST_LEASE)))
             self._forget_cancel(operation)
+            if operation in self.late_results:
+                self.outcomes[operation] = Outcome(self.count, self.late_results.pop(operation))
             # A ``once`` that has begun may have had its effect, so its failure stays until a person resolves it.
             if operation in self.begun or operation not in self.outcomes:
                 continue

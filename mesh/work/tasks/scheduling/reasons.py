@@ -109,6 +109,9 @@ class Reasons:
                 return f"it waits for the signal {names}"
             case "scheduled":
                 return "it sleeps"
+            case "failed" if status.late_results and not status.is_final:
+                names = ", ".join(f"{name!r:.80}" for name in [*status.late_results][:NAMES_SHOWN])
+                return f"the result of {names} came late: `gossamer task retry {status.id}` continues with it"
             case "retrying":
                 return f"an attempt failed, and the next one begins soon: {status.attempts[-1].error}"
             case "pending" if status.released is not None and status.released.next_ms is not None:
