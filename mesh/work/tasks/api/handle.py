@@ -587,7 +587,7 @@ class TaskHandle(Generic[Result]):
         status = await self._refresh()
         wait = next((wait for wait in status.awaited_signals if wait.name == name), None)
         # Behind a queued signal it is meant for a later call, which may take another type.
-        if wait is not None and status.inbox.first(name, ()) is None and signal.id not in status.accepted:
+        if wait is not None and not any(status.inbox.named(name)) and signal.id not in status.accepted:
             try:
                 values.check_answer(wait.returns, values.decode(raw))
             except values.ValueUnfit as wrong:

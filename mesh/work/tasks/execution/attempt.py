@@ -119,7 +119,7 @@ class Attempt:
         self.reuse = NameReuse(self.names)
         self.forgotten = ForgottenCalls()
         self.leases: Leases | None = None  # from the first lock that the function asks for
-        self.claimed_signals: set[str] = set()  # the ids of those that a branch is about to receive
+        self.receivers: dict[str, str] = {}  # the open calls of ``receive`` in their order, each with its signal
         self.backoffs = 0  # steps that pause before their next try, or as a ``once`` until there is a majority
         self._decisions = 0  # open writes that only a majority can finish
         self._branches: dict[Operation, asyncio.Task[Any]] = {}  # the open operations, each with its caller

@@ -39,7 +39,12 @@ class Receive:
         """Return the value of the signal. Raises ``TimeoutError``."""
         attempt = self._attempt
         operation = self._operation
-        outcome = await attempt.outcome(operation, self._perform)
+        attempt.receivers[operation.name] = self._name
+        try:
+            outcome = await attempt.outcome(operation, self._perform)
+        finally:
+            del attempt.receivers[operation.name]
+            attempt.own.notify()
         if not isinstance(outcome.entry, Received):
             await attempt.deliver(operation, outcome)
             error = TimeoutError(f"no signal {self._name!r} in time")
@@ -56,7 +61,15 @@ class Receive:
         return value
 
     def _next(self) -> Signaled | None:
-        return self._attempt.status.inbox.first(self._name, self._attempt.claimed_signals)
+        """Return the signal for this call. Calls that wait side by side get theirs in the order of the calls."""
+        status = self._attempt.status
+        waiting = (
+            operation
+            for operation, name in self._attempt.receivers.items()
+            if name == self._name and operation not in status.outcomes and operation not in status.cancelled
+        )
+        pairs = zip(status.inbox.named(self._name), waiting, strict=False)
+        return next((signal for signal, operation in pairs if operation == self._operation.name), None)
 
     async def _perform(self) -> Outcome:
         attempt = self._attempt
@@ -77,19 +90,15 @@ class Receive:
         """Record ``signal`` as the outcome. One of another type is dropped, or it would block those behind it."""
         attempt = self._attempt
         operation = self._operation
-        attempt.claimed_signals.add(signal.id)
+        entry: Received | SignalDropped = Received(operation.name, signal.id, self._name, attempt.own.wall_ms())
         try:
-            entry: Received | SignalDropped = Received(operation.name, signal.id, self._name, attempt.own.wall_ms())
-            try:
-                self._build(await attempt.load(operation, signal.stored))
-            except values.ValueUnfit as wrong:
-                reason = f"the signal {self._name!r} was dropped: {wrong}"[:REFUSAL_CHARS_MAX]
-                log.warning("in the task %s, %s", attempt.status.id, reason)
-                entry = SignalDropped(signal.id, self._name, reason, attempt.own.wall_ms())
-            # Without a majority, an owner on each side of a cut could give the signal to another call.
-            await attempt.write(operation, entry, decision=True)
-        finally:
-            attempt.claimed_signals.discard(signal.id)
+            self._build(await attempt.load(operation, signal.stored))
+        except values.ValueUnfit as wrong:
+            reason = f"the signal {self._name!r} was dropped: {wrong}"[:REFUSAL_CHARS_MAX]
+            log.warning("in the task %s, %s", attempt.status.id, reason)
+            entry = SignalDropped(signal.id, self._name, reason, attempt.own.wall_ms())
+        # Without a majority, an owner on each side of a cut could give the signal to another call.
+        await attempt.write(operation, entry, decision=True)
 
     async def _wait(self) -> bool:
         """Wait until a signal is queued. Returns False if the time is over first."""

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Iterator
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from mesh.work.tasks.journal.entries import Received, Receiving, Signaled, large_of
@@ -22,17 +23,15 @@ def size_of(entry: Signaled) -> int:
     return len(entry.stored) if large is None else large.size
 
 
+@dataclass(slots=True)
 class Inbox:
     """The part of a status that follows from signals."""
 
-    __slots__ = ("_queued_bytes", "queued", "saved_counts", "taken", "waits")
-
-    def __init__(self) -> None:
-        self.queued: dict[str, Signal] = {}  # by id, the oldest first
-        self.taken: dict[str, Signal] = {}  # by operation
-        self.waits: dict[str, Receiving] = {}  # by operation, until it has an outcome
-        self.saved_counts: dict[str, int] = {}  # see ``Checkpoint.signals``
-        self._queued_bytes = 0
+    queued: dict[str, Signal] = field(default_factory=dict)  # by id, the oldest first
+    taken: dict[str, Signal] = field(default_factory=dict)  # by operation
+    waits: dict[str, Receiving] = field(default_factory=dict)  # by operation, until it has an outcome
+    saved_counts: dict[str, int] = field(default_factory=dict)  # see ``Checkpoint.signals``
+    _queued_bytes: int = 0
 
     def has_space_for(self, entry: Signaled) -> bool:
         return len(self.queued) < QUEUED_MAX and self._queued_bytes + size_of(entry) <= QUEUED_BYTES_MAX
@@ -41,11 +40,9 @@ class Inbox:
         self.queued[signal.entry.id] = signal
         self._queued_bytes += size_of(signal.entry)
 
-    def first(self, name: str, skipped: Container[str]) -> Signaled | None:
-        """Return the oldest queued signal of that name whose id is not in ``skipped``."""
-        return next(
-            (entry for _, entry in self.queued.values() if entry.name == name and entry.id not in skipped), None
-        )
+    def named(self, name: str) -> Iterator[Signaled]:
+        """Return the queued signals of that name, the oldest first."""
+        return (signal.entry for signal in self.queued.values() if signal.entry.name == name)
 
     def remove(self, id: str) -> Signal | None:
         signal = self.queued.pop(id, None)

@@ -218,7 +218,7 @@ class Status:
     refused_answers: dict[str, int] = field(default_factory=dict)  # how many the function has refused, by question
     # The questions that the program has read last. No entry changes this, and ``TaskHandle.answer`` goes by it.
     read_questions: list[str] = field(default_factory=list, compare=False)
-    inbox: Inbox = field(default_factory=Inbox, compare=False)
+    inbox: Inbox = field(default_factory=Inbox)
     leases: LeaseRecords = field(default_factory=LeaseRecords)
     # The importer compares journals by the next two counts. Unlike ``begun`` and ``outcomes``, they never decrease.
     onces: int = 0  # starts of a ``once``
