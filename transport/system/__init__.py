@@ -107,11 +107,6 @@ class LoopThread:
         task.add_done_callback(self._begun.discard)
         return task
 
-    @staticmethod
-    def caller() -> object:
-        """The thread that calls this."""
-        return threading.current_thread()
-
     def is_here(self) -> bool:
         """Whether the caller runs on it."""
         return threading.current_thread() is self._thread

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 from random import Random
-from types import SimpleNamespace
 from typing import Any
 
 import msgspec
@@ -239,7 +238,7 @@ def test_a_context_that_is_none_is_the_senders_fault_and_hurts_nobody(world: Wor
         raise AssertionError("it was refused")
 
     causes = inside.causes(a.node)
-    causes.of = lambda *_, **__: SimpleNamespace(trace=None, about=b"\x81\xa5trace\x01")
+    causes.of = lambda *_, **__: Context(more=(("trace", b"\x01"),))
     with pytest.raises(HandlerFailed, match="metadata of a message"):
         world.run(a.node.request(b.node.id, "echo", 1))
     world.run(a.node.send(b.node.id, 1))

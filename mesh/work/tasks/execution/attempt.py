@@ -196,7 +196,7 @@ class Attempt:
         """Whether the function has a timer of asyncio, or has started a branch that is in no call of the context."""
         in_calls = set(self._branches.values())
         scopes = [order.scope for order in self._open_orders()]
-        return any(scope.next_timer() < inf or scope.branches - in_calls for scope in scopes)
+        return any(scope.next_timer() < inf or scope.branches.keys() - in_calls for scope in scopes)
 
     # -- the function ------------------------------------------------------------------------------------------------
 

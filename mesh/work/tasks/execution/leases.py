@@ -15,6 +15,7 @@ have read what has changed. But one of them may have been the write, so that tak
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections import defaultdict
 from collections.abc import Coroutine
 from dataclasses import dataclass, field
@@ -27,8 +28,9 @@ from msgspec.structs import replace
 from mesh.base.blocks import open_blocks
 from mesh.consensus.base.errors import LeaseLost
 from mesh.consensus.recipes.lease import GAP, Claim
-from mesh.transport.tasks import start_later
+from mesh.transport.tasks import OBSERVER, start_later
 from mesh.work.tasks.execution.replay import Operation
+from mesh.work.tasks.execution.scheduler import Scope
 from mesh.work.tasks.journal import failures
 from mesh.work.tasks.journal.entries import TIMER, AttemptFailed, Ended, Leased, LeaseEnded
 from mesh.work.tasks.journal.lease_records import LOST_LEASE, LeaseRecord
@@ -41,6 +43,15 @@ WITH_SLOT_S = 1.0  # a longer wait for a lock needs no slot, since its holder ma
 RECORD_END_S = 5.0  # a release waits this long for the keepers
 
 T = TypeVar("T")
+
+
+@dataclass(eq=False, slots=True)
+class Request:
+    """A call for a lock. It gets the lowest ``number`` that is not among ``numbers``."""
+
+    numbers: set[int]
+    branch: int
+    number: int = 0
 
 
 @dataclass(eq=False, slots=True)
@@ -71,28 +82,29 @@ class Leases:
 
     def __init__(self, attempt: Attempt) -> None:
         self._attempt = attempt
+        self._requests: list[Request] = []  # without a number yet
         self._open: list[Hold] = []
         self._lost: list[Hold] = []  # since the last checkpoint
+        self._cut_short: list[Hold] = []  # by a cancel since the last loss, as in the other branches of a group
         self._numbers: defaultdict[object, set[int]] = defaultdict(set)  # in use, by lock and try of a step
 
     # -- the beginning of a block ------------------------------------------------------------------------------------
 
     async def acquire(self, lock: Lock, step: Operation | None) -> Claim:
         """Return the recorded lease of this call, or else a new one. Raises what ``Lock.acquire`` raises."""
-        numbers = self._numbers_of(lock, step)
-        number = next(number for number in count(1) if number not in numbers)
-        numbers.add(number)
-        record = self._record_of(lock, step, number)
+        request = Request(self._numbers_of(lock, step), _branch_number())
         try:
+            await self._give_number(request)
+            record = self._record_of(lock, step, request.number)
             if record is not None:
                 claim = lock._replayed_claim(record.key, record.token)
             else:
                 claim = await self._new_claim(lock)
         except BaseException:
             # How often a loop has asked in vain differs between runs, so those calls do not count.
-            numbers.discard(number)
+            request.numbers.discard(request.number)
             raise
-        hold = Hold(lock, claim, step, number, asyncio.current_task(), record)
+        hold = Hold(lock, claim, step, request.number, asyncio.current_task(), record)
         claim.before_release = partial(self._end, hold)
         self._open.append(hold)
         if record is not None:
@@ -102,6 +114,17 @@ class Leases:
                 await claim.release()
                 raise
         return claim
+
+    async def _give_number(self, request: Request) -> None:
+        """Branches that start together may run in any order, so their calls count in the order of their creation."""
+        self._requests.append(request)
+        try:
+            await asyncio.sleep(0)
+        finally:
+            for waiting in sorted(self._requests, key=lambda waiting: waiting.branch):
+                waiting.number = next(number for number in count(1) if number not in waiting.numbers)
+                waiting.numbers.add(waiting.number)
+            self._requests.clear()
 
     def _numbers_of(self, lock: Lock, step: Operation | None) -> set[int]:
         current_try = None if step is None else (step.name, step.try_began)
@@ -132,7 +155,12 @@ class Leases:
     async def _result(self, task: asyncio.Task[T]) -> T:
         await _start(asyncio.wait([task], timeout=WITH_SLOT_S))
         if not task.done():
-            await self._attempt.without_slot(asyncio.wait([task]))
+            # This records that the task does not compute, so that a crash of its node is not held against it.
+            self._attempt.backoffs += 1
+            try:
+                await self._attempt.without_slot(asyncio.wait([task]))
+            finally:
+                self._attempt.backoffs -= 1
         return task.result()
 
     async def _replay(self, hold: Hold, record: LeaseRecord) -> None:
@@ -145,7 +173,8 @@ class Leases:
         direct = (operation for operation, is_direct in record.operations.items() if is_direct)
         hold.unreplayed = {operation for operation in direct if self._has_outcome(operation)}
         hold.claim.before_write = partial(self._require, hold)
-        # Branches that share a lock may rely on it for their variables too.
+        # Branches that share a lock may rely on it for their variables too. All need a turn to ask for it.
+        await asyncio.sleep(0)
         await self._attempt.own.wait(is_first)
         if record.state == "lost":
             hold.stale_tokens.add(record.token)
@@ -228,6 +257,7 @@ class Leases:
         """Count blocks from the beginning, as a run will that is restored from this checkpoint."""
         self._numbers.clear()
         self._lost.clear()
+        self._cut_short.clear()
         for hold in self._open:
             hold.number = 1
             hold.has_checkpoint = True
@@ -250,10 +280,13 @@ class Leases:
         is_lost = hold.claim.lost.is_set()
         if is_lost:
             self._lost.append(hold)
+            self._cut_short.clear()
             # A function that catches the error repeats the block, with the same names.
             for name in hold.operations:
                 if not name.startswith(TIMER) and attempt.status.is_repeatable(name):
                     attempt.names.fail(name)
+        elif self._lost and isinstance(sys.exception(), asyncio.CancelledError):
+            self._cut_short.append(hold)
         is_new_loss = is_lost and hold.record is not None and hold.record.state != "lost"
         if (hold.is_recorded or is_new_loss) and not attempt.is_closed:
             # If a crash lost this entry, the replay would take the next holder for a gap in this block.
@@ -284,6 +317,9 @@ class Leases:
         # The function has dealt with earlier losses of the same lock.
         last_lost = {hold.lock._id: hold for hold in (*self._lost, *self._open) if hold.claim.lost.is_set()}
         causes = [hold for hold in last_lost.values() if hold.lock.name in names]
+        # Two branches with one lock would otherwise break each other's lease in each retry.
+        locks = {hold.lock._id for hold in causes}
+        causes += [hold for hold in (*self._cut_short, *self._open) if hold.lock._id in locks]
         tokens = {token for hold in causes for token in (hold.claim.token, *hold.stale_tokens)}
         clears = (*verdict.clears, *(f"{LOST_LEASE}{token}" for token in sorted(tokens)))
         inside = dict.fromkeys(name for (_, name), token in status.leases.tokens.items() if token in tokens)
@@ -293,6 +329,12 @@ class Leases:
         repeated = ", ".join(repr(name) for name in finished if status.is_repeatable(name)) or "no finished step"
         text = f"{verdict.error}. A retry takes a new lease, and repeats {repeated:.1000}"
         return Ended("failed", verdict.at_ms, error=text, clears=clears, step=verdict.step, traceback=verdict.traceback)
+
+
+def _branch_number() -> int:
+    scope = OBSERVER.get()
+    branch = asyncio.current_task()
+    return scope.branches.get(branch, -1) if isinstance(scope, Scope) and branch is not None else -1
 
 
 def _start(work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:

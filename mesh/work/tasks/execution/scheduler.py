@@ -112,9 +112,10 @@ class Scope:
         self.step = step
         self.clock = FunctionClock(scheduler.loop.time())
         self.listener: TimerListener | None = None
-        self.branches: set[asyncio.Task[Any]] = set()  # the running asyncio tasks that it has started
+        self.branches: dict[asyncio.Task[Any], int] = {}  # its running asyncio tasks, numbered as they were created
         self._timers: list[Timer] = []  # by their ``order``, with some that were cancelled
         self._numbers = count()
+        self._branch_numbers = count()
         self._sweep_at = SWEEP_MIN
         self._is_closed = False
 
@@ -132,8 +133,8 @@ class Scope:
         if self._is_closed or not asyncio.iscoroutine(work):
             return create(work, **options)
         branch = create(self.scheduler.stopwatch.timed(self.step, work), **options)
-        self.branches.add(branch)
-        branch.add_done_callback(self.branches.discard)
+        self.branches[branch] = next(self._branch_numbers)
+        branch.add_done_callback(self.branches.pop)
         return branch
 
     def on_timer(
