@@ -6,6 +6,8 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
+from sim.program import app_of
+
 if TYPE_CHECKING:
     from sim.machine.ambient import Logged
     from sim.node import SimNode
@@ -32,29 +34,14 @@ class LostApps:
         self._earlier: dict[SimNode[Any], list[str]] = {}
 
     def on_boot(self, node: SimNode[Any]) -> None:
-        if parts := _app_of(self._programs.get(node)):
+        if parts := app_of(self._programs.get(node)):
             self._earlier[node] = parts
         self._programs[node] = node.node
 
     def warnings(self) -> Iterator[str]:
         for node, parts in self._earlier.items():
-            if node.is_member and not _app_of(self._programs[node]):
+            if node.is_member and not app_of(self._programs[node]):
                 yield (
                     f"{node.name} was restarted without its app ({', '.join(parts)}), so its recovery was not tested: "
                     "set the app up in world.host(name, main) or spawn(program=…), which run at each start"
                 )
-
-
-def _app_of(program: Any) -> list[str]:
-    """The names of a ``Node``'s handlers and agents."""
-    if program is None:
-        return []
-    from mesh import Node
-    from mesh.work.agents.extension import AgentsExtension
-
-    if not isinstance(program, Node):
-        return []
-    registry = program._registry
-    agents = [f"agent {agent.name}" for agent in AgentsExtension.of(program).added]
-    handlers = [f"handler {name}" for name in registry.by_name if not name.startswith("mesh/")]
-    return agents or handlers or (["on_message"] if registry.on_message else [])

@@ -1,90 +1,115 @@
 """Finds the moments at which the app's own code waits, so that a pause or a crash can fall there.
 
-A fault at a random time seldom hits the millisecond between two writes. An aimed one picks some of the places in the
-app's source, and strikes at the first of them that is reached. So a rare ``await`` is hit about as often as one in a
-busy loop. The choice is a hash of the place, so it stays the same when a replay leaves out other faults.
+A fault at a random time seldom hits the millisecond between two writes. An aimed one picks one of the places at which
+its machine has waited so far, and strikes when that is reached again. So a rare ``await`` is hit about as often as one
+in a busy loop. The choice is the lowest hash, so it mostly stays the same when a replay leaves out other faults.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 import sys
-from collections.abc import Callable, Iterable, Iterator
+from collections import defaultdict
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 from types import FrameType
-from typing import Any, NamedTuple
+from typing import Any
 
 from sim.base.occurrence import Owner
 from sim.base.place import is_of_library
 from sim.base.seed import Seed
-from sim.loop.loop import SimLoop
 from sim.machine.machine import Process
+
+PLACES_MAX = 1000  # known for one machine
+FIRST_VISIT = 1 / 16  # the chance of a strike at a new place, which may never be reached again
+IDLE_S = 0.2  # faults at random times find a sleep of this length,
+IDLE_WEIGHT = 0.25  # so aimed ones pick it less often
+
+Strike = Callable[[str], bool]  # is given the place, and returns False to wait for the next time
 
 _is_of_library = cache(is_of_library)
 
 
-class Trap(NamedTuple):
-    """``strike`` is called with the place at one in ``one_in`` places. It returns False to wait for another moment."""
-
-    one_in: int
-    strike: Callable[[str], bool]
+@dataclass(slots=True)
+class _Trap:
+    strike: Strike
+    lowest: float  # the rank of the place that it has picked
 
 
 class Traps:
-    """The aimed faults of a world that wait for their moment. The loops report to it only while there are any."""
+    """The aimed faults of a world that wait for their moment. ``on_wait`` is for ``SimLoop.on_wait``."""
 
-    def __init__(self, loop: SimLoop, seed: Seed) -> None:
-        self._loop = loop
+    def __init__(self, seed: Seed) -> None:
         self._seed = seed
-        self._armed: dict[str, dict[str, Trap]] = {}  # by machine, and by the name of the fault
+        self._armed: defaultdict[str, dict[str, _Trap]] = defaultdict(dict)  # by machine and name of the fault
+        self._weights: defaultdict[str, dict[str, float]] = defaultdict(dict)  # by machine and place
 
-    def arm(self, machine: str, name: str, trap: Trap) -> None:
-        self._armed.setdefault(machine, {})[name] = trap
-        self._loop.on_wait = self._on_wait
+    def arm(self, machine: str, name: str, strike: Strike) -> None:
+        ranks = (self._rank(name, place, weight) for place, weight in self._weights[machine].items())
+        self._armed[machine][name] = _Trap(strike, min(ranks, default=math.inf))
 
     def disarm(self, machine: str, name: str) -> None:
-        traps = self._armed.get(machine, {})
-        traps.pop(name, None)
-        if not any(self._armed.values()):
-            self.clear()
+        self._armed[machine].pop(name, None)
 
-    def clear(self) -> None:
-        self._armed.clear()
-        self._loop.on_wait = None
+    def is_armed(self, machine: str, name: str) -> bool:
+        return name in self._armed[machine]
 
-    def _on_wait(self, owner: Owner | None, handle: Any, is_over: bool) -> None:
-        if not isinstance(owner, Process) or not owner.alive or not (traps := self._armed.get(owner.machine.name)):
+    def on_wait(self, owner: Owner | None, handle: Any, is_over: bool) -> None:
+        if not isinstance(owner, Process) or not owner.alive or owner.stops:
             return
-        frames = _of_app(_thread_frames() if handle is None else _task_frames(handle), owner.leader)
-        if not frames:
+        stack = _thread_frames() if handle is None else _task_frames(getattr(handle._callback, "__self__", None))
+        if not stack or not (frames := _of_app(stack, owner.leader)):
             return
         # Lines count from the start of their function, so that a replay survives edits elsewhere.
-        path = [(frame.f_code.co_name, frame.f_lineno - frame.f_code.co_firstlineno) for frame in frames]
-        for name, trap in traps.items():
-            drawn = int.from_bytes(self._seed.digest(f"{name} {path} {is_over}", 4), "big")
-            if drawn % trap.one_in == 0 and trap.strike(_describe(frames, is_over)):
-                self.disarm(owner.machine.name, name)
+        calls = [(frame.f_code.co_name, frame.f_lineno - frame.f_code.co_firstlineno) for frame in frames]
+        place = f"{calls} {is_over}"
+        machine = owner.machine.name
+        weights = self._weights[machine]
+        if is_new := place not in weights:
+            if len(weights) >= PLACES_MAX:
                 return
+            weights[place] = IDLE_WEIGHT if _is_idle(stack[-1]) else 1.0
+        for name, trap in [*self._armed[machine].items()]:
+            rank = self._rank(name, place, weights[place])
+            trap.lowest = min(trap.lowest, rank)
+            if rank <= (FIRST_VISIT if is_new else trap.lowest) and trap.strike(_describe(frames, is_over)):
+                self.disarm(machine, name)
+
+    def _rank(self, name: str, place: str, weight: float) -> float:
+        return int.from_bytes(self._seed.digest(f"{name} {place}", 4), "big") / (1 << 32) / weight
 
 
-def _task_frames(handle: Any) -> Iterator[FrameType]:
-    """The suspended calls of the task of which ``handle`` is a step, the outermost first."""
-    task = getattr(handle._callback, "__self__", None)
+def waits_in_app(process: Process) -> bool:
+    """Whether a task of the process is the app's own."""
+    coroutines: list[Any] = [task.get_coro() for task in process.loop.tasks.of(process)]
+    return bool(_of_app((each.cr_frame for each in coroutines if getattr(each, "cr_frame", None)), process))
+
+
+def _is_idle(innermost: FrameType) -> bool:
+    return innermost.f_code is asyncio.tasks.sleep.__code__ and innermost.f_locals["delay"] >= IDLE_S
+
+
+def _task_frames(task: object) -> list[FrameType]:
+    """The suspended calls of a task, the outermost first."""
+    frames = []
     coroutine: Any = task.get_coro() if isinstance(task, asyncio.Task) else None
     while getattr(coroutine, "cr_suspended", False):
-        yield coroutine.cr_frame
+        frames.append(coroutine.cr_frame)
         coroutine = coroutine.cr_await
+    return frames
 
 
-def _thread_frames() -> Iterable[FrameType]:
+def _thread_frames() -> list[FrameType]:
     """The calls of this thread, the outermost first. The code that runs an event loop does not wait when that does."""
     frames = []
     frame: FrameType | None = sys._getframe()
     while frame is not None and frame.f_code.co_name != "_run_once":
         frames.append(frame)
         frame = frame.f_back
-    return reversed(frames)
+    return frames[::-1]
 
 
 def _of_app(frames: Iterable[FrameType], process: Process) -> list[FrameType]:

@@ -9,7 +9,7 @@ Pauses, crashes and kills are drawn twice: at random times, and aimed at the app
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from random import Random
 from typing import TYPE_CHECKING, Any
 
@@ -17,9 +17,13 @@ from mesh.transport.base import SECOND
 from sim.base import shapes
 from sim.base.plan import AIMED, Planned
 from sim.base.seed import chance, exponential
+from sim.chaos.awaits import waits_in_app
 from sim.chaos.crash_points import POINTS
+from sim.host import Host
+from sim.program import app_of
 
 if TYPE_CHECKING:
+    from sim.node import SimNode
     from sim.world import World
 
 Draw = Callable[[Random, Sequence[str]], tuple[Any, ...]]
@@ -92,35 +96,53 @@ MAY_MISS = frozenset({"point", "rot", "swizzle"})
 CORE = tuple(kind for kind in CLASSES if kind != "busy")
 BETWEEN_MACHINES = frozenset({"partition", "one_way", "flapping", "clog", "swizzle"})
 
-AIM_WITHIN_NS = 10 * SECOND
-ONE_IN = (2, 4, 8, 16)  # few places pass over a busy loop, and many reach an app that has few awaits
-# kind: (mean ns between two, the seconds that it may last). The pauses outlast usual timeouts and leases.
-AIMED_CLASSES: dict[str, tuple[int, Sequence[float]]] = {
-    "pause": (3 * SECOND, (0.1, 0.5, 1.5, 3.0, 8.0, 20.0, 45.0, 75.0)),
-    "crash": (8 * SECOND, (0.25, 1.0, 3.0)),
-    "kill": (8 * SECOND, (0.25, 1.0, 3.0)),
+AIM_WITHIN_NS = 10 * SECOND  # an aimed fault waits this long for its place
+SHORT_PAUSES_S = (0.1, 0.3, 0.8, 1.5, 3.0, 5.0)  # let others overtake, and let timeouts expire
+LONG_PAUSES_S = (20.0, 45.0, 45.0, 75.0)  # outlast the usual leases
+DOWN_S = (0.25, 0.25, 1.0, 3.0)
+
+# kind: (mean ns between two aimed faults, the seconds that one may last)
+Aims = Mapping[str, tuple[int, Sequence[float]]]
+MIXED: Aims = {
+    "pause": (6 * SECOND, SHORT_PAUSES_S * 2 + LONG_PAUSES_S),
+    "crash": (12 * SECOND, DOWN_S),
+    "kill": (12 * SECOND, DOWN_S),
 }
+# Under all faults at once an app gets little done, and seldom reaches its critical lines. So some seeds have one of
+# these, and no other class of faults.
+FOCUSED: Sequence[Aims] = (
+    {"pause": (SECOND, SHORT_PAUSES_S)},
+    {"pause": (2 * SECOND, LONG_PAUSES_S)},
+    {"crash": (2 * SECOND, DOWN_S), "kill": (2 * SECOND, DOWN_S)},
+)
+FOCUS_CHANCE = 0.6
 
 
-def draw_plan(world: World, seconds: float, classes: Sequence[str] = tuple(CLASSES)) -> list[Planned]:
+def draw_plan(
+    world: World, seconds: float, classes: Sequence[str] = tuple(CLASSES), *, aimed: bool = True
+) -> list[Planned]:
     """Draw faults for the next ``seconds`` from the world's seed, ordered by their start.
 
-    ``classes`` are the kinds of faults to draw. Some pauses, crashes and kills wait for an ``await`` of the app, and
-    such a pause lasts up to 75 s. In a replay, this returns the recorded faults.
+    ``classes`` are the kinds of faults to draw. If the machines run an app, some pauses, crashes and kills fall at its
+    own awaits, and such a pause lasts up to 75 s. ``aimed=False`` leaves those out. In a replay, this returns the
+    recorded faults.
     """
     if world.plan.faults is not None:
         return list(world.plan.faults)
     some = world.seed.stream("nemesis").random() < 0.5
     names = [each.name for each in world.nodes]
     plan: list[Planned] = []
+    aims = _draw_aims(world, classes) if aimed and any(map(_runs_an_app, world.nodes)) else {}
     for kind in classes:
         rng = world.seed.stream(f"nemesis/{kind}")
         within = chance(rng, SWARM_CHANCE) or not some
+        if aims in FOCUSED:
+            within = kind in aims
         between, lasts, parameters = CLASSES[kind]
         if not within or len(names) < (2 if kind in BETWEEN_MACHINES else 1):
             continue
-        if kind in AIMED_CLASSES:
-            plan += _aimed(world.seed.briefly(f"nemesis/{kind}/aimed"), kind, names, round(seconds * 1e9))
+        if kind in aims:
+            plan += _aimed(world.seed.stream(f"nemesis/{kind}/aimed"), kind, aims, names, round(seconds * 1e9))
         at, number = exponential(rng, between), 0
         while at < seconds * 1e9 and not (number and kind in ONCE):
             number += 1
@@ -137,12 +159,25 @@ def draw_plan(world: World, seconds: float, classes: Sequence[str] = tuple(CLASS
     return plan
 
 
-def _aimed(rng: Random, kind: str, names: Sequence[str], end: int) -> list[Planned]:
-    between, durations = AIMED_CLASSES[kind]
+def _runs_an_app(node: SimNode[Any]) -> bool:
+    """Whether the machine has more than a bare ``Node``."""
+    if isinstance(node, Host) or not hasattr(node.node, "_runtime"):
+        return True
+    return bool(app_of(node.node)) or waits_in_app(node.owner)
+
+
+def _draw_aims(world: World, classes: Sequence[str]) -> Aims:
+    rng = world.seed.stream("nemesis/focus")
+    focus = rng.choice(FOCUSED)
+    return focus if chance(rng, FOCUS_CHANCE) and focus.keys() & classes else MIXED
+
+
+def _aimed(rng: Random, kind: str, aims: Aims, names: Sequence[str], end: int) -> list[Planned]:
+    between, durations = aims[kind]
     plan: list[Planned] = []
     at = 0 if chance(rng, 0.3) else exponential(rng, between)  # an app may do all its work at once
     while at < end:
-        parameters = (rng.choice(names), AIMED, rng.choice(ONE_IN), rng.choice(durations))
+        parameters = (rng.choice(names), AIMED, rng.choice(durations))
         plan.append(Planned(at, min(AIM_WITHIN_NS, end - at), kind, parameters, f"{kind}.aimed.{len(plan) + 1}"))
         at += exponential(rng, between)
     return plan

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from mesh.transport.base import SECOND, StorageFault
 from sim.base import shapes
 from sim.base.plan import Planned
-from sim.chaos.awaits import Trap, Traps
+from sim.chaos.awaits import Traps
 from sim.chaos.crash_points import arm
 from sim.chaos.draws import CLASSES, MAY_MISS, is_about
 from sim.host import Host
@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 RETRY_NS = SECOND  # a node whose start failed is started again
 AGAIN_NS = SECOND // 4  # a fault that could not begin, or has not bitten when its time is over, is looked at again
 GRACE_NS = 15 * SECOND  # and so much longer than the faults' time at most
+OVERTIME_NS = 3 * SECOND
 LONG_PAUSE_S = 5.0  # of the aimed pauses beyond this, one lasts at a time: the others must be able to take over
 
 
@@ -44,7 +45,8 @@ class Nemesis:
         self._failing_disks: dict[SimNode, list[Fault]] = {}
         self._number = 0
         self._began = 0
-        self._traps = Traps(world.loop, world.seed)
+        self._traps = Traps(world.seed)
+        self._overtime = 0  # the time until which aimed faults wait that a long pause has kept from their turn
         self._aimed_pauses: dict[Fault, float] = {}  # with their seconds
         # A host may use no disk, clock or datagram. Waiting for those faults to bite would only prolong each run.
         self._is_patient = not any(isinstance(node, Host) for node in world.nodes)
@@ -65,10 +67,19 @@ class Nemesis:
         number = len(world.waits) - 1
         for each in self.plan:
             self._at(began + each.begin, partial(self._begin, each, began + each.begin))
-        self._run_to(until)
-        while self._pausing() or (self._waits() and world.loop.now < until + GRACE_NS):
-            self._run_to(world.loop.now + AGAIN_NS)
-            world.stretched[number] = world.loop.now - began
+        if any(each.is_aimed for each in self.plan):
+            world.loop.on_wait = self._traps.on_wait
+        try:
+            self._run_to(until)
+            while self._is_unfinished(until):
+                self._run_to(world.loop.now + AGAIN_NS)
+                world.stretched[number] = world.loop.now - began
+        finally:
+            world.loop.on_wait = None
+
+    def _is_unfinished(self, until: int) -> bool:
+        now = self._world.loop.now
+        return now < max(self._paused_until(), self._overtime) or (now < until + GRACE_NS and bool(self._waits()))
 
     def _run_to(self, until: int) -> None:
         world = self._world
@@ -84,12 +95,14 @@ class Nemesis:
             _, _, act = heappop(self._pending)
             act()
 
-    def _pausing(self) -> float:
-        """The seconds of the longest aimed pause that holds up a program now, or 0."""
-        lasting = (
-            seconds for fault, seconds in self._aimed_pauses.items() if fault.active and self._lives[fault.key]()
+    def _paused_until(self, longer_than: float = 0.0) -> int:
+        """When the aimed pauses end that hold up a program now, or 0 without any."""
+        ends = (
+            fault.began + round(seconds * 1e9)
+            for fault, seconds in self._aimed_pauses.items()
+            if seconds > longer_than and fault.active and self._lives[fault.key]()
         )
-        return max(lasting, default=0.0)
+        return max(ends, default=0)
 
     def _waits(self) -> list[str]:
         """The drawn faults that have not begun or not bitten, and are worth waiting for."""
@@ -112,7 +125,6 @@ class Nemesis:
         """
         fired = {fault.key for fault in self._world.faults if fault.fired}
         self._world.count("drawn in vain", len({each.name for each in self.plan} & self._drawn - fired))
-        self._traps.clear()
         for fault in self._faults:
             fault.remove()
         self._pending.clear()
@@ -164,14 +176,23 @@ class Nemesis:
         self._at(over, lambda: self._over(planned, fault, over))
 
     def _arm(self, planned: Planned, node: SimNode, due: int) -> None:
-        *_, one_in, seconds = planned.parameters
+        seconds = planned.parameters[2]
         strike = self._pause_at if planned.kind == "pause" else self._crash_at
-        self._traps.arm(node.name, planned.name, Trap(one_in, partial(strike, planned, node, seconds)))
-        self._at(due + planned.length, partial(self._traps.disarm, node.name, planned.name))
+        self._traps.arm(node.name, planned.name, partial(strike, planned, node, seconds))
+        self._at(due + planned.length, partial(self._disarm, planned, node))
+
+    def _disarm(self, planned: Planned, node: SimNode) -> None:
+        """Its time is over. If a long pause is in its way, it gets one more chance after that."""
+        disarm = partial(self._traps.disarm, node.name, planned.name)
+        if (resumes := self._paused_until(LONG_PAUSE_S)) and self._traps.is_armed(node.name, planned.name):
+            self._overtime = resumes + OVERTIME_NS
+            self._at(self._overtime, disarm)
+        else:
+            disarm()
 
     def _pause_at(self, planned: Planned, node: SimNode, seconds: float, place: str) -> bool:
         process = node.process
-        if process is None or not node.answers or min(seconds, self._pausing()) > LONG_PAUSE_S:
+        if process is None or not node.answers or (seconds > LONG_PAUSE_S and self._paused_until(LONG_PAUSE_S)):
             return False
         with self._world.naming(planned.name):
             fault = node.pause(seconds)

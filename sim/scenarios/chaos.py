@@ -41,7 +41,7 @@ def told(world: World, writes_per_s: float = WRITES_PER_S) -> None:
     workload = Workload(world, writes_per_s)
     workload.start()
     world.run_for(WARM_UP_S)
-    nemesis = Nemesis(world, draw_plan(world, FAULTS_S, CORE))
+    nemesis = Nemesis(world, draw_plan(world, FAULTS_S, CORE, aimed=False))
     nemesis.run(FAULTS_S)
     workload.stop()
     nemesis.end()

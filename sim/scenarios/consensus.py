@@ -203,7 +203,8 @@ def consensus_chaos(world: World) -> None:
     for each in world.nodes:
         begin(each)
     # One voter may lose its disk. With dead machines or damaged records beside that, a majority could be lost for good.
-    nemesis = Nemesis(world, draw_plan(world, CHAOS_S, [each for each in CORE if each not in ("death", "rot")]))
+    classes = [kind for kind in CORE if kind not in ("death", "rot")]
+    nemesis = Nemesis(world, draw_plan(world, CHAOS_S, classes, aimed=False))
     nemesis.run(CHAOS_S)
     nemesis.end()
     for each in world.nodes:
