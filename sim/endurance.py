@@ -35,7 +35,6 @@ DURING_S = 0.05  # a call that takes longer is also interrupted at this time
 OUTAGE_S = 180.0  # of a cut or a freeze: the others take over, and a node that is cut off continues too
 UNANSWERED_S = 3600.0  # a question without an answer or a timeout fails the test once it was open for this time
 RESTART_S = 1.0  # the only node that can run the task is started again after this time
-NEEDS_THREAD = "the simulator runs a plain function in one step"  # in the error that ``TaskContext`` raises
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +69,7 @@ def survives(
     private, and all nodes are in it.
 
     Raises ``AssertionError`` if a result differs, or a replay takes another path. The error names the fault and the
-    step. Raises ``TypeError`` for a plain function that calls its context.
+    step.
 
     If the task fails also without a fault, this warns, and the text of its error is the result. So check ``result``.
     It also warns if a step changes a module's global, which a real restart would lose, and if a replay passes other
@@ -91,11 +90,6 @@ def survives(
     if not wanted.points:
         raise Violated(f"this function of {made.name!r} did not run, so no fault was tested: {wanted.result!r}")
     if wanted.state == "failed":
-        if NEEDS_THREAD in wanted.result:
-            raise TypeError(
-                f"{made.name!r} cannot be tested: it or a child is a plain function that calls its context, which "
-                "needs a thread. Write `async def`"
-            )
         warnings.warn(f"{made.name!r} fails also without a fault: {wanted.result}", stacklevel=2)
     if state.changed:
         warnings.warn(

@@ -7,7 +7,6 @@ import functools
 import importlib
 import importlib.util
 import inspect
-import os
 import pkgutil
 import sys
 import traceback
@@ -15,17 +14,17 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from types import MappingProxyType
-from typing import Any, TextIO, overload
+from typing import Any, overload
 
 from sim.base.errors import SimError
 from sim.base.place import where
 from sim.base.plan import Broke, Plan
 from sim.outcome import Outcome
-from sim.script_run import MARK, ScriptRun
 from sim.world import World
 
 Story = Callable[..., object]
 
+SCRIPT_MARK = "::app,"  # in the name of a script that `gossamer sim app` runs
 SEED = "gossamer_seed"  # the argument of a test that pytest gives each of its seeds: a name that nobody else has
 
 
@@ -141,41 +140,6 @@ class Scenario:
         error = self.tell(seed, beside=beside).error
         if error is not None:
             raise error
-
-
-class ScriptScenario(Scenario):
-    """A script instead of a test. What it prints is shown in the report only, and it reads no input."""
-
-    def __init__(self, run: ScriptRun) -> None:
-        super().__init__(run.run, run.nodes, (), None, {})
-        self._run = run
-        self.name = Path(run.script).stem
-        self.file = run.script
-
-    @property
-    def needs_pytest(self) -> bool:
-        return False
-
-    @property
-    def spelled(self) -> str:
-        return str(self._run)
-
-    def populate(self, world: World[Any]) -> None:
-        self._run.populate(world)
-
-    def tell(self, seed: int, **options: Any) -> Outcome:
-        streams = sys.stdin, sys.stdout, sys.stderr
-        sys.stdin = sys.stdout = sys.stderr = _nowhere()
-        try:
-            return super().tell(seed, **options)
-        finally:
-            sys.stdin, sys.stdout, sys.stderr = streams
-
-
-@functools.cache
-def _nowhere() -> TextIO:
-    """It stays open, since a script's log handlers may outlive its run."""
-    return Path(os.devnull).open("r+", encoding="utf-8", errors="replace")
 
 
 @overload
@@ -324,11 +288,9 @@ def find(name: str) -> Scenario:
     path = Path(file)
     if not path.is_file():
         raise UnknownScenario(f"there is no file {file}")
-    if MARK in name:
-        try:
-            return ScriptScenario(ScriptRun.parse(name))
-        except ValueError:
-            raise UnknownScenario(f"{name} is not a name that `gossamer sim app` has printed") from None
+    if SCRIPT_MARK in name:
+        script: Scenario = importlib.import_module("sim.scenarios.script").scenario_named(name)
+        return script
     spec = importlib.util.spec_from_file_location(f"{_package(path)}scenario_{path.stem}", path)
     assert spec is not None and spec.loader is not None
     module = importlib.util.module_from_spec(spec)

@@ -45,6 +45,7 @@ STEPS_PER_UPKEEP = 50_000  # a few seconds
 MACHINES_MANY = 64  # so many get huge pages
 FOR_EVER = 1 << 100  # ns
 NEVER_S = 1e22  # later than that: a timer for this time never rings
+THREAD_S = 0.001
 COMPACT_MIN = 256  # cancelled timers are swept once they are this many, and as many as the last sweep left
 
 
@@ -186,6 +187,15 @@ class SimLoop(Border):
             self._ready.extend(self._steppable)
             self._steppable.clear()
             self._ready.append(handle)
+
+    def run_in_executor(self, executor: object, work: Callable[[*Ts], T], *args: *Ts) -> asyncio.Future[T]:
+        """A loop outside of a ``World`` has no threads, so it does the work itself, a little later."""
+
+        async def later() -> T:
+            await asyncio.sleep(THREAD_S)
+            return work(*args)
+
+        return self.create_task(later())
 
     def next_number(self) -> int:
         """For a task or future of another loop of this world."""

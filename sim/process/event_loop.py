@@ -38,7 +38,7 @@ SPIN_NS = 1_000_000  # what those take, so that a task which polls with ``sleep(
 class WorldLoop(KernelLoop):
     """The world's own loop, which runs the test's coroutines and the nodes of ``spawn``."""
 
-    def run_in_executor(self, executor: Executor | None, work: Callable[[*Ts], T], *args: *Ts) -> asyncio.Future[T]:
+    def run_in_executor(self, executor: Any, work: Callable[[*Ts], T], *args: *Ts) -> asyncio.Future[T]:
         return threads.run_in_executor(self, executor, work, *args)
 
     def set_default_executor(self, executor: Executor) -> None:
@@ -299,6 +299,13 @@ def _any_loop(_: Scheduler, __: Function, primitive: object) -> asyncio.Abstract
     if isinstance(loop, ProcessLoop):
         loop.primitives.add(primitive)
     return loop
+
+
+@stand_in(asyncio, "run_coroutine_threadsafe")
+def _hand_over(scheduler: Scheduler, original: Function, coro: Any, loop: asyncio.AbstractEventLoop) -> Any:
+    if asyncio.iscoroutine(coro):
+        scheduler.handed_over.add(coro)
+    return original(coro, loop)
 
 
 @stand_in(asyncio, "all_tasks")

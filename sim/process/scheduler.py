@@ -13,12 +13,15 @@ import _thread
 import asyncio
 import contextvars
 import ctypes
+import inspect
 import math
 import sys
 import threading
-from collections.abc import Callable, Iterator
+import warnings
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any, ClassVar, NoReturn
+from weakref import WeakSet
 
 from greenlet import getcurrent, greenlet
 
@@ -54,6 +57,7 @@ class Scheduler:
         self.current: SimThread | None = None
         self.threads: dict[SimThread, None] = {}
         self.is_closed = False
+        self.handed_over: WeakSet[Coroutine[Any, Any, Any]] = WeakSet()  # by threads to their event loops
         self._of_test: dict[object, Any] = {}
 
     @staticmethod
@@ -106,10 +110,14 @@ class Scheduler:
     def close(self) -> None:
         """Unwind all threads. Those of crashed processes have waited for this, so that no ``finally`` ran before."""
         self.is_closed = True
+        if not self.threads:
+            return
         running, Scheduler.running = Scheduler.running, self
         try:
-            for thread in reversed([*self.threads]):
-                thread.take_turn()
+            with warnings.catch_warnings(action="ignore"):
+                for thread in reversed([*self.threads]):
+                    thread.take_turn()
+            _discard_unstarted(self.handed_over)
         finally:
             Scheduler.running = running
 
@@ -370,3 +378,12 @@ def _closed_gate() -> _thread.LockType:
     gate = _thread.allocate_lock()
     _acquire(gate)
     return gate
+
+
+def _discard_unstarted(values: Iterable[object]) -> None:
+    """Close the coroutines that a crash has kept from starting, and those that they hold. Python would warn of each."""
+    for value in [*values]:
+        if inspect.iscoroutine(value) and inspect.getcoroutinestate(value) == inspect.CORO_CREATED:
+            held = [*inspect.getcoroutinelocals(value).values()]
+            value.close()
+            _discard_unstarted(held)

@@ -122,7 +122,7 @@ def _own(scheduler: Scheduler, pool: ThreadPoolExecutor) -> ThreadPoolExecutor:
     """The calling process's copy of ``pool``. One in a library's global would share its threads among machines."""
     pools = _pools(scheduler)
     if pool not in pools:
-        own = pools[pool] = ThreadPoolExecutor(pool._max_workers, pool._thread_name_prefix)
+        own = pools[pool] = ThreadPoolExecutor(pool._max_workers, pool._thread_name_prefix or "")
         for name in vars(pool).keys() & {"_initializer", "_initargs", "_create_worker_context", "_shutdown"}:
             setattr(own, name, getattr(pool, name))
         vars(own)["_threads"] = _Workers()

@@ -29,7 +29,7 @@ from sim.base.trace import json_of
 from sim.chaos.draws import CLASSES
 from sim.outcome import Outcome
 from sim.scenario import Scenario, UnknownScenario, find, shipped
-from sim.script_run import ON_REQUEST, ScriptRun
+from sim.scenarios.script import ON_REQUEST, ScriptRun
 from sim.tools.determinism import check
 from sim.tools.progress import Bar
 from sim.tools.record import Recorder

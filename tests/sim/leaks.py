@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import threading
+import os
 from collections.abc import Callable
 from typing import Any
 
@@ -31,8 +31,8 @@ def key() -> bytes:
     return Ed25519PrivateKey.generate().public_key().public_bytes_raw()
 
 
-def thread() -> bytes:
-    threading.Thread(target=lambda: None).start()
+def subprocess() -> bytes:
+    os.system("true")
     return b"never said"
 
 
@@ -64,5 +64,5 @@ def _said_by(leak: Callable[[], bytes]) -> Any:
 leaks_set_order = _said_by(set_order)
 leaks_identity_order = _said_by(identity_order)
 leaks_key = _said_by(key)
-leaks_thread = _said_by(thread)
+leaks_subprocess = _said_by(subprocess)
 leaks_module_global = _said_by(module_global)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import _thread
 import asyncio
 import os
 import queue
@@ -17,12 +16,10 @@ import time
 import urllib.request
 import uuid
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
 from random import random as drawn
-from time import sleep as blocked
 from time import strftime as shown
 from time import time as told
 from typing import Any
@@ -178,18 +175,12 @@ def test_another_loop_beside_an_open_world_is_refused() -> None:
 @pytest.mark.parametrize(
     "leave",
     [
-        lambda: time.sleep(1),
-        lambda: blocked(1),
-        lambda: threading.Thread(target=print).start(),
-        lambda: _thread.start_new_thread(print, ()),
-        lambda: ThreadPoolExecutor(1).submit(print),
         lambda: socket.socket().connect(("127.0.0.1", 1)),
         lambda: socket.socketpair(),
         lambda: socket.create_connection(("127.0.0.1", 1)),
         lambda: urllib.request.urlopen("http://127.0.0.1:1/"),
         lambda: subprocess.run(["true"], check=False),
         lambda: os.system("true"),
-        lambda: signal.signal(signal.SIGUSR1, signal.SIG_IGN),
     ],
 )
 def test_leaving_the_world_by_a_module_raises_at_the_call(leave: Callable[[], None]) -> None:
@@ -221,7 +212,7 @@ def test_who_leaves_the_world_fails_the_run_though_everybody_expects_errors() ->
         world.run(ask())
 
     told = shop.tell(1).explain()
-    assert "NodeFailed: n1/1 raised" in told and "the resolver leads out of the world" in told, told
+    assert "NodeFailed: n1/1 raised" in told and "blocking sockets are not simulated" in told, told
     assert re.search(r"\(test_ambient\.py:\d+ in price; seed 1", told), told
 
 

@@ -100,11 +100,10 @@ def plain(ctx: TaskContext, has_step: bool) -> object:
     return ctx.step("name", str) if has_step else agent.node.name
 
 
-def test_a_plain_function_is_tested_or_refused() -> None:
+def test_a_plain_function_is_tested() -> None:
     with pytest.raises(AssertionError, match="killed at its start came to"):
         survives(plain, {"has_step": False})
-    with pytest.raises(TypeError, match="async def"):
-        survives(plain, {"has_step": True})
+    assert survives(plain, {"has_step": True}, faults=["kill"]).kills >= 2
 
 
 @agent.task("refuse")

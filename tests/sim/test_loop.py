@@ -148,7 +148,7 @@ def test_hash_seed_and_allocator_change_nothing(allocator: str) -> None:
     "leave",
     [
         lambda loop: loop.subprocess_exec(None, "true"),
-        lambda loop: loop.add_signal_handler(2, print),
+        lambda loop: loop.connect_read_pipe(None, None),
     ],
 )
 def test_leaving_the_world_raises_at_the_call(leave: Any) -> None:

@@ -87,7 +87,7 @@ def test_a_story_that_obeys_its_seed_is_one_trace() -> None:
     assert compared.equal and compared.trace_hash == holds.tell(5).trace_hash and compared.events > 10
 
 
-LEAKS = ("set-order", "identity-order", "key", "thread", "module-global")
+LEAKS = ("set-order", "identity-order", "key", "subprocess", "module-global")
 
 
 @pytest.mark.parametrize("leak", LEAKS)
@@ -95,8 +95,8 @@ def test_a_leak_is_found_at_its_first_event(leak: str) -> None:
     """Five ways not to obey a seed: each is flagged, with the file and line of what it made different."""
     compared = check(f"{Path(__file__).with_name('leaks.py')}::{leak}", 0)
     assert not compared.equal
-    if leak == "thread":
-        assert "it left the world" in compared.difference and "a world has one thread" in compared.difference
+    if leak == "subprocess":
+        assert "it left the world" in compared.difference and "a subprocess" in compared.difference
         return
     assert "send n1>n2" in compared.difference and "one:" in compared.difference
     assert re.search(r"by toy\.py:\d+ in say < leaks\.py:\d+ in \w+", compared.difference), compared.difference

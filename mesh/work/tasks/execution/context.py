@@ -621,10 +621,6 @@ class TaskContext(BaseTaskContext):
                 attempt.forgotten.add(pending)
             return pending
         if loop is self._loop:
-            if STEP.get() is None:
-                raise RuntimeError(
-                    "the simulator runs a plain function in one step: make one that uses its context async"
-                )
             # The caller is an async step of a plain function. To block here would stop the event loop.
             return run(attempt.is_cleanup(sys.exception()))
         if attempt.is_closed and STEP.get() is None:

@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import functools
+import os
+import sys
 from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, TextIO
 from urllib.parse import parse_qs, urlencode
 
 from sim.chaos.draws import CLASSES, draw_plan
 from sim.chaos.nemesis import Nemesis
 from sim.convergence import CaughtUp, everybody_sees_everybody
+from sim.outcome import Outcome
 from sim.running import NotReached
+from sim.scenario import SCRIPT_MARK, Scenario, UnknownScenario
 from sim.world import World
 
-MARK = "::app,"
 WARM_UP_S = 2.0
 RECOVERY_S = 10.0  # after the faults, for restarted programs to do their first work
 AGREE_WITHIN_S = 120.0
@@ -31,14 +37,14 @@ class ScriptRun:
 
     def __str__(self) -> str:
         values = {"nodes": self.nodes, "seconds": f"{self.seconds:g}", "fault": self.faults, "arg": self.args}
-        return self.script + MARK + urlencode(values, doseq=True).replace("&", ",")
+        return self.script + SCRIPT_MARK + urlencode(values, doseq=True).replace("&", ",")
 
     @classmethod
     def parse(cls, name: str) -> ScriptRun:
         """The reverse of ``str``. Raises ``ValueError``."""
-        script, _, query = name.partition(MARK)
+        script, _, query = name.partition(SCRIPT_MARK)
         values = parse_qs(query, keep_blank_values=True, separator=",")
-        (nodes,), (seconds,) = values.get("nodes", ()), values.get("seconds", ())
+        (nodes,), (seconds,) = values.get("nodes", []), values.get("seconds", [])
         faults = tuple(values.get("fault", ()))
         if not CLASSES.keys() >= set(faults):
             raise ValueError(f"not all of {faults} are faults")
@@ -64,3 +70,46 @@ class ScriptRun:
         except NotReached:
             hint = "" if everybody_sees_everybody(world) else ". The nodes have not met: do they share a secret?"
             raise NotReached(f"replicas differ after the faults have ended: {agree.explain(world)}{hint}") from None
+
+
+class ScriptScenario(Scenario):
+    """A script instead of a test. What it prints is shown in the report only, and it reads no input."""
+
+    def __init__(self, run: ScriptRun) -> None:
+        super().__init__(run.run, run.nodes, (), None, {})
+        self._run = run
+        self.name = Path(run.script).stem
+        self.file = run.script
+
+    @property
+    def needs_pytest(self) -> bool:
+        return False
+
+    @property
+    def spelled(self) -> str:
+        return str(self._run)
+
+    def populate(self, world: World[Any]) -> None:
+        self._run.populate(world)
+
+    def tell(self, seed: int, **options: Any) -> Outcome:
+        streams = sys.stdin, sys.stdout, sys.stderr
+        sys.stdin = sys.stdout = sys.stderr = _nowhere()
+        try:
+            return super().tell(seed, **options)
+        finally:
+            sys.stdin, sys.stdout, sys.stderr = streams
+
+
+@functools.cache
+def _nowhere() -> TextIO:
+    """It stays open, since a script's log handlers may outlive its run."""
+    return Path(os.devnull).open("r+", encoding="utf-8", errors="replace")
+
+
+def scenario_named(name: str) -> Scenario:
+    """The scenario of a ``ScriptRun``, by its name. Raises ``UnknownScenario``."""
+    try:
+        return ScriptScenario(ScriptRun.parse(name))
+    except ValueError:
+        raise UnknownScenario(f"{name} is not a name that `gossamer sim app` has printed") from None
