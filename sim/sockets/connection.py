@@ -182,7 +182,7 @@ class Connection:
 
     def _probe_after(self, seconds: int, probing: Probing, misses: int) -> None:
         when = self._kernel.loop.now + seconds * SECOND
-        self._probe_timer = self._kernel.at(when, lambda: self._probe(probing, misses))
+        self._probe_timer = self._kernel.loop.at(when, lambda: self._probe(probing, misses), self._source)
 
     def _probe(self, probing: Probing, misses: int) -> None:
         back = self._far.flow

@@ -24,6 +24,10 @@ CONNECT_ERRORS: Final = {DialFault.REFUSED: errno.ECONNREFUSED, DialFault.TIMEOU
 NO_LINGER: Final = struct.pack("ii", 1, 0)
 
 
+def connect_error(failure: DialFailed) -> int:
+    return CONNECT_ERRORS.get(failure.fault, errno.EHOSTUNREACH)
+
+
 class TcpSocket(SimSocket):
     """It shares the ports of its machine with the nodes there."""
 
@@ -93,7 +97,7 @@ class TcpSocket(SimSocket):
     def _on_dialed(self, peer: Address, outcome: Conduit | DialFailed) -> None:
         self._dial = None
         if isinstance(outcome, DialFailed):
-            self._error = CONNECT_ERRORS.get(outcome.fault, errno.EHOSTUNREACH)
+            self._error = connect_error(outcome)
         else:
             assert isinstance(outcome, SimConduit)
             self._attach(Connection(outcome), peer)

@@ -58,7 +58,7 @@ class UdpSocket(SimSocket):
         self._ensure_port()
         target, own_host = self.kernel.route(host)
         if target is not None:
-            deliver = partial(self._deliver, target, data, (own_host, self.local[1]), (host, port))
+            deliver = partial(UdpSocket._deliver, self, target, data, (own_host, self.local[1]), (host, port))
             self.kernel.network.datagram(self.kernel.machine, target, data, deliver)
         elif host == ALIASES["<broadcast>"] or ipaddress.ip_address(host).is_multicast:
             raise NotSimulated(f"UDP broadcast and multicast ({host}) are not simulated: send to each host by name")

@@ -33,17 +33,6 @@ async def forever():
     await asyncio.Event().wait()
 
 
-def host(world, name, main):
-    class Program:
-        def __init__(self, name, env, data):
-            self.env = env
-
-        async def start(self):
-            self.env.spawn(main(), "main")
-
-    return world.spawn(names=[name], program=Program)[0]
-
-
 async def serve_streams(tls):
     async def echo(reader, writer):
         with contextlib.suppress(OSError, EOFError), contextlib.closing(writer):
@@ -90,9 +79,7 @@ async def serve_uvicorn(tls):
     config = uvicorn.Config(app, host="0.0.0.0", port=80, log_config=None, ws="none")
     config.load()
     config.ssl = tls
-    server = uvicorn.Server(config)
-    server.capture_signals = contextlib.nullcontext
-    await server.serve()
+    await uvicorn.Server(config).serve()
 
 
 def url(scheme, tls):
@@ -161,10 +148,12 @@ def through_faults(pair, version, seed):
         await serve(server_tls)
 
     with World(seed) as world:
-        server = host(world, "server", main)
-        client = host(world, "client", forever)
+        server = world.host("server", main)
+        client = world.host("client", forever)
         world.run_for(1)
         assert world.run(attempt()) == "answered"
+        with world.bandwidth(2_000_000), world.latency(0.01):  # sizes now decide times
+            assert world.run_in(client, attempt()) == "answered"
         with world.partition([server], [client]):
             assert world.run_in(client, attempt()) == "silence"
         for end, outcome in ((server.kill, "refused"), (server.crash, "silence")):
