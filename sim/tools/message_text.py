@@ -3,16 +3,24 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable, Mapping
+from itertools import islice
 from typing import Any, NamedTuple
 
 import msgspec
 
+from mesh.base.messages import Note, Post, Receipt, Reply, Request, Send, StreamEnd, StreamItem, StreamOpen
+from mesh.base.wire import decode
+from mesh.protocol.effects import TRANSIENT
 from mesh.transport import frame
 from mesh.transport.base import Lane
 from mesh.transport.identity import NodeId
+from sim.tools.taps.writes import is_internal
 
 PARTS_MAX = 8  # of one message; more are counted
-BODY_MAX = 48  # of an application's value in it
+CHANGES_MAX = 1000  # of one frame that are looked up
+OWN_HANDLERS = re.compile(r"([^/]+/)?mesh/")  # in any namespace
+BODY_MAX = 120  # of an application's value in it
 _CREDIT = 0x10  # as in ``transport.lanes``: credit for a lane, and no frame
 _NOBODY = NodeId(bytes(32))
 
@@ -24,20 +32,69 @@ class Said(NamedTuple):
     words: str
 
 
-def said(raw: bytes) -> Said:
-    """What one message of a link says. A program of another protocol says messages without words."""
-    try:
-        parts = [_frame(each) for each in _frames(raw)]
-    except (ValueError, IndexError):
-        return Said("upkeep", "handshake") if 0x91 <= raw[0] <= 0x9F else Said("message", "")
-    except Exception:  # noqa: BLE001 - altered by a liar, or of a version to come: a report shows it all the same
-        return Said("message", "unreadable")
-    if not parts:
-        return Said("upkeep", "credit")
-    telling = next((kind for kind in ("message", "write") if any(each.kind == kind for each in parts)), "upkeep")
-    words = list(dict.fromkeys(each.words for each in sorted(parts, key=lambda each: each.kind != telling)))
-    more = [f"{len(words) - PARTS_MAX} more"] if len(words) > PARTS_MAX else []
-    return Said(telling, ", ".join(words[:PARTS_MAX] + more))
+class Describer:
+    """``changes`` are those of ``Writes``."""
+
+    def __init__(self, changes: Mapping[tuple[str, str, int], str]) -> None:
+        self._changes = changes
+        self._calls: set[tuple[str, str, int]] = set()  # of the app: caller, handler, number
+
+    def describe(self, raw: bytes, sender: str, receiver: str) -> Said:
+        """Describe one message of a link. That of another protocol has no words."""
+        try:
+            parts = [self._frame(part, sender, receiver) for part in _frames(raw)]
+        except (ValueError, IndexError):
+            return Said("upkeep", "handshake") if 0x91 <= raw[0] <= 0x9F else Said("message", "")
+        except Exception:  # noqa: BLE001 - altered by a liar, or of a version to come: a report shows it all the same
+            return Said("message", "unreadable")
+        if not parts:
+            return Said("upkeep", "credit")
+        kind = next((kind for kind in ("message", "write") if any(part.kind == kind for part in parts)), "upkeep")
+        return Said(kind, _listed(part.words for part in parts if kind == "upkeep" or part.kind != "upkeep"))
+
+    def _frame(self, raw: bytes, sender: str, receiver: str) -> Said:
+        if frame.is_signed_frame(raw):
+            return self._signed(frame.parse(raw))
+        message: Any = decode(_NOBODY, raw)
+        words = re.sub("(?<=[a-z])(?=[A-Z])", " ", type(message).__name__).lower()
+        name = getattr(message, "name", "")
+        if message.purpose != "message":
+            return Said("upkeep", words)
+        if not self._is_of_app(message, sender, receiver):
+            return Said("upkeep", f"{words} {name}".strip())
+        about = (words, name, getattr(message, "error", ""), _value(getattr(message, "body", b"")))
+        return Said("message", " ".join(filter(None, about)))
+
+    def _signed(self, signed: frame.SignedFrame) -> Said:
+        stream = signed.stream.strip("\0")
+        keys = ((signed.stream, str(signed.origin), seq) for seq in range(signed.first, signed.last + 1))
+        if changes := [self._changes[key] for key in islice(keys, CHANGES_MAX) if key in self._changes]:
+            return Said("write", f"{stream}: {_listed(changes)}")
+        span = f"{signed.first}" if signed.last == signed.first else f"{signed.first}–{signed.last}"
+        is_topic = signed.stream.startswith(TRANSIENT) and not is_internal(stream)
+        return Said("message" if is_topic else "upkeep", f"{stream} {span} of {signed.origin}")
+
+    def _is_of_app(self, message: object, sender: str, receiver: str) -> bool:
+        """Tasks and consensus use the same messages as an app. A reply counts as its request does."""
+        match message:
+            case Request() | StreamOpen() if OWN_HANDLERS.match(message.name):
+                self._calls.discard((sender, receiver, message.number))  # a restarted node uses its numbers again
+                return False
+            case Request() | StreamOpen():
+                self._calls.add((sender, receiver, message.number))
+                return True
+            case Reply() | StreamItem() | StreamEnd():
+                return (receiver, sender, message.number) in self._calls
+            case Note():
+                return not OWN_HANDLERS.match(message.name)
+            case _:
+                return isinstance(message, Send | Post | Receipt)
+
+
+def _listed(texts: Iterable[str]) -> str:
+    distinct = list(dict.fromkeys(texts))
+    more = [f"{len(distinct) - PARTS_MAX} more"] if len(distinct) > PARTS_MAX else []
+    return ", ".join(distinct[:PARTS_MAX] + more)
 
 
 def _frames(raw: bytes) -> list[bytes]:
@@ -56,21 +113,6 @@ def _frames(raw: bytes) -> list[bytes]:
         elif not _CREDIT < kind < _CREDIT + len(Lane):
             raise ValueError(f"no entry is of kind {kind}")
     return found
-
-
-def _frame(raw: bytes) -> Said:
-    if frame.is_signed_frame(raw):
-        told = frame.parse(raw)
-        span = f"{told.first}" if told.last == told.first else f"{told.first}–{told.last}"
-        return Said("write", f"{told.stream.strip(chr(0))} {span} of {told.origin}")
-    from mesh.base.wire import decode  # late: ``sim`` is imported by programs that have no mesh in them
-
-    message: Any = decode(_NOBODY, raw)
-    words = re.sub("(?<=[a-z])(?=[A-Z])", " ", type(message).__name__).lower()
-    if message.purpose == "message":
-        about = (getattr(message, "name", ""), getattr(message, "error", ""), _value(getattr(message, "body", b"")))
-        return Said("message", " ".join(each for each in (words, *about) if each))
-    return Said(message.purpose, words)
 
 
 def _value(body: bytes) -> str:

@@ -1,7 +1,7 @@
 """Records the events, the state and the clocks of all nodes, for the report of a run.
 
-Recording changes nothing: it looks at nodes between occurrences, draws no chance, and leaves no line in the trace. So
-the run with a report has the same hash as the run without.
+Recording changes nothing: it looks at nodes between steps, sets no timer, and draws no random number. So the
+run with a report has the same hash as the run without.
 """
 
 from __future__ import annotations
@@ -9,14 +9,26 @@ from __future__ import annotations
 import json
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
+from crdt import Document
+from mesh.core.runtime import Runtime
 from mesh.transport.base import MILLISECOND, SECOND
 from sim.base.trace import mark
-from sim.tools.message_text import Said, said
+from sim.machine.env import SimEnv
+from sim.machine.machine import Machine, Process
+from sim.machine.network import Network
+from sim.machine.stream import Flow
+from sim.sockets.udp import UdpSocket
+from sim.tools.cause import Failures
+from sim.tools.message_text import Describer, Said
+from sim.tools.taps.output import tap_output
+from sim.tools.taps.timeline import Timeline, machine_of
+from sim.tools.taps.traffic import Traffic, preview
+from sim.tools.taps.work import tap_locks, tap_tasks
+from sim.tools.taps.writes import Writes, is_internal
 
 if TYPE_CHECKING:
-    from sim.node import SimNode
     from sim.world import World
 
 LOOK_EVERY_NS = (  # until when (ns of the world), and how often: much happens at the start
@@ -26,7 +38,7 @@ LOOKS_MAX = 100_000  # of all nodes together; past that only facts and the trace
 SAID_MAX = 400_000  # messages that are put into words; later ones are shown by their size
 VALUE_CHARS_MAX = 240  # of what is at one key, as JSON; of longer ones both ends are kept, and a hash
 KEYS_MAX = 40  # of a node's state; how many more there are is said
-SPACE = "main"
+MAIN = "main"  # its keys are shown without the name of the space
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,84 +53,104 @@ class Look:
     members: str
 
 
-@dataclass(frozen=True, slots=True)
-class Told:
-    """One fact."""
-
-    at: int
-    node: str
-    level: str
-    text: str
-
-
 class Recorder:
-    """Attach it to a world before its first node. ``looks`` are by node name, each later than the one before."""
+    """Attach it to a world before its first node. ``looks`` are by machine, each later than the one before."""
 
     def __init__(self) -> None:
         self.looks: dict[str, list[Look]] = {}
-        self.facts: list[Told] = []
-        self.names: dict[str, str] = {}  # the text of a node's id: its name
-        self.said: dict[str, Said] = {}  # what a message said, by what the trace calls it
-        self.operations: list[tuple[int, str]] = []  # of clients: when (ns), and which
+        self.names: dict[str, str] = {}  # the text of a node's id: the name of its machine
+        self.said: dict[tuple[str, str], Said] = {}  # by the path of a message, and what the trace calls it
         self.left_out = 0
         self._count = 0
-        self._world: World
+        self._next_look = 0
+        self._last_step = 0
+        self._runtimes: dict[str, Runtime] = {}  # of the latest node of each machine
 
     def attach(self, world: World) -> None:
         self._world = world
+        self.timeline = timeline = Timeline(world.loop)
         world.trace.keep_lines()
-        world.on_boot.append(self._born)
         world.on_end.append(self._end)
-        world.on_operation.append(lambda name: self.operations.append((world.loop.now, name)))
-        world.network.overhear = self._overheard
-        self._source = world.seed.source("recorder")
-        self._again()
+        world.on_step.append(self._on_step)
+        world.on_operation.append(self._on_operation)
+        self.failures = Failures(world.loop)
+        self.traffic = Traffic(timeline)
+        self._describer = Describer(Writes(timeline).changes)
+        tap_output(timeline)
+        tap_tasks(timeline)
+        tap_locks(timeline)
+        timeline.after(Runtime, "__init__", self._on_node)
+        timeline.before(Runtime, "tell", self._on_fact)
+        timeline.before(Network, "datagram", self._on_datagram)
+        timeline.after(Flow, "_keep", self._on_packet)
 
-    def _born(self, node: SimNode) -> None:
-        observe = getattr(node.node, "observe", None)
-        if observe is not None:
-            observe(lambda fact: self._told(node.name, fact))
+    def _on_operation(self, name: str) -> None:
+        self.timeline.add("operation", name, name.partition("-")[0])  # workloads begin it with the name of a node
 
-    def _told(self, name: str, fact: Any) -> None:
+    def _on_node(self, _: None, runtime: Runtime, *args: object, **options: object) -> None:
+        if machine := machine_of(runtime.env):
+            self._runtimes[machine] = runtime
+            self.names[str(runtime.identity.id)] = machine
+
+    def _on_fact(self, runtime: Runtime, fact: Any) -> None:
         fields = " ".join(f"{key}={value}" for key, value in fact.fields().items())
-        self.facts.append(Told(self._world.loop.now, name, fact.level, f"{fact.name} {fields}"))
+        kind = "fact" if fact.level in ("debug", "info") else "warning"
+        self.timeline.add(kind, f"{fact.name} {fields}", machine_of(runtime.env))
 
-    def _overheard(self, text: str, raw: bytes) -> None:
-        if text not in self.said and len(self.said) < SAID_MAX:
-            self.said[text] = said(raw)
+    def _on_packet(self, text: str, flow: Flow, verb: str, raw: bytes) -> None:
+        if verb == "send" and flow.label not in self.traffic.labels and len(self.said) < SAID_MAX:
+            path = flow.path
+            self.said[path.name, text] = self._describer.describe(raw, path.sender.name, path.receiver.name)
 
-    def _again(self) -> None:
-        self.look()
-        every = next((often for until, often in LOOK_EVERY_NS if self._world.loop.now < until), SECOND)
-        self._world.loop.at(self._world.loop.now + every, self._again, self._source)
+    def _on_datagram(self, _: Network, sender: Machine, receiver: Machine, raw: bytes, deliver: Any) -> None:
+        is_of_app = getattr(deliver, "func", None) is UdpSocket._deliver
+        if is_of_app and len(self.said) < SAID_MAX:
+            self.said[f"{sender.name}>{receiver.name}", f"{len(raw)} {mark(raw)}"] = Said(
+                "message", f"UDP · {preview(raw)}"
+            )
+
+    def _on_step(self) -> None:
+        now = self._world.loop.now
+        if now >= self._next_look:
+            self._next_look = now + next((often for until, often in LOOK_EVERY_NS if now < until), SECOND)
+            self.failures.look(self._last_step)
+            self.look()
+        self._last_step = now
 
     def _end(self) -> None:
+        self.timeline.close()
+        self.failures.look(self._last_step)
         with suppress(Exception):  # a broken world may have nothing to show; what broke it is told elsewhere
             self.look()
 
     def look(self) -> None:
         """Look at every node, and keep what is new."""
-        for node in self._world.nodes:
-            if node.answers and SPACE in getattr(node.node, "spaces", list)():  # looking opens no space: that writes
-                self._look_at(node)
+        for runtime in self._runtimes.values():
+            process = cast(SimEnv, runtime.env).process
+            documents = _documents(runtime)
+            # Reading a document would abort a transaction that another task has open.
+            if process.alive and not any(doc.is_in_transaction for doc in documents.values()):
+                self._look_at(process, runtime, documents)
 
-    def _look_at(self, node: SimNode) -> None:
-        self.names[str(node.node.id)] = node.name
-        looks = self.looks.setdefault(node.name, [])
-        space = node.node.space(SPACE)
-        error = node.machine.clock.error(self._world.loop.now)
-        clock = json.dumps(dict(sorted((self._short(key), seen) for key, seen in space.clock.items())))
-        members = " ".join(sorted(f"{each.name}:{each.state}" for each in node.node.members()))
+    def _look_at(self, process: Process, runtime: Runtime, documents: dict[str, Document]) -> None:
+        looks = self.looks.setdefault(process.machine.name, [])
+        error = process.machine.clock.error(self._world.loop.now)
+        seen = {
+            prefix + self._short(log): count for prefix, doc in documents.items() for log, count in doc.clock.items()
+        }
+        clock = json.dumps(seen, sort_keys=True)
+        members = " ".join(sorted(f"{member.name}:{member.state}" for member in runtime.stack.members()))
         last = looks[-1] if looks else None
         if last is not None and (last.clock, last.members, last.error) == (clock, members, error):
+            return
+        if self._count >= LOOKS_MAX:
+            self.left_out += 1
             return
         if last is not None and last.clock == clock:
             digest, value = last.digest, last.value
         else:
-            digest, value = space.digest(), shown(space.value)
-        if self._count >= LOOKS_MAX:
-            self.left_out += 1
-            return
+            digest = mark(" ".join(prefix + doc.digest() for prefix, doc in documents.items() if doc.clock).encode())
+            value = shown({prefix + key: held for prefix, doc in documents.items() for key, held in doc.value.items()})
         self._count += 1
         looks.append(Look(self._world.loop.now, error, clock, digest, value, members))
 
@@ -128,6 +160,14 @@ class Recorder:
             if origin.startswith(text[:40]):
                 return f"{name}·{origin[-4:]}"
         return origin[:8]
+
+
+def _documents(runtime: Runtime) -> dict[str, Document]:
+    """The app's spaces, by the prefix of their keys on the page. None is opened, since that would write."""
+    spaces = {name: runtime.spaces.held(name) for name in sorted(runtime.spaces.names) if not is_internal(name)}
+    return {
+        "" if name == MAIN else f"{name}: ": space._replica.doc for name, space in spaces.items() if space is not None
+    }
 
 
 def shown(state: dict[str, Any]) -> str:

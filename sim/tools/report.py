@@ -11,7 +11,7 @@ import hashlib
 import json
 import re
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -19,13 +19,16 @@ from sim.base.shapes import RING_MIN
 from sim.loop.clock import EPOCH
 from sim.outcome import Outcome
 from sim.scenario import Scenario
+from sim.sockets.kernel import OUTSIDER
+from sim.tools.cause import likely_cause
 from sim.tools.record import Recorder
+from sim.tools.taps.timeline import EVENTS_MAX, Event
+from sim.tools.taps.traffic import Message
 
 TEMPLATE = Path(__file__).with_name("report.html")
-MESSAGES_MAX = 400_000  # the latest ones; how many were left out is said on the page
-EVENTS_MAX = 200_000
-SHORT = 8  # characters of an id in a log
-MESSAGES = ("write", "message", "upkeep", "datagram")  # kinds, as the page numbers them
+MESSAGES_MAX = 400_000  # how many were left out is said on the page
+MESSAGES = ("write", "message", "upkeep", "datagram", "http")  # kinds, as the page numbers them
+UPKEEP = frozenset({"upkeep", "datagram", "fact", "commit", "open"})
 _LIVES = frozenset({"start", "crash", "kill", "exit", "pause", "resume"})
 
 
@@ -61,24 +64,29 @@ def data_of(told: Scenario, outcome: Outcome, recorder: Recorder, again: str) ->
     world = outcome.world
     assert world is not None
     names = [each.name for each in world.nodes]
+    sent = recorder.traffic.messages
+    recorded = recorder.timeline.events
+    has_outsider = any(OUTSIDER[0] in (message.sender, message.receiver) for message in sent)
+    if has_outsider:
+        names.append(OUTSIDER[0])
+    known = {name: number for number, name in enumerate(names)}
     texts = _Texts()
     messages, events, lives = _told(outcome.lines, names, texts, recorder)
-    events += [
-        [fact.at // 1000, "fact" if fact.level != "warning" else "warning", names.index(fact.node),
-         texts.number(_readable(fact.text, recorder.names))]
-        for fact in recorder.facts
-    ]  # fmt: skip
-    events += [
-        [each.at // 1000, "error", names.index(each.node) if each.node in names else -1,
-         texts.number(_readable(f"{each.text}: {each.error}", recorder.names))]
-        for each in world.logged
-    ]  # fmt: skip
-    events += [
-        [at // 1000, "operation", _whose(name, names), texts.number(name)] for at, name in recorder.operations
-    ]  # fmt: skip
-    events.sort(key=lambda each: each[0])
-    skipped = max(0, len(messages) - MESSAGES_MAX), max(0, len(events) - EVENTS_MAX)
-    messages, events = messages[skipped[0] :], events[skipped[1] :]
+    if has_outsider:
+        lives[-1].append([0, "start"])
+    messages += [_row(message, known, texts) for message in sent]
+    unhandled = recorder.failures.event_of(outcome.error)
+    for event in filter(None, [*recorded, unhandled]):
+        text = _readable(event.text, recorder.names)
+        events.append([event.at // 1000, event.kind, known.get(event.machine, -1), texts.number(text)])
+    ends = {texts.number(word) for word in ("crash", "kill", "exit", "pause")}
+    events.sort(key=lambda row: row[3] in ends)  # within an instant, they follow what the program did
+    skipped = (
+        _trim(messages, MESSAGES_MAX, lambda row: MESSAGES[row[6]] in UPKEEP) + recorder.traffic.count - len(sent),
+        _trim(events, EVENTS_MAX, lambda row: row[1] in UPKEEP) + recorder.timeline.count - len(recorded),
+    )
+    requests = [Event(message.at, "http", message.sender, "") for message in sent]
+    cause = likely_cause(world, sorted([*recorded, *requests], key=lambda event: event.at), unhandled)
     looks = {
         name: [
             [
@@ -94,9 +102,10 @@ def data_of(told: Scenario, outcome: Outcome, recorder: Recorder, again: str) ->
         "name": told.name, "moral": told.moral, "seed": str(outcome.seed), "held": outcome.error is None,
         "broke": None if outcome.error is None else {
             "what": f"{type(outcome.error).__name__}: {outcome.error}", "context": outcome.context(),
+            "cause": {"at": cause.at // 1000, "node": known.get(cause.machine, 0), "why": cause.why},
         }, "again": again,
         "seconds": outcome.seconds, "hash": outcome.trace_hash, "epoch": EPOCH // 1000, "settings": world.settings(),
-        "findings": outcome.findings,
+        "findings": [*outcome.findings, *outcome.warnings],
         "stats": {key: value for key, value in outcome.stats.items() if isinstance(value, dict) and key != "faults"},
         "demands": [
             {"name": each.name, "at": each.began // 1000, "within": each.within, "held": each.held, "took": each.took}
@@ -117,6 +126,23 @@ def data_of(told: Scenario, outcome: Outcome, recorder: Recorder, again: str) ->
         "texts": list(texts.numbers), "skipped": [*skipped, recorder.left_out],
         "operations": len(world.operations),
     }  # fmt: skip
+
+
+def _row(message: Message, known: dict[str, int], texts: _Texts) -> list[int]:
+    at = message.at // 1000
+    took = -1 if message.arrived is None else message.arrived // 1000 - at
+    ends = known[message.sender], known[message.receiver]
+    return [at, took, *ends, message.size, texts.number(message.text), MESSAGES.index(message.kind)]
+
+
+def _trim(rows: list[Any], limit: int, is_upkeep: Callable[[Any], bool]) -> int:
+    """Sort by time and keep at most ``limit``. The oldest upkeep is dropped first. Returns how many were dropped."""
+    excess = max(0, len(rows) - limit)
+    if excess:
+        rows.sort(key=lambda row: (not is_upkeep(row), row[0]))
+        del rows[:excess]
+    rows.sort(key=lambda row: row[0])
+    return excess
 
 
 def _ends(outcome: Outcome) -> list[dict[str, Any]]:
@@ -150,13 +176,7 @@ def _name(found: re.Match[str], names: dict[str, str]) -> str:
     for known, name in names.items():
         if text[:40] == known[: min(40, len(text))]:
             return name if len(text) <= len(known) else f"{name}·{text[-4:]}"
-    return text if len(text) == SHORT else text[:SHORT]
-
-
-def _whose(operation: str, names: Sequence[str]) -> int:
-    """The node at which a client did this, if its name begins with the node's, as our workloads' do."""
-    name = operation.partition("-")[0]
-    return names.index(name) if name in names else -1
+    return found[0]
 
 
 def _told(
@@ -174,10 +194,12 @@ def _told(
         what, _, rest = text.partition(" ")
         sender, arrow, receiver = source.partition(">")
         if arrow and sender in known and receiver in known:
+            if what == "send" and rest.rsplit(" ", 2)[0] in recorder.traffic.labels:
+                continue  # recorded as whole requests, not as packets
             if what in ("send", "datagram"):
                 size = int(rest.split(" ")[-2])
                 under_way.setdefault((source, rest), deque()).append(len(messages))
-                kind, words = recorder.said.get(rest, ("message", "")) if what == "send" else ("datagram", "datagram")
+                kind, words = recorder.said.get((source, rest), ("upkeep", "") if what == "send" else (what, what))
                 number = texts.number(_readable(words, recorder.names) or rest.rsplit(" ", 2)[0])
                 messages.append([at, -1, known[sender], known[receiver], size, number, MESSAGES.index(kind)])
             elif what in ("recv", "heard") and (sent := under_way.get((source, rest))):
@@ -194,6 +216,6 @@ def _told(
                 events.append([at, "commit", node, texts.number(text)])
             else:
                 events.append([at, "note", node, texts.number(text)])
-        else:
+        elif not arrow:
             events.append([at, "world", -1, texts.number(text)])
     return messages, events, lives

@@ -125,7 +125,7 @@ def test_messages_clients_and_logged_errors_are_told_in_words() -> None:
     assert ("message", "request buy 'a seat'") in said and ("message", "reply failed \"KeyError: 'seat'\"") in said, (
         said
     )
-    assert any(kind == "write" and re.fullmatch(r"main 1 of n1·\w{4}", words) for kind, words in said), said
+    assert ("write", "main: sold = 1") in said
     assert {("upkeep", "probe"), ("upkeep", "handshake"), ("datagram", "datagram")} <= said
     happened = {kind: data["texts"][text] for _, kind, _, text in zip(*data["events"], strict=True)}
     assert happened["operation"] == "customer-1"
@@ -169,7 +169,7 @@ def browsed(address: str, folder: Path) -> str:
 PHONE = """<iframe src="run.html" style="width:390px;height:1500px;border:0"></iframe><p id=told></p>
 <script>onload = () => {
   const page = document.querySelector("iframe").contentDocument, rows = [...page.querySelectorAll(".event")];
-  const row = rows.find(each => /member.up|datagram/.test(each.textContent));
+  const row = rows.find(each => / = /.test(each.textContent));
   const text = row.children[3].getBoundingClientRect();
   const next = rows[rows.indexOf(row) + 1] || rows[rows.indexOf(row) - 1];
   const apart = Math.abs(next.getBoundingClientRect().top - row.getBoundingClientRect().top);

@@ -1,0 +1,68 @@
+"""Chooses the moment at which the report of a failed run opens. A final assertion is usually long after its cause."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from sim.base.occurrence import Owner
+from sim.loop.loop import SimLoop
+from sim.machine.machine import Process
+from sim.tools.taps.output import describe_error
+from sim.tools.taps.timeline import Event
+from sim.world import NodeFailed, World
+
+FAILURES_MAX = 10_000  # the first ones
+ACTIONS = frozenset({"change", "task", "lock", "http", "log", "print", "operation", "socket"})
+
+
+class Cause(NamedTuple):
+    """A guess: the page shows ``why`` it was chosen."""
+
+    at: int  # ns
+    machine: str
+    why: str
+
+
+class Failures:
+    """When each error was first seen. That of a task which is never awaited fails the run only at its end."""
+
+    def __init__(self, loop: SimLoop) -> None:
+        self._loop = loop
+        self._failed: set[int] = set()  # the numbers of tasks
+        self._seen: dict[int, tuple[int, Owner | None]] = {}  # by id: to hold an error would delay finalizers
+
+    def look(self, at: int) -> None:
+        for task in self._loop.tasks._tasks:
+            if task._exception is not None and task.number not in self._failed and len(self._failed) < FAILURES_MAX:
+                self._failed.add(task.number)
+                self._seen[id(task._exception)] = at, task.owner
+        for owner, _, error in self._loop.failures:
+            self._seen[id(error)] = self._loop.now, owner
+
+    def event_of(self, verdict: BaseException | None) -> Event | None:
+        """The unhandled error that led to ``verdict``, if one did."""
+        error = verdict.__cause__ if isinstance(verdict, NodeFailed) else None
+        if error is None or id(error) not in self._seen:
+            return None
+        at, owner = self._seen[id(error)]
+        machine = owner.machine.name if isinstance(owner, Process) else ""
+        return Event(at, "error", machine, f"unhandled: {describe_error(error)}")
+
+
+def likely_cause(world: World, events: Sequence[Event], unhandled: Event | None) -> Cause:
+    """``events`` are in the order of time."""
+    if unhandled is not None:
+        return Cause(unhandled.at, unhandled.machine, "the unhandled error")
+    for event in events:
+        if event.kind == "error":
+            return Cause(event.at, event.machine, "the first logged error")
+    last = next((event for event in reversed(events) if event.kind in ACTIONS and event.machine), None)
+    faults = [fault for fault in world.faults if fault.fired and not fault.muted]
+    earlier = [fault for fault in faults if last is not None and fault.began <= last.at]
+    if faults:
+        fault = (earlier or faults)[-1]
+        return Cause(fault.began, fault.text.partition(" ")[0], f"the fault {fault.key} {fault.text}")
+    if last is not None:
+        return Cause(last.at, last.machine, "the app's last action")
+    return Cause(world.loop.now, "", "the end")

@@ -1,0 +1,3 @@
+"""Observes what an app does, for the report. A run without a report pays nothing for this."""
+
+__all__: list[str] = []

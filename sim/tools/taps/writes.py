@@ -1,0 +1,71 @@
+"""Records an app's writes to spaces, stores and linearizable keys, with key and value."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from operator import length_hint
+from typing import Any
+
+from crdt.core.event import Event
+from crdt.engine.change import Change
+from mesh.consensus.base.backend import Delete, Outcome, Put
+from mesh.consensus.recipes.keys import KeyValues
+from mesh.consensus.recipes.values import decode_value
+from mesh.core.handles import OWN_SPACES
+from mesh.state.replica.replica import Replica
+from mesh.state.store import Store
+from sim.tools.taps.timeline import EVENTS_MAX, Timeline, brief, machine_of
+
+LARGE_ELEMENTS_MAX = 1_000_000  # read from large collections in one run; to read each in full would be quadratic
+
+
+def is_internal(name: str) -> bool:
+    """Whether a space or a store belongs to the mesh itself, in any namespace."""
+    return name.startswith(OWN_SPACES) or name.partition("/")[2].startswith(OWN_SPACES)
+
+
+class Writes:
+    """``changes`` describes each change by its stream, its log and its number, for the frames that carry it."""
+
+    def __init__(self, timeline: Timeline) -> None:
+        self.changes: dict[tuple[str, str, int], str] = {}
+        self._timeline = timeline
+        self._elements_read = 0
+        timeline.before(Replica, "_on_change", self._on_change)
+        timeline.after(Store, "update", self._on_stored)
+        timeline.after(KeyValues, "_write", self._on_keys_written)
+
+    def _on_change(self, replica: Replica, change: Change) -> None:
+        if is_internal(replica.title):
+            return
+        for event in replica.doc.events_of(change):
+            place = event.key + "".join(f"[{step!r}]" for step in event.path)
+            text = f"{place} {self._effect(event)}"
+            self._timeline.add("change", f"{replica.title}: {text}", machine_of(replica.services.env))
+            if len(self.changes) < EVENTS_MAX:
+                self.changes.setdefault((replica.name, change.actor, change.seq), text)
+
+    def _effect(self, event: Event) -> str:
+        if not event.present:
+            return "deleted"
+        if event._later is not None:
+            if self._elements_read >= LARGE_ELEMENTS_MAX:
+                return f"changed (a large {event.type})"
+            self._elements_read += length_hint(event.value)
+        return f"= {brief(event.value)}"
+
+    def _on_stored(self, _: None, store: Store, changes: Mapping[str, Any], delete: Iterable[str] = ()) -> None:
+        if is_internal(store.name):
+            return
+        for key in [delete] if isinstance(delete, str) else delete:
+            self._timeline.add("change", f"store {store.name}: {key} deleted")
+        for key, value in changes.items():
+            self._timeline.add("change", f"store {store.name}: {key} = {brief(value)}")
+
+    def _on_keys_written(self, outcome: Outcome, keys: KeyValues, writes: Iterable[Put | Delete], *_: object) -> None:
+        if is_internal(keys.name):
+            return
+        for write in writes:
+            key = write.key.removeprefix(keys._prefix).decode()
+            effect = f"= {brief(decode_value(key, write.value))}" if isinstance(write, Put) else "deleted"
+            self._timeline.add("change", f"kv {keys.name}: {key} {effect} (version {outcome.revision})")
