@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import warnings
-from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from operator import eq
@@ -154,17 +154,20 @@ class _Observer:
         from mesh import TaskContext
         from mesh.core import function_threads as threads
 
-        def call_plain(**named: Any) -> Any:
-            self._reach("at its start")
-            return made.call(**named)
-
-        async def call(**named: Any) -> Any:
+        def begin(named: dict[str, Any]) -> None:
             for each in named.values():
                 if isinstance(each, TaskContext):
                     if each.parent is not None:  # the function has submitted itself as a child
-                        return await made.call(**named)
+                        return
                     self._wrap(each, (each.epoch, str(agent.node.id)))
             self._reach("at its start")
+
+        def call_plain(**named: Any) -> Any:
+            begin(named)
+            return made.call(**named)
+
+        async def call(**named: Any) -> Any:
+            begin(named)
             return await made.call(**named)
 
         at = agent.tasks.index(made)
@@ -184,7 +187,7 @@ class _Observer:
         called, replayed = self.called.setdefault(owner, set()), self.replayed.setdefault(owner, [])
 
         def wrapped(kind: str, method: Callable[..., Any]) -> Callable[..., Any]:
-            async def call(*arguments: Any, **named: Any) -> Any:
+            def describe(*arguments: Any, **named: Any) -> str:
                 what = f"a {kind}"
                 if kind == "checkpoint":
                     for each in self.replayed.values():
@@ -200,13 +203,9 @@ class _Observer:
                     called.add(name)
                     if STEP.get() is None:  # what a finished step has called is not called again
                         replayed.append(name)
-                value = await self._await(method(*arguments, **named), what)
-                if kind == "submit":
-                    result, waiting = value.result, f"the wait for {what}"
-                    value.result = lambda *given, **options: self._await(result(*given, **options), waiting)
-                return value
+                return what
 
-            return call
+            return self._observed(context._loop, method, describe)
 
         def wrap(thing: T, *kinds: str) -> T:
             for kind in kinds:
@@ -222,12 +221,37 @@ class _Observer:
         if any(new is not old and digest(new) != was for new, (old, was) in zip(arguments, first, strict=False)):
             self.varying.append(call)
 
-    async def _await(self, work: Coroutine[Any, Any, Any], what: str) -> Any:
+    def _observed(
+        self, loop: asyncio.AbstractEventLoop, method: Callable[..., Any], describe: Callable[..., str]
+    ) -> Callable[..., Any]:
+        """``method`` with a point during and after each call. It blocks in a plain function, as the original does."""
+        from mesh.core.blocking import live_object
+
+        def with_points(value: Any, what: str) -> Any:
+            if what.startswith("submit("):
+                child = live_object(value)
+                child.result = self._observed(loop, child.result, lambda *_, **__: f"the wait for {what}")
+            return value
+
+        async def call_async(*arguments: Any, **named: Any) -> Any:
+            with self._points(loop, what := describe(*arguments, **named)):
+                return with_points(await method(*arguments, **named), what)
+
+        def call(*arguments: Any, **named: Any) -> Any:
+            if asyncio._get_running_loop() is loop:
+                return call_async(*arguments, **named)
+            with self._points(loop, what := describe(*arguments, **named)):
+                return with_points(method(*arguments, **named), what)
+
+        return call
+
+    @contextmanager
+    def _points(self, loop: asyncio.AbstractEventLoop, what: str) -> Iterator[None]:
         from mesh import Uncertain
 
-        timer = asyncio.get_running_loop().call_later(DURING_S, self._reach, f"during {what}")
+        timer = loop.call_later(DURING_S, self._reach, f"during {what}")
         try:
-            value = await work
+            yield
         except Exception as error:
             self.is_uncertain |= isinstance(error, Uncertain)
             self._reach(f"after {what}")
@@ -235,7 +259,6 @@ class _Observer:
         finally:
             timer.cancel()
         self._reach(f"after {what}")
-        return value
 
     def skipped(self, last: tuple[int, str], recorded: set[str]) -> list[str]:
         """What earlier owners have recorded, and the ``last`` one did not call."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 
 import pytest
 
@@ -97,13 +98,22 @@ def test_wrong_arguments_do_not_pass() -> None:
 
 @agent.task("plain")
 def plain(ctx: TaskContext, has_step: bool) -> object:
-    return ctx.step("name", str) if has_step else agent.node.name
+    if not has_step:
+        return agent.node.name
+    ctx.step("wait", time.sleep, 1)
+    return ctx.submit(plain_child).result()
+
+
+@agent.task("plain child")
+def plain_child() -> str:
+    return "done"
 
 
 def test_a_plain_function_is_tested() -> None:
     with pytest.raises(AssertionError, match="killed at its start came to"):
         survives(plain, {"has_step": False})
-    assert survives(plain, {"has_step": True}, faults=["kill"]).kills >= 2
+    survived = survives(plain, {"has_step": True}, faults=["kill"])
+    assert survived.result == "done" and survived.kills >= 5
 
 
 @agent.task("refuse")
