@@ -261,9 +261,17 @@ class Attempt:
         """Call the function of the step ``name``, or that of the task if ``name`` is empty."""
         thread_ends: list[asyncio.Future[None]] = []
         on_awaitable = None if name else self._on_awaitable
+        stopwatch = self.scheduler.stopwatch
+
+        def on_thread(ended: asyncio.Future[None]) -> None:
+            thread_ends.append(ended)
+            if name:
+                stopwatch.in_threads[name] = None
+                ended.add_done_callback(lambda _: stopwatch.in_threads.pop(name, None))
+
         try:
-            work = threads.call(function, arguments, named, thread_ends.append, on_awaitable)
-            return await self.scheduler.stopwatch.timed(name, work)
+            work = threads.call(function, arguments, named, on_thread, on_awaitable)
+            return await stopwatch.timed(name, work)
         finally:
             if thread_ends and not thread_ends[0].done():
                 # A cancel does not stop a thread, so it counts towards ``max_concurrency`` until it returns.

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Generator
+from collections.abc import Callable, Coroutine, Generator, Iterable
 from math import inf
 from typing import Any, TypeVar, cast
 
 from mesh.base.loggers import escaping_logger
 
 BLOCKED_S = 1.0  # other members take a node for down after about twice this time
+STEPS_SHOWN = 5
 
 T = TypeVar("T")
 
@@ -20,7 +21,8 @@ class Stopwatch:
 
     def __init__(self, task_id: str, clock: Callable[[], float]) -> None:
         self.clock = clock
-        self._task_id = task_id
+        self.task_id = task_id
+        self.in_threads: dict[str, None] = {}  # the plain steps that are running
         self._logged_at = -inf
 
     def timed(self, step: str, work: Coroutine[Any, Any, T]) -> Coroutine[Any, Any, T]:
@@ -39,8 +41,20 @@ class Stopwatch:
             "%s of the task %s blocked the event loop for %.1f s, so other members may take this node for down. Make "
             "blocking calls in a step that is a plain `def`, or use `ctx.options(process=True)`",
             f"the step {step!r:.200}" if step else "code outside of the steps",
-            self._task_id,
+            self.task_id,
             seconds,
+        )
+
+
+def log_plain_steps(stopwatches: Iterable[Stopwatch], seconds: float) -> None:
+    """Name the plain steps that ran while the loop stood still. Which of them held the interpreter lock is unknown."""
+    steps = [f"{step!r:.200} of the task {watch.task_id}" for watch in stopwatches for step in watch.in_threads]
+    if steps:
+        log.warning(
+            "the event loop was blocked for %.1f s while these plain steps ran: %s. If one holds the interpreter lock, "
+            "as a long call into C does, run it with `ctx.options(process=True)`",
+            seconds,
+            ", ".join(steps[-STEPS_SHOWN:]),
         )
 
 

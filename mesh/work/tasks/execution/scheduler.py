@@ -182,6 +182,8 @@ class Scope:
             del self._timers[bisect_left(self._timers, timer.order, key=_order_of)]
         if self.listener is not None:
             self.listener.on_timer_fired(timer)
+        # The handle refers to the timer, and only the garbage collector would free that cycle.
+        del timer.handle
         timer.run()
 
 

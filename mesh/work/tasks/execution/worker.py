@@ -13,11 +13,13 @@ from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
 from mesh.core.node import CoreNode
 from mesh.messaging.content.received import Request
+from mesh.protocol.facts import EventLoopBlocked, Fact
 from mesh.storage.records.wire import Header, decode_row
 from mesh.transport.base import Timer
 from mesh.transport.identity import NodeId
 from mesh.work.agents.runner import Runner
 from mesh.work.agents.task_function import TaskFunction, choose
+from mesh.work.tasks.execution.blocked_loop import log_plain_steps
 from mesh.work.tasks.execution.engine_access import EngineAccess
 from mesh.work.tasks.execution.late_results import LATE_RESULTS_SINCE, save_late_result
 from mesh.work.tasks.execution.ownership import Ownership
@@ -73,6 +75,7 @@ class Worker:
         self._is_stopping = False
         self._members_timer: Timer | None = None
         self._unsubscribe = context.on_members(self._on_members)
+        self._stop_observing = context.observe(self._on_event)
         context.serve(OFFER, self._on_offer)
         context.serve(HELD, self._on_held)
 
@@ -270,6 +273,12 @@ class Worker:
             if has_silent_member:
                 run.on_keeper_down()
 
+    def _on_event(self, event: Fact) -> None:
+        # A loop that has computed for most of the time was not waiting for the interpreter lock.
+        if isinstance(event, EventLoopBlocked) and event.busy_ms < event.for_ms / 2:
+            attempts = [run.attempt for run in self.runs.values() if run.attempt is not None]
+            log_plain_steps((attempt.scheduler.stopwatch for attempt in attempts), event.for_ms / 1000)
+
     # -- stopping ----------------------------------------------------------------------------------------------------
 
     def drain(self) -> None:
@@ -302,6 +311,7 @@ class Worker:
     def close(self) -> None:
         """Cancel the remaining runs, and record nothing. Other nodes continue their tasks."""
         self._unsubscribe()
+        self._stop_observing()
         if self._members_timer is not None:
             self._members_timer.cancel()
         for run in self.runs.values():
