@@ -862,6 +862,9 @@ class Attempt:
         """
         assert operation.order is not None
         self.replay_check.compare(operation)
+        if self.replay_check.differences and operation.parent is not None and not operation.is_in_once:
+            # The rest of the enclosing step is new work.
+            await self._stop_for_differences(operation)
         cancelled = self.status.cancelled.get(operation.name)
         if cancelled is not None:
             # An earlier run cancelled this call, so any other outcome would change the path. The wait returns only if

@@ -301,7 +301,9 @@ class Leases:
 
     def _pass_on(self, hold: Hold) -> None:
         self._remove(hold)
-        if hold.is_recorded:
+        # A held task is replayed now and then. If each replay renewed its lease, other callers could wait for days.
+        stays_held = self._attempt.status.call_records.hold and self._attempt.replay_check.differences
+        if hold.is_recorded and not stays_held:
             hold.claim.leave_to_successor()
 
     def close(self) -> None:

@@ -137,7 +137,9 @@ OutcomeEntry: TypeAlias = (
     StepCompleted | StepFailed | Answered | TimedOut | TimerFired | Sampled | ChildCreated | Joined | Received
 )
 # An owner that writes one of these has got beyond the replay, so the task is no longer held.
-_Advance: TypeAlias = StepCompleted | OnceStarted | Asked | TimerStarted | Awaited | ChildStarted | Checkpoint
+_Advance: TypeAlias = (
+    StepCompleted | OnceStarted | Asked | TimerStarted | Awaited | Receiving | ChildStarted | Checkpoint
+)
 EntryWithValue: TypeAlias = Progress | Asked | Answered | ChildAnswered | Ended  # its event carries its value
 
 
@@ -682,7 +684,7 @@ class Status:
     def _apply(self, entry: AnyEntry | None) -> None:
         """Apply an entry other than a command to a task that has not ended."""
         self._add_to_timeline(entry)
-        if self.call_records.hold and isinstance(entry, OnceStarted | Asked | TimerStarted | Awaited | Receiving):
+        if self.call_records.hold and isinstance(entry, _Advance):
             self.call_records.hold = ""
         match entry:
             case Submitted():

@@ -193,6 +193,8 @@ class Assigner:
         self._incarnations: dict[NodeId, int] = {}  # of the members that are present
         self._have_members_changed = True
         self._arrived_at = 0.0  # when a member last arrived, or the agents changed
+        self._offered: set[tuple[Kind, Agent]] = set()  # as last read from the directory
+        self._new_code_at = 0.0  # when a member last arrived, or an agent began to offer a task
         self._asked_at = 0.0
         self._unparked: dict[str, None] = {}  # the tasks whose owners are asked at once
         self._checked_at = 0.0
@@ -316,6 +318,7 @@ class Assigner:
             # That member may have restarted. It is then alive, but no longer runs its tasks.
             self._ask_owners_soon()
             self._arrived_at = self._context.clock()
+            self._new_code_at = self._arrived_at
         # Any record may have another coordinator now, so the tasks in ``_open`` are not enough.
         for key in list(self._records.keeper.store.open):
             self._on_copy(key)
@@ -518,7 +521,7 @@ class Assigner:
         head = task.head
         former_owners = set(head.silent) - {head.owner}
         # A new member or agent ends the delay, since it may be able to run what the last owner has released.
-        is_delayed = now_s < task.released_at + head.delay_ms / 1000 and self._arrived_at <= task.released_at
+        is_delayed = now_s < task.released_at + head.delay_ms / 1000 and not self._has_new_code(task.released_at)
         # While this node stops, the agents may all be stopping with it. The clean-up can run when they return.
         can_run = head.request != "cancel" or task.kind in self._agents() or self._members.is_stopping(self._members.me)
         return Situation(
@@ -704,10 +707,19 @@ class Assigner:
         """Return the agents that take tasks now, by the kinds that they can run."""
         if self._agents_by_kind is None:
             self._agents_by_kind = self._read_directory()
+            offered = {(kind, agent) for kind, agents in self._agents_by_kind.items() for agent in agents}
+            if not offered <= self._offered:
+                self._new_code_at = self._arrived_at
+            self._offered = offered
         # An agent counts as idle until it has reported its slots, or it would never get a first offer.
         for agent, limit in self._limits.items():
             self._free.setdefault(agent, limit)
         return self._agents_by_kind
+
+    def _has_new_code(self, since: float) -> bool:
+        """Whether a member or an offer is new. Other changes of agents do not count: each replay changes their load."""
+        self._agents()
+        return self._new_code_at > since
 
     def _read_directory(self) -> Candidates[Agent]:
         """Return the agents by kind, and note their limits."""

@@ -7,128 +7,143 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 import sys
 from collections import Counter
 from contextlib import suppress
+from math import inf
 from random import Random
+from typing import Any
 
 import pytest
 
 from gossamer import MeshError, Node, TaskHandle
 from gossamer.sim import World
 from mesh.work.tasks.execution.replay_check import ReplayCheck
-from tests.mesh.tasks.promises.deploys import EDITS, HARMLESS, Bank, Releases, calls_in
+from tests.mesh.tasks.promises.deploys import EDITS, HARMLESS, Bank, Release, Releases, calls_in
 from tests.mesh.tasks.support import SECRET
 
 pytestmark = pytest.mark.pure
 
 ORDERS = 2  # they share the lock
-WITHIN_S = 900.0
+WITHIN_S = 200.0
 RETRIES_MAX = 6
 
 
-async def attend(task: TaskHandle, number: int, bank: Bank, reached: Counter[str]) -> str:
-    """Approve the amounts that the task shows, and retry it. Returns how it has ended, or "held"."""
-    retries = 0
-    while True:
-        await asyncio.sleep(0.5)
-        status = task.status
-        if status.state == "completed":
-            return "completed"
-        if status.state == "pending" and status.next_ms is not None:
-            return "held"
-        if "Uncertain" in status.error:
-            return "uncertain"
-        with suppress(MeshError):
-            if status.state == "failed":
-                assert retries < RETRIES_MAX and ("declined" in status.error or "LeaseLost" in status.error), (
-                    status.error
-                )
-                retries += 1
-                reached["retry of a parent" if status.children else "retry"] += 1
-                bank.retried.add(number)
-                await task.retry()
-            for asked in status.open_questions:
-                bank.events += 1
-                await task.answer(int(asked.text), question=asked.name)
+class Site:
+    """A worker, alone or with two other keepers, and the person who attends to its orders."""
+
+    def __init__(self, world: World, release: Release, size: int) -> None:
+        self.world = world
+        self.releases = [release]
+        self.bank = Bank()
+        self.reached: Counter[str] = Counter()
+        self.tasks: list[TaskHandle] = []
+        nodes = world.spawn(names=["worker", "keeper", "desk"][:size], program=self.program)
+        self.worker = nodes[0]
+        self.desk = nodes[-1]
+        world.run_for(1.0)
+        if any(call.kind == "lock" for call in calls_in(release)):
+            self.run(self.desk.node.voters.found(self.desk.name))
+            world.run_for(0.5)
+            self.reached["lock"] += 1
+
+    def program(self, name: str, **options: Any) -> Node:
+        node = Node(name, secret=SECRET, **options)
+        if name == "worker":
+            node.add(self.bank.agent(self.releases[-1]))
+        return node
+
+    def run(self, work: Any) -> Any:
+        return self.world.run_in(self.desk, work, within=WITHIN_S)
+
+    def restart(self, *, kills: bool) -> None:
+        if kills:
+            self.worker.kill()
+            self.reached["kill"] += 1
+        else:
+            self.worker.stop()
+        self.world.run_until(lambda: not self.worker.alive)
+        self.worker.restart()
+        self.world.run_for(1.0)
+        self.tasks = [self.desk.node.task(task.id) for task in self.tasks]
+
+    async def attend(self, events: float = inf) -> list[str]:
+        """Approve and retry until the bank has seen ``events`` more, or all tasks rest. Returns their ends."""
+        limit = self.bank.events + events
+        while True:
+            await asyncio.sleep(0.25)
+            ends = [end_of(task) for task in self.tasks]
+            if all(ends) or self.bank.events >= limit:
+                return ends
+            for number, end in enumerate(ends):
+                if not end:
+                    with suppress(MeshError):
+                        await self.help(number)
+
+    async def help(self, number: int) -> None:
+        task = self.tasks[number]
+        status = task.known
+        if status.state == "failed":
+            assert status.retries < RETRIES_MAX and re.search("declined|LeaseLost", status.error), status.error
+            self.reached["retry of a parent" if status.children else "retry"] += 1
+            self.bank.retried.add(number)
+            await task.retry()
+        for asked in status.open_questions:
+            self.bank.events += 1
+            await task.answer(int(asked.text), question=asked.name)
+
+
+def end_of(task: TaskHandle) -> str:
+    status = task.status
+    if status.state == "pending" and status.next_ms is not None:
+        return "held"
+    if "Uncertain" in status.error:
+        return "uncertain"
+    return "completed" if status.state == "completed" else ""
 
 
 def check_seed(seed: int) -> Counter[str]:
     """Run two orders through one or two deploys, and return what happened."""
     rng = Random(seed)
     draws = Releases(rng)
-    releases = [draws.first()]
     is_harmless = rng.random() < 0.35
-    bank = Bank()
-    reached: Counter[str] = Counter()
-
-    def program(name: str, **options: object) -> Node:
-        node = Node(name, secret=SECRET, **options)
-        if name == "worker":
-            node.add(bank.agent(releases[-1]))
-        return node
-
     with World(seed) as world:
-        desk, worker, _ = world.spawn(names=["desk", "worker", "keeper"], program=program)
-        world.run_for(1.0)
-        if any(call.kind == "lock" for call in calls_in(*releases)):
-            world.run_in(desk, desk.node.voters.found("desk"))
-            world.run_for(0.5)
-            reached["lock"] += 1
-        tasks = []
-        people = []
+        # One node costs a third of three, and replays in the same way.
+        site = Site(world, draws.first(), size=1 if seed % 10 else 3)
         for number in range(ORDERS):
-            tasks.append(world.run_in(desk, desk.node.submit("order", number)))
-            people.append(world.start(attend(tasks[-1], number, bank, reached)))
+            site.tasks.append(site.run(site.desk.node.submit("order", number)))
             world.run_for(rng.random())
-
-        def wait_for_events(count: float) -> None:
-            world.run_until(lambda: bank.events >= count or all(person.done() for person in people), within=WITHIN_S)
-
-        has_killed = False
         for _ in range(rng.randint(1, 2)):
-            wait_for_events(bank.events + rng.randint(0, 5))
-            if all(person.done() for person in people):
+            if all(site.run(site.attend(events=rng.randint(0, 5)))):
                 break
             for edit in rng.choices(HARMLESS if is_harmless else EDITS, k=2):
-                releases.append(draws.changed(releases[-1], edit))
-            reached["harmless deploy" if is_harmless else "deploy"] += 1
-            if rng.random() < 0.25:
-                has_killed = True
-                worker.kill()
-            else:
-                worker.stop()
-            world.run_until(lambda: not worker.alive)
-            worker.restart()
-            world.run_for(1.0)
-        wait_for_events(float("inf"))
+                site.releases.append(draws.changed(site.releases[-1], edit))
+            site.reached["harmless deploy" if is_harmless else "deploy"] += 1
+            site.restart(kills=rng.random() < 0.25)
 
-        held = []
-        for number, task in enumerate(tasks):
-            people[number].result()
-            # The second deploy may have ended a hold.
-            end = world.run(attend(task, number, bank, reached), WITHIN_S)
-            reached[end] += 1
+        ends = site.run(site.attend())
+        site.reached.update(ends)
+        for task, end in zip(site.tasks, ends, strict=True):
             if end == "held":
                 assert not is_harmless, task.reason
-                assert any(call.name in task.reason for call in calls_in(*releases)), task.reason
-                held.append(number)
+                assert any(call.name in task.reason for call in calls_in(*site.releases)), task.reason
             elif end == "completed":
                 assert not task.known.result, f"inconsistent: {task.known.result}"
             else:
-                assert has_killed, task.known.error
-        assert all(len(amounts) == 1 for amounts in bank.paid.values()), f"paid twice: {bank.paid}"
-        assert not bank.misled, f"inconsistent: {bank.misled}"
+                assert site.reached["kill"], task.known.error
+        assert all(len(amounts) == 1 for amounts in site.bank.paid.values()), f"paid twice: {site.bank.paid}"
+        assert not site.bank.misled, f"inconsistent: {site.bank.misled}"
 
-        for number in held:
-            if "--accept" in tasks[number].reason:
-                world.run(tasks[number].resolve(accept=True))
-                world.run(attend(tasks[number], number, bank, reached), WITHIN_S)
-                assert "--accept" not in tasks[number].reason, tasks[number].reason
-                reached["accepted"] += 1
+        for task in site.tasks:
+            if "--accept" in task.reason:
+                site.run(task.resolve(accept=True))
+                site.run(site.attend())
+                assert "--accept" not in task.reason, f"held again: {task.reason}"
+                site.reached["accepted"] += 1
         for fault in world.faults:
             fault.asked = False  # a drawn fault need not have an effect
-    return reached
+    return site.reached
 
 
 @pytest.mark.parametrize("seed", range(15))

@@ -1,0 +1,61 @@
+"""``task check``, ``resolve --accept`` and ``retry --from-step`` around a deploy of a real node."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.mesh.cli.nodes import Nodes
+
+PROGRAM = """
+from pathlib import Path
+from gossamer import Agent, Fatal, TaskContext
+
+agent = Agent("shop")
+
+def note(text: object) -> None:
+    with Path(__file__).with_name("effects").open("a") as file:
+        print(text, file=file)
+
+@agent.task("order")
+def order(ctx: TaskContext) -> None:
+    print("replayed")
+    ctx.once("charge", note, {amount})
+    ctx.step("greet", agent.node.publish, "news", "paid")
+    ctx.step("pack", note, "pack")
+    if not ctx.ask("Ship?", returns=bool):
+        raise Fatal("badly packed")
+"""
+
+
+@pytest.mark.slow
+def test_a_deploy_is_checked_accepted_and_retried(nodes: Nodes) -> None:
+    old = nodes.folder / "old.py"
+    new = nodes.folder / "new.py"
+    old.write_text(PROGRAM.format(amount=100))
+    new.write_text(PROGRAM.format(amount=120))
+    ann = nodes.start("ann", program=str(old))
+    id = nodes.json("task", "submit", "order")["id"]
+    before = nodes.show_when(id, lambda task: task["question"])
+
+    assert nodes.json("task", "check", str(old))["tasks"] == [
+        {"id": id, "name": "order", "result": "fits", "reason": ""}
+    ]
+    checked = nodes.run("task", "check", str(new))
+    assert checked.returncode == 1, checked.stderr
+    assert checked.stdout.startswith(f"{id} (order) would be held: the `once` 'charge' differs")
+    assert "\n0 of 1 open tasks fit" in checked.stdout
+    assert nodes.json("task", "show", id) == before
+
+    ann.terminate()
+    ann.wait()
+    nodes.start("ann", program=str(new))
+    nodes.json("task", "answer", id, "false")
+    nodes.show_when(id, lambda task: "--accept" in task["reason"])
+    assert nodes.run("task", "resolve", id, "--run-again").returncode == 2
+    nodes.json("task", "resolve", id, "--accept")
+    assert nodes.run("task", "watch", id).returncode == 1
+
+    assert "is a `once`" in nodes.run("task", "retry", id, "--from-step", "charge").stderr
+    nodes.json("task", "retry", id, "--from-step", "pack")
+    nodes.show_when(id, lambda task: task["question"])
+    assert (nodes.folder / "effects").read_text().split() == ["100", "pack", "pack"]
