@@ -61,6 +61,9 @@ def test_several_questions_are_shown_and_answered_in_any_order(nodes: Nodes) -> 
     ]
     watcher = nodes.spawn("task", "watch", id)
     assert read_until(watcher, "Which size?") and read_until(watcher, "How many?")
+    for _ in range(2):
+        assert "does not wait for it yet" in nodes.run("task", "signal", id, "shipped", "17", "--key", "a").stdout
+    assert "not received yet: 'shipped' (1)" in nodes.run("task", "show", id).stdout
     _, how_many = suggestions(nodes.run("task", "show", id).stdout)
     assert "wants another type" in nodes.run(*how_many).stderr
     assert "has not asked" in nodes.run("task", "answer", id, "1", "--question", "Why?").stderr

@@ -137,7 +137,7 @@ def test_a_wait_and_its_deadline_outlast_an_orderly_restart(world: World, is_sen
         assert program.result() is None and 100 < world.now < 110
 
 
-def test_a_cancelled_call_loses_no_signal(world: World) -> None:
+def test_a_cancelled_call_loses_no_signal() -> None:
     async def race(ctx: TaskContext) -> list[int]:
         await ctx.sleep(5)
         loser = asyncio.ensure_future(ctx.receive("item"))
@@ -146,12 +146,13 @@ def test_a_cancelled_call_loses_no_signal(world: World) -> None:
         await asyncio.wait([loser])
         return await asyncio.gather(ctx.receive("item"), ctx.receive("item"))
 
-    node, *_ = start(world, 3, lambda agent: agent.task("race")(race))
-    task = submit(world, node, "race")
-    for number in (1, 2):
-        world.run(task.signal("item", number))
-    world.latency(0.1)
-    assert result_of(world, node, task) == [1, 2]
+    with World(order="fifo") as world:  # as in asyncio, the branches of ``gather`` start in their order
+        node, *_ = start(world, 3, lambda agent: agent.task("race")(race))
+        task = submit(world, node, "race")
+        for number in (1, 2):
+            world.run(task.signal("item", number))
+        world.latency(0.1)
+        assert result_of(world, node, task) == [1, 2]
 
 
 def test_a_retry_from_a_step_receives_the_later_signals_again(world: World) -> None:
