@@ -134,6 +134,7 @@ __all__ = [
     "MeshUnreachable",
     "Message",
     "MessageContext",
+    "MessageEnvelope",
     "MessageDeadLettered",
     "MessagingConfig",
     "MissingExtra",
@@ -407,6 +408,7 @@ if TYPE_CHECKING:
     from mesh.messaging.calls.hooks import CallInfo
     from mesh.messaging.config import MessagingConfig
     from mesh.messaging.content.metadata import Context as MessageContext
+    from mesh.messaging.content.metadata import Envelope as MessageEnvelope
     from mesh.messaging.content.metadata import Trace
     from mesh.messaging.content.part import Part
     from mesh.messaging.content.received import Message, Request
@@ -645,6 +647,7 @@ else:
         "RightDenied": "mesh.protocol.facts.RightDenied",
         "AuditLogAltered": "mesh.audit.events.AuditLogAltered",
         "AuditConfig": "mesh.base.audit_config.AuditConfig",
+        "MessageEnvelope": "mesh.messaging.content.metadata.Envelope",
         "ScoreWeights": "mesh.base.score_weights.ScoreWeights",
         "MemoryRegistry": "mesh.integrations.registries.memory.MemoryRegistry",
         "Discovery": "mesh.transport.base.Discovery",

@@ -65,6 +65,15 @@ def bank(node: Any, tokens: list[int]) -> Agent:
             await add(ctx, str(number))
             await ctx.checkpoint(number + 1)
 
+    @agent.task("saving")
+    async def saving(ctx: TaskContext) -> None:
+        for number in range(ctx.restored or 0, 2):
+            async with node.lock("ann", TTL_S):
+                balance = await ctx.step(f"read{number}", read, "ann")
+                await ctx.sleep(2)
+                await ctx.step(f"write{number}", write, "ann", balance + 10)
+                await ctx.checkpoint(number + 1)
+
     @agent.task("threaded")
     def threaded(ctx: Any) -> None:
         with agent.node.lock("ann", TTL_S) as lease:
@@ -76,7 +85,7 @@ def bank(node: Any, tokens: list[int]) -> Agent:
     return agent
 
 
-DEPOSITS = {"plain": 1, "catching": 1, "nested": 1, "branches": 2, "rounds": 2}
+DEPOSITS = {"plain": 1, "catching": 1, "nested": 1, "branches": 2, "rounds": 2, "saving": 2}
 
 
 class Bank:
@@ -193,6 +202,21 @@ def test_a_task_that_waits_for_an_answer_keeps_its_lock_over_a_stop_until_it_is_
     assert not rival.done()
     one.do(task.cancel())
     one.world.run_until(rival.done, within=3)
+
+
+def test_the_next_caller_waits_until_an_owner_that_is_cut_off_has_noticed_its_loss() -> None:
+    with World(seed=1) as world:
+        mesh = Bank(world, workers=2)
+        task = mesh.submit("plain")
+        world.run_for(1)
+        owner = world.named(mesh.do(mesh.office.node.lock("ann").holder()).name)
+        with world.partition([owner]):
+            cut_at = world.now
+            rival = world.start_in(mesh.office, deposit_one(mesh.office.node))
+            world.run_until(rival.done, within=60)
+            assert world.now - cut_at > TTL_S
+            mesh.do(task.result())
+            assert mesh.balance() == 111
 
 
 async def move_twice(first: Any, second: Any, third: Any) -> None:

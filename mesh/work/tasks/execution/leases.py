@@ -224,7 +224,9 @@ class Leases:
         record = hold.record
         if not hold.stale_tokens or record is None or record.state != "released" or name in record.operations:
             return
-        if not attempt.status.attempts and record.step == "":
+        # After a failure, the error may have ended the block before this call.
+        has_failed = attempt.status.attempts or attempt.status.retries
+        if not has_failed and record.step == "":
             attempt.unfit = f"{name!r} is new in a block of {record.lock} that has ended: give it a block of its own"
             await attempt.stop_here("moved")
 

@@ -1,4 +1,4 @@
-"""What a journal says about the locks that its task has held. ``execution/leases`` has the rules of their replay."""
+"""The locks that a task has held, by its journal. ``execution/leases`` has the rules of their replay."""
 
 from __future__ import annotations
 
