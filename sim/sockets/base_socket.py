@@ -89,7 +89,7 @@ class SimSocket(socket.socket):
         self._closed = True
         for watcher in (self.reader, self.writer):
             if watcher is not None:
-                watcher.cancel()
+                watcher.handle.cancel()
         self.reader = self.writer = None
 
     def dup(self) -> NoReturn:

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from functools import cached_property, partial
 from selectors import EVENT_READ, EVENT_WRITE, SelectorKey
 from types import SimpleNamespace
-from typing import Any, NoReturn, cast
+from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 from sim.base.errors import NotSimulated
 from sim.loop.loop import SimLoop
@@ -30,7 +30,10 @@ class SocketLoop(BaseSelectorEventLoop):
     """
 
     network: Network
-    _debug = False
+
+    if TYPE_CHECKING:
+
+        def _enqueue(self, handle: asyncio.Handle) -> None: ...
 
     def __init__(self, *args: Any) -> None:
         super(BaseSelectorEventLoop, self).__init__(*args)  # skips the real selector and its pair of sockets
@@ -86,23 +89,23 @@ class SocketLoop(BaseSelectorEventLoop):
             "pipes and C drivers in the test"
         )
 
-    def _add_reader(self, file: Any, callback: Callable[..., object], *args: object) -> Watcher:
+    def _add_reader(self, file: Any, callback: Callable[..., object], *args: object) -> asyncio.Handle:
         sock = self.socket_of(file)
         self._remove_reader(sock)
         sock.reader = Watcher(self, sock.kernel.process, sock.is_readable, partial(callback, *args))
-        return sock.reader
+        return sock.reader.handle
 
-    def _add_writer(self, file: Any, callback: Callable[..., object], *args: object) -> Watcher:
+    def _add_writer(self, file: Any, callback: Callable[..., object], *args: object) -> asyncio.Handle:
         sock = self.socket_of(file)
         self._remove_writer(sock)
         sock.writer = Watcher(self, sock.kernel.process, sock.is_writable, partial(callback, *args))
-        return sock.writer
+        return sock.writer.handle
 
     def _remove_reader(self, fd: Any) -> bool:
         sock = self.kernels.sockets.get(descriptor_of(fd))
         if sock is None or sock.reader is None:
             return False
-        sock.reader.cancel()
+        sock.reader.handle.cancel()
         sock.reader = None
         return True
 
@@ -110,7 +113,7 @@ class SocketLoop(BaseSelectorEventLoop):
         sock = self.kernels.sockets.get(descriptor_of(fd))
         if sock is None or sock.writer is None:
             return False
-        sock.writer.cancel()
+        sock.writer.handle.cancel()
         sock.writer = None
         return True
 

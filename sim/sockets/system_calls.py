@@ -1,13 +1,15 @@
-"""What the modules ``socket`` and ``select`` do in a world. Each function gets the world's loop first."""
+"""What the modules ``socket``, ``ssl`` and ``select`` do in a world. Each function gets the world's loop first."""
 
 from __future__ import annotations
 
 import select
 import socket
+import ssl
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from sim.base.errors import NotSimulated
+from sim.sockets import certificates
 from sim.sockets.base_socket import SimSocket, refuse_blocking
 from sim.sockets.kernel import FIRST_DESCRIPTOR
 from sim.sockets.loop import KernelLoop, descriptor_of
@@ -103,6 +105,8 @@ SYSTEM_CALLS: Final[tuple[tuple[Any, str, Callable[..., Any]], ...]] = (  # owne
     (socket, "create_connection", lambda *args, **options: refuse_blocking("create_connection")),
     (socket, "gethostname", lambda loop: loop.kernels.current_machine().name),
     *((socket, name, _look_up(name)) for name in LOOK_UPS),
+    (ssl.SSLContext, "wrap_bio", certificates.wrap_bio),
+    (ssl.SSLObject, "do_handshake", certificates.do_handshake),
     (select, "poll", Poll),
     (select, "select", _select),
 )

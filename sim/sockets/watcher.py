@@ -4,48 +4,37 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from typing import TYPE_CHECKING
 
-from sim.base.occurrence import OWNER
 from sim.machine.machine import Process
+
+if TYPE_CHECKING:
+    from sim.sockets.loop import SocketLoop
 
 
 class Watcher:
     """Calls ``callback`` on ``loop`` again and again while ``is_ready()``, as a level-triggered selector does."""
 
     def __init__(
-        self,
-        loop: asyncio.AbstractEventLoop,
-        kernel: Process,
-        is_ready: Callable[[], bool],
-        callback: Callable[[], object],
+        self, loop: SocketLoop, kernel: Process, is_ready: Callable[[], bool], callback: Callable[[], object]
     ) -> None:
-        self._owner = OWNER.get()
+        self._loop = loop
         self._kernel = kernel
         self._is_ready = is_ready
-        self._handle = asyncio.Handle(callback, (), loop)
+        self._callback = callback
+        self.handle = asyncio.Handle(self._run, (), loop)  # cancelling it ends the calls
         self._is_scheduled = False
-        self._is_cancelled = False
-        self._poll_again()
+        if is_ready():
+            kernel.soon(self.poll)
 
     def poll(self) -> None:
-        """Only the kernel calls this, between two steps of the program."""
-        if not self._is_scheduled and not self._is_cancelled and self._is_ready():
+        if not self._is_scheduled and self._is_ready():
             self._is_scheduled = True
-            self._kernel.loop.happen(self._owner, None, self._run)
+            self._loop._enqueue(self.handle)
 
     def _run(self) -> None:
         self._is_scheduled = False
-        if not self._is_cancelled and self._is_ready():
-            self._handle._run()
-            self._poll_again()
-
-    def _poll_again(self) -> None:
-        # Not at once: a task that the callback has woken runs first, and may remove this watcher.
-        if not self._is_cancelled and self._is_ready():
+        self._callback()
+        if self._is_ready():
+            # Not at once: a task that the callback has woken runs first, and may remove this watcher.
             self._kernel.soon(self.poll)
-
-    def cancel(self) -> None:
-        self._is_cancelled = True
-
-    def cancelled(self) -> bool:
-        return self._is_cancelled

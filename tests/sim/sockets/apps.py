@@ -17,12 +17,12 @@ from sim import World
 BODY = bytes(range(256)) * 1500  # more than a window
 
 
-def contexts(version=ssl.TLSVersion.TLSv1_3):
+def contexts(version=ssl.TLSVersion.TLSv1_3, **dates):
     """For a server and a client, with new ECDSA keys: the lengths of certificates and signatures vary."""
     authority = trustme.CA()
     server, client = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     for context in (server, client):
-        authority.issue_cert("server", "localhost").configure_cert(context)
+        authority.issue_cert("server", "localhost", **dates).configure_cert(context)
         authority.configure_trust(context)
         context.verify_mode = ssl.CERT_REQUIRED
         context.maximum_version = version

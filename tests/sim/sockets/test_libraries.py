@@ -5,6 +5,8 @@ import os
 import ssl
 import subprocess
 import sys
+from contextlib import nullcontext
+from datetime import UTC, datetime, timedelta
 
 import httpx
 import pytest
@@ -34,6 +36,17 @@ def test_certificates_are_checked():
         world.run_for(1)
         with pytest.raises(ssl.SSLCertVerificationError, match="not valid for 'impostor'"):
             world.run(asyncio.open_connection("impostor", 80, ssl=client_tls))
+
+
+@pytest.mark.parametrize("made", ["before the world", "in the world", "long ago"])
+def test_a_certificate_is_valid_by_the_real_or_the_simulated_clock(made):
+    dates = {"before the world": datetime.now(UTC), "long ago": datetime(2020, 1, 1, tzinfo=UTC)}
+    with World(1) as world:
+        date = dates.get(made, datetime.now(UTC))
+        server_tls, client_tls = apps.contexts(not_before=date, not_after=date + timedelta(days=1))
+        world.host("server", lambda: apps.serve_aiohttp(server_tls))
+        with pytest.raises(httpx.ConnectError, match="has expired") if made == "long ago" else nullcontext():
+            world.run(apps.ask_httpx(client_tls))
 
 
 def test_a_pool_drops_the_connection_of_a_killed_server():

@@ -1,0 +1,42 @@
+"""Checks the dates of certificates by both clocks.
+
+OpenSSL reads only the real clock. A certificate that is made inside a world has simulated dates, and would be refused.
+"""
+
+from __future__ import annotations
+
+import ssl
+import time
+from typing import Any, Final
+
+NO_CHECK_TIME: Final = 0x200000  # X509_V_FLAG_NO_CHECK_TIME
+NOT_YET_VALID: Final = (9, "certificate is not yet valid")  # OpenSSL's codes and messages
+EXPIRED: Final = (10, "certificate has expired")
+
+_wrap_bio = ssl.SSLContext.wrap_bio
+_do_handshake = ssl.SSLObject.do_handshake
+
+
+def wrap_bio(_: object, context: ssl.SSLContext, *args: Any, **options: Any) -> ssl.SSLObject:
+    flags = context.verify_flags
+    context.verify_flags |= NO_CHECK_TIME
+    try:
+        return _wrap_bio(context, *args, **options)
+    finally:
+        context.verify_flags = flags  # the connection has its own copy
+
+
+def do_handshake(_: object, connection: ssl.SSLObject) -> None:
+    _do_handshake(connection)
+    certificate = connection.getpeercert()
+    if not certificate:
+        return  # it is not verified
+    first, last = (ssl.cert_time_to_seconds(str(certificate[field])) for field in ("notBefore", "notAfter"))
+    real_now = time.clock_gettime(time.CLOCK_REALTIME)
+    if not any(first <= now <= last for now in (time.time(), real_now)):
+        code, message = EXPIRED if last < real_now else NOT_YET_VALID
+        text = f"[SSL: CERTIFICATE_VERIFY_FAILED] certificate verify failed: {message}"
+        error = ssl.SSLCertVerificationError(ssl.SSL_ERROR_SSL, text)
+        error.verify_code = code
+        error.verify_message = message
+        raise error
