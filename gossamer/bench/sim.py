@@ -18,6 +18,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from gossamer.bench.growth import cost
+from gossamer.bench.sim_http import http_echo
 from gossamer.bench.table import Line, show
 from sim import World, converged
 from sim.base.plan import Planned
@@ -177,7 +178,7 @@ def main() -> None:
     lines = [*told(), hypothesised(5.0, 3), hypothesised(10.0, 5)]
     for nodes, (seconds, at_least) in SIZES.items():
         lines += written(nodes, seconds, at_least)
-    lines += grown() + large()
+    lines += http_echo() + grown() + large()
     show("sim", lines, ["all by CPU time of one core; in the meshes without faults each node writes once a second"])
 
 

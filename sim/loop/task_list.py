@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
+from types import CoroutineType
 from typing import Any
 
 from sim.base.occurrence import Owner
@@ -67,8 +70,16 @@ class TaskList:
                     task.exception()  # seen: nobody is left to be told
                 continue
             coroutine: Any = task.get_coro()
-            try:
+            with suppress(BaseException):  # a dead program's last words: its world is gone
+                if _waits_in_generator(coroutine):
+                    coroutine.throw(asyncio.CancelledError())
+            with suppress(BaseException):
                 coroutine.close()
-            except BaseException:  # noqa: BLE001 - a dead program's last words: its world is gone
-                pass
         self._tasks.clear()
+
+
+def _waits_in_generator(awaitable: object) -> bool:
+    """Before Python 3.13, ``close`` stops at an async generator. What that awaits would fail later, in a finalizer."""
+    while isinstance(awaitable, CoroutineType):
+        awaitable = awaitable.cr_await
+    return type(awaitable).__name__.startswith("async_generator")

@@ -12,7 +12,8 @@ from typing import Final
 from sim.base.seed import Source
 
 SEGMENT_BYTES_MAX: Final = 32 << 10  # kernels join packets up to about this size
-SPLIT_ONE_IN: Final = 8  # guess: a short test meets a split, and a long one is hardly slower
+SPLIT_GAP: Final = 4  # the mean number of packets up to the first split; guess: a short test meets one
+SPLIT_GAP_MAX: Final = 32  # it grows to this, since a long connection meets many splits anyway
 TLS_HELLO: Final = re.compile(rb"\x16\x03[\x00-\x04]..[\x01\x02]", re.DOTALL)
 TLS_HEADER: Final = re.compile(rb"[\x14-\x17]\x03[\x00-\x04](..)", re.DOTALL)
 HANDSHAKE_RECORDS: Final = 12  # a server sends 10 with a retry, a request for a certificate and two tickets
@@ -33,17 +34,24 @@ class Segmenter:
         self._source = source
         self.is_encrypted = False
         self._records = 0
+        self._gap = SPLIT_GAP
+        self._until_split = self._draw(2 * self._gap)
 
     def cut(self, data: bytes, start: int) -> tuple[bytes, int]:
         """Return the packet that begins at ``start``, and where the next one begins."""
         if self.is_encrypted or (start == 0 and TLS_HELLO.match(data)):
             self.is_encrypted = True
             return self._cut_record(data, start)
-        size = min(len(data) - start, SEGMENT_BYTES_MAX)
-        position, chance = divmod(self._source.tie() >> 32, SPLIT_ONE_IN)
-        if chance == 0:
-            size = 1 + position % size
-        return data[start : start + size], start + size
+        packet = data[start : start + SEGMENT_BYTES_MAX]
+        self._until_split -= 1
+        if self._until_split < 0:
+            packet = packet[: 1 + self._draw(len(packet))]
+            self._gap = min(self._gap + 2, SPLIT_GAP_MAX)
+            self._until_split = self._draw(2 * self._gap)
+        return packet, start + len(packet)
+
+    def _draw(self, limit: int) -> int:
+        return self._source.tie() * limit >> 64
 
     def _cut_record(self, data: bytes, start: int) -> tuple[bytes, int]:
         header = TLS_HEADER.match(data, start)
