@@ -32,6 +32,7 @@ from mesh.work.agents.waiting import HOLDER
 from mesh.work.tasks.execution.call_order import CallOrder
 from mesh.work.tasks.execution.forgotten import ForgottenCalls
 from mesh.work.tasks.execution.name_reuse import NameReuse
+from mesh.work.tasks.execution.new_calls import admit_call
 from mesh.work.tasks.execution.ownership import Ownership
 from mesh.work.tasks.execution.pace import SAME_MS
 from mesh.work.tasks.execution.replay import STEP_CHARS_MAX, Activity, Errors, Interruption, Names, Operation
@@ -876,6 +877,7 @@ class Attempt:
         is_new = is_repeated or operation.name not in self.status.outcomes
         if is_new:
             await self.safe_point(operation)
+            await admit_call(self, operation)
             if self.leases is not None:
                 await self.leases.guard(operation)
             self.is_replaying = False

@@ -34,7 +34,6 @@ from mesh.work.tasks.api.handle import TaskHandle, cancel_for_parent
 from mesh.work.tasks.execution.attempt import Attempt
 from mesh.work.tasks.execution.child_retry import canceler_name, obstacle_to, renewal_of
 from mesh.work.tasks.execution.engine_access import EngineAccess
-from mesh.work.tasks.execution.new_calls import admit_call
 from mesh.work.tasks.execution.operations import filled_in, outcome_of, require_kind
 from mesh.work.tasks.execution.ownership import Ownership
 from mesh.work.tasks.execution.question_relay import relay_questions
@@ -110,7 +109,6 @@ class Children:
             )
 
         async def perform() -> Outcome:
-            await admit_call(attempt, operation)
             await self._create(attempt, operation, name, submission, detached)
             return await outcome_of(attempt, operation)
 

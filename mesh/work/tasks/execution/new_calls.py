@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from typing import TYPE_CHECKING
 
-from mesh.work.tasks.execution.attempt import Attempt
 from mesh.work.tasks.execution.replay import Operation
+
+if TYPE_CHECKING:
+    from mesh.work.tasks.execution.attempt import Attempt
 
 POLL_S = 0.05  # the first pause while another branch may still make a recorded call; it doubles
 POLL_MAX_S = 1.0

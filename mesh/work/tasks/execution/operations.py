@@ -21,7 +21,6 @@ from mesh.messaging.content.spans import Span
 from mesh.transport.tasks import OBSERVER, start_later
 from mesh.work.tasks.execution.attempt import STEP, Attempt
 from mesh.work.tasks.execution.forgotten import is_unstarted
-from mesh.work.tasks.execution.new_calls import admit_call
 from mesh.work.tasks.execution.replay import Operation, bounded_names
 from mesh.work.tasks.execution.scheduler import Scope
 from mesh.work.tasks.execution.step_options import Policy
@@ -228,7 +227,6 @@ class Step:
         """Call the function unless it may have run before, and record the outcome."""
         attempt = self._attempt
         operation = self._operation
-        await admit_call(attempt, operation)
         await attempt.wait_for_key(operation)
         # Only a majority can commit the start. And the timeout of an enclosing step waits for each running ``once``,
         # so new ones could put it off for ever.
@@ -571,7 +569,6 @@ async def _wait_for_answer(attempt: Attempt, operation: Operation, question: Ask
     name = operation.name
     loop = asyncio.get_running_loop()
     ends = None
-    await admit_call(attempt, operation)
     # A question that was asked before keeps its deadline, or each restart would extend it.
     asked = attempt.status.questions.get(name)
     if asked is None:
