@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from math import inf
 from typing import Any, Generic, Protocol, TypeAlias, TypeVar
 
 import msgspec
@@ -20,6 +21,7 @@ WAITING_BYTES_MAX = 64 << 20  # for one member; beyond it, a question fails with
 ANSWERED_S = 10.0
 RELAYED_S = 1.5  # a relayed request is sent again after this long, since a loss on its way is not reported
 LINGER_S = 0.05  # how long a deferred question waits for another one to the same member
+TIMED_MAX = 1024  # members whose round trips are remembered
 LATER = 7  # the code of an answer that did not fit into the reply: its question is asked again
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -88,7 +90,7 @@ class Batcher(Generic[Q, A]):
         self._queues: dict[NodeId, Queue] = {}
         self._answered = 0.0  # when the latest answered request was sent
         self._lingering: dict[NodeId, asyncio.TimerHandle] = {}  # the queues that have only deferred questions
-        self._prompt: set[NodeId] = set()  # the members that answered their last request well within ``LINGER_S``
+        self._round_trips_s: dict[NodeId, float] = {}  # moving averages, of the members that answer
 
     def ask(self, member: NodeId, question: Q, raw: bytes = b"") -> asyncio.Future[A | MeshError]:
         """Like ``send``, but return a future for the answer or the error; it never raises."""
@@ -142,9 +144,15 @@ class Batcher(Generic[Q, A]):
             timer.cancel()
             self._queues.pop(member).fail(Closed("what was asked of keepers"))
 
-    def is_prompt(self, member: NodeId) -> bool:
-        """Return whether ``member`` is likely to answer before a deferred question to another one is sent."""
-        return member in self._prompt and self.lag_s(member) < LINGER_S
+    def round_trip_s(self, member: NodeId) -> float:
+        """Return how long ``member`` usually takes to answer, or infinity unless it has answered its last request."""
+        return self._round_trips_s.get(member, inf)
+
+    def _note_round_trip(self, member: NodeId, seconds: float) -> None:
+        average_s = self._round_trips_s.pop(member, seconds)
+        self._round_trips_s[member] = average_s + (seconds - average_s) / 8  # as in TCP
+        if len(self._round_trips_s) > TIMED_MAX:
+            del self._round_trips_s[next(iter(self._round_trips_s))]
 
     async def ask_unqueued(self, member: NodeId, question: Q) -> A | MeshError:
         """Like ``ask``, but bypass the queue. Use it only for a question that changes nothing."""
@@ -178,10 +186,10 @@ class Batcher(Generic[Q, A]):
                 outcomes = await self._outcomes(member, questions, raws)
                 if not isinstance(outcomes[0], MeshError):
                     self._answered = max(self._answered, queue.since)
-                if isinstance(outcomes[0], MeshError) or loop.time() - queue.since > LINGER_S / 2:
-                    self._prompt.discard(member)
+                if isinstance(outcomes[0], MeshError):
+                    self._round_trips_s.pop(member, None)
                 else:
-                    self._prompt.add(member)
+                    self._note_round_trip(member, loop.time() - queue.since)
                 later = [len(batch) > 1 and not isinstance(it, MeshError) and it.code == LATER for it in outcomes]
                 is_stalled, queue.in_flight = all(later), []
                 for each, outcome, is_later in zip(batch, outcomes, later, strict=True):

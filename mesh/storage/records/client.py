@@ -7,13 +7,14 @@ from collections.abc import Callable, Iterable
 from functools import partial
 
 from mesh.base.errors import Closed, MeshError, NotReached, UnknownMember
-from mesh.storage.batcher import Batcher
+from mesh.storage.batcher import LINGER_S, Batcher
 from mesh.storage.records.log import Answers, best_of, code_of, copies_in, is_majority
 from mesh.storage.records.members import COPIES, Members
 from mesh.storage.records.wire import Answer, Code, Config, Question, Read, encode, id_of
 from mesh.transport.identity import NodeId
 
 GRACE_S = 0.25  # once enough have answered, the others get this long (guess: a busy disk takes 50 ms)
+JITTER_S = 0.003  # round trips that differ by less count as equal; a guess
 
 NOT_SENT = Answer(Code.REFUSED)
 
@@ -110,8 +111,11 @@ class Client:
             return None
         # This node's copy costs no request, and the first keeper assigns the task by its copy.
         reserve = keepers[1] if keepers[2] == members.me else keepers[2]
-        for keeper in keepers:
-            if keeper != reserve and not self._batcher.is_prompt(keeper):  # type: ignore[arg-type]
+        # A write must not wait for a distant keeper, or a slow disk, while a fast one is spared.
+        batcher = self._batcher
+        limit_s = min(LINGER_S, 2 * batcher.round_trip_s(NodeId(reserve)) + JITTER_S)
+        for keeper in map(NodeId, keepers):
+            if keeper != reserve and (batcher.round_trip_s(keeper) > limit_s or batcher.lag_s(keeper) > LINGER_S):
                 return None
         return reserve
 

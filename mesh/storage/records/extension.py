@@ -10,6 +10,7 @@ from mesh.base.errors import Closed
 from mesh.core.extension import Context, Extension
 from mesh.core.metrics import EMPTY
 from mesh.messaging.content.received import Request
+from mesh.storage.records import bystander
 from mesh.transport.identity import NodeId
 
 if TYPE_CHECKING:
@@ -31,6 +32,7 @@ class RecordsExtension(Extension):
 
     def open(self, context: Context) -> None:
         super().open(context)
+        self._is_stopping = False
         context.serve(ASK, self._answer)
         if context.namespace is None:
             context.listen(NOTICES, self._on_notices)
@@ -60,7 +62,13 @@ class RecordsExtension(Extension):
         )
 
     def start(self) -> None:
-        if not self.context.store(STORE).is_empty:
+        store = self.context.store(STORE)
+        if store.is_empty:
+            return
+        if bystander.has_only_successors(store):
+            work = bystander.forget_successors(self.context, store, lambda: self._is_stopping or bool(self._records))
+            self.context.spawn(work, "successors of records")
+        else:
             _ = self.records
 
     @property
@@ -89,6 +97,10 @@ class RecordsExtension(Extension):
         return self._records is not None and not self.context.store(STORE).is_empty
 
     async def hand_over(self, deadline: float) -> None:
+        self._is_stopping = True
+        if self._records is None:
+            await bystander.remember_successors(self.context, self.context.store(STORE))
+        # A first record may have arrived during that write.
         if self._records is not None:
             self.context.announce("stopping")
             await self._records.repair.hand_over(deadline)

@@ -18,6 +18,7 @@ from mesh.core.extension import JOIN_S, Context
 from mesh.messaging.content.received import Request
 from mesh.storage.batcher import Batcher, encode_reply
 from mesh.storage.errors import KeepersUnreachable
+from mesh.storage.records.bystander import SUCCESSORS_MAX
 from mesh.storage.records.client import NOT_SENT, Client
 from mesh.storage.records.clock import SharedClock
 from mesh.storage.records.duplicates import DuplicateCheck
@@ -50,7 +51,6 @@ from mesh.storage.records.wire import (
     CREATED,
     FIND_NOTHING,
     NOTES_BYTES_MAX,
-    SUCCESSORS_MAX,
     Answer,
     Append,
     Code,

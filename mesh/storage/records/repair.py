@@ -21,6 +21,7 @@ from mesh.core.hand_over import Round, fate, hand_over
 from mesh.storage.batcher import ANSWERED_S
 from mesh.storage.records.batches import Batches, Job
 from mesh.storage.records.bulk import Bulk, Outcome
+from mesh.storage.records.bystander import SUCCESSORS_MAX
 from mesh.storage.records.client import Client
 from mesh.storage.records.departure import Departure
 from mesh.storage.records.electorate import ABSENT_S
@@ -32,7 +33,7 @@ from mesh.storage.records.reconciler import Reconciler
 from mesh.storage.records.retention import Retention
 from mesh.storage.records.sealed import SealedRecords
 from mesh.storage.records.watches import Watches
-from mesh.storage.records.wire import SUCCESSORS_MAX, Config, Header, Kind, Line, Row, Term, encode, regular_term
+from mesh.storage.records.wire import Config, Header, Kind, Line, Row, Term, encode, regular_term
 from mesh.storage.records.writer import Writer
 from mesh.transport.identity import NodeId
 from mesh.transport.upkeep import Upkeep, next_of

@@ -21,6 +21,7 @@ from zlib import crc32
 
 from mesh.base.errors import StorageFault
 from mesh.state.store import Store
+from mesh.storage.records.bystander import SUCCESSORS_KEY
 from mesh.storage.records.index import SealedIndex, entry_of, key_of
 from mesh.storage.records.log import stamp_of
 from mesh.storage.records.marks import key_sum
@@ -32,7 +33,6 @@ SMALL_LINES = 8
 SMALL_BYTES = 1024
 RECENT_MAX = 1000  # sealed records that stay in memory after they were used
 PROBE_BYTES = 200 << 10  # a disk works again if it takes as much as one message
-SUCCESSORS_KEY = "heirs"
 BUCKETS = 1024  # see ``was_removed``
 _stamps = struct.Struct(f">{BUCKETS}Q")
 

@@ -348,3 +348,28 @@ def test_a_key_waits_for_the_last_keeper_although_a_bystander_saw_it_leave(
         last.restart()
         world.run_in(first, task.result())
         assert paid == ["x"]
+
+
+@pytest.mark.parametrize("has_met_again", [False, True])
+def test_a_node_that_stopped_before_its_first_task_knows_who_stopped_last(world: World, has_met_again: bool) -> None:
+    shop = Shop()
+    first, last = start(world, 2, shop, workers=())
+    first.stop()
+    if has_met_again:
+        first.restart()
+        world.run_for(3.0)
+        last.stop()
+        first.stop()
+    else:
+        shop(last.node.add(Agent("worker")))
+        world.run(submit(world, last, key="k").result())
+        last.stop()
+    first.restart()
+    shop(first.node.add(Agent("worker")))
+    task = submit(world, first, key="k")
+    world.run_for(30.0 if has_met_again else 330.0)
+    assert shop.ran["pay"] == 1
+    last.restart()
+    shop(last.node.add(Agent("worker")))
+    assert world.run(task.result(), 30.0) == "pay"
+    assert shop.ran["pay"] == 1

@@ -1,0 +1,56 @@
+"""The successors of a node that has never loaded its records: see ``RecordStore.set_successors``.
+
+The members that stay may run their first tasks after it has stopped. If it returned alone with an agent, it would take
+their keys for unused. This module keeps the same list, so that a program without tasks need not load their code.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+
+from mesh.base import placement
+from mesh.base.errors import Closed, StorageFault
+from mesh.core.extension import Context
+from mesh.state.store import Store
+from mesh.transport.identity import NodeId
+
+SUCCESSORS_KEY = "heirs"
+SUCCESSORS_MAX = 8  # as many as ``Answer.successors`` can carry
+
+
+def has_only_successors(store: Store) -> bool:
+    with suppress(StorageFault):
+        return [key for key, _ in store.page("", "~", 2)] == [SUCCESSORS_KEY]
+    return False
+
+
+async def remember_successors(context: Context, store: Store) -> None:
+    """Add the members that stay to the list, since this node stops."""
+    me = context.peers[context.id]
+    keepers = [peer for peer in context.peers.values() if context.may_keep(peer.id)]
+    staying = [bytes(peer.id) for peer in placement.successors(me, keepers)]
+    if staying and me.has_disk and me in keepers:
+        with suppress(StorageFault):
+            earlier = [member for member in await store.get(SUCCESSORS_KEY, []) if context.may_return(NodeId(member))]
+            await store.put(SUCCESSORS_KEY, list(dict.fromkeys(earlier + staying))[:SUCCESSORS_MAX])
+
+
+async def forget_successors(context: Context, store: Store, is_over: Callable[[], bool]) -> None:
+    """Remove each member from the list when it is met, until ``is_over()``. It then hands over what it has."""
+    changed = asyncio.Event()
+    unsubscribe = context.on_members(changed.set)
+    try:
+        with suppress(StorageFault, Closed):
+            while not is_over() and (successors := await store.get(SUCCESSORS_KEY)):
+                changed.clear()
+                absent = [member for member in successors if not context.is_present(NodeId(member))]
+                if absent == successors:
+                    await changed.wait()
+                elif absent:
+                    await store.put(SUCCESSORS_KEY, absent)
+                else:
+                    await store.delete(SUCCESSORS_KEY)
+    finally:
+        unsubscribe()
