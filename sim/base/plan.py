@@ -29,8 +29,8 @@ class BadReplay(ValueError):
 class Planned:
     """A scheduled fault. ``begin`` and ``length`` are in nanoseconds, and ``parameters`` are plain values.
 
-    A pause, crash or kill with the parameters ``(node, "at an await", seconds)`` waits up to ``length`` for a place in
-    the app's code that the seed picks. It strikes there, and lasts ``seconds``.
+    A pause, crash or kill with the parameters ``(node, "at an await", place, seconds)`` waits up to ``length`` for that
+    place in the app's code, or with "" for one that the seed picks. It strikes there, and lasts ``seconds``.
     """
 
     begin: int
@@ -46,8 +46,8 @@ class Planned:
 
     def __str__(self) -> str:
         if self.is_aimed:
-            node, _, seconds = self.parameters
-            return f"{self.begin / 1e9:7.3f} s  {self.kind} {node} {AIMED} for {seconds:.3f} s"
+            node, _, place, seconds = self.parameters
+            return f"{self.begin / 1e9:7.3f} s  {self.kind} {node} {place or AIMED} for {seconds:.3f} s"
         shown = " ".join(map(str, self.parameters))
         return f"{self.begin / 1e9:7.3f} s  {self.kind} {shown} for {self.length / 1e9:.3f} s"
 

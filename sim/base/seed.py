@@ -52,6 +52,8 @@ class Seed:
         drew the same random numbers."""
         total = hashlib.blake2b(key=self._key, digest_size=8)
         for name, stream in sorted(self._streams.items()):
+            if name.startswith("nemesis"):
+                continue  # a replay reads its faults from the plan
             ahead = Random(0)
             ahead.setstate(stream.getstate())
             total.update(f"{name} {ahead.getrandbits(64)}\n".encode())

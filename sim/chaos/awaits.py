@@ -1,85 +1,117 @@
 """Finds the moments at which the app's own code waits, so that a pause or a crash can fall there.
 
-A fault at a random time seldom hits the millisecond between two writes. An aimed one picks one of the places at which
-its machine has waited so far, and strikes when that is reached again. So a rare ``await`` is hit about as often as one
-in a busy loop. The choice is the lowest hash, so it mostly stays the same when a replay leaves out other faults.
+A fault at a random time seldom hits the millisecond between two writes. An aimed one strikes where the app waits. Each
+place has the same chance per second, so a rare ``await`` is hit about as often as one in a busy loop. The place is then
+recorded, and a replay strikes there also when it leaves out other faults.
 """
 
 from __future__ import annotations
 
 import asyncio
-import math
 import sys
+from bisect import insort
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import cache
+from itertools import chain, takewhile
+from operator import attrgetter
 from pathlib import Path
 from types import FrameType
 from typing import Any
 
+from mesh.transport.base import SECOND
 from sim.base.occurrence import Owner
 from sim.base.place import is_of_library
 from sim.base.seed import Seed
 from sim.machine.machine import Process
 
 PLACES_MAX = 1000  # known for one machine
-FIRST_VISIT = 1 / 16  # the chance of a strike at a new place, which may never be reached again
-IDLE_S = 0.2  # faults at random times find a sleep of this length,
-IDLE_WEIGHT = 0.25  # so aimed ones pick it less often
-
-Strike = Callable[[str], bool]  # is given the place, and returns False to wait for the next time
+STRIKES_PER_S = 1.0  # on one machine, while a fault waits; with more, a restarted app gets nothing done
+PLACES_MIN = 4  # assumed at the beginning, or the first place would get all strikes
+GAP_MAX_S = 4.0  # a place that is reached less often gains no further chance
+CHANCE_MAX = 0.4  # at one visit, so that the places after it get their turn
+IDLE_S = 0.2  # faults at random times find a sleep of this length
+LESS = 0.25  # the weight of such a sleep, of the beginning of a wait, and of a place that was struck before
 
 _is_of_library = cache(is_of_library)
 
 
+@dataclass(slots=True, eq=False)
+class Trap:
+    """Waits from ``begin`` to ``end`` for ``place``, or with "" for a drawn one.
+
+    ``strike`` is given the place and a description of it. It returns False to go on waiting.
+    """
+
+    begin: int
+    end: int
+    place: str
+    strike: Callable[[str, str], bool]
+
+
 @dataclass(slots=True)
-class _Trap:
-    strike: Strike
-    lowest: float  # the rank of the place that it has picked
+class _Place:
+    weight: float
+    visited: int  # ns
+    strikes: int = 0
 
 
 class Traps:
     """The aimed faults of a world that wait for their moment. ``on_wait`` is for ``SimLoop.on_wait``."""
 
-    def __init__(self, seed: Seed) -> None:
+    def __init__(self, seed: Seed, now: int) -> None:
         self._seed = seed
-        self._armed: defaultdict[str, dict[str, _Trap]] = defaultdict(dict)  # by machine and name of the fault
-        self._weights: defaultdict[str, dict[str, float]] = defaultdict(dict)  # by machine and place
+        self._began = now
+        self._traps: defaultdict[str, list[Trap]] = defaultdict(list)  # by machine, the earliest first
+        self._places: defaultdict[str, dict[str, _Place]] = defaultdict(dict)  # by machine and name
 
-    def arm(self, machine: str, name: str, strike: Strike) -> None:
-        ranks = (self._rank(name, place, weight) for place, weight in self._weights[machine].items())
-        self._armed[machine][name] = _Trap(strike, min(ranks, default=math.inf))
+    def add(self, machine: str, trap: Trap) -> None:
+        insort(self._traps[machine], trap, key=attrgetter("begin"))
 
-    def disarm(self, machine: str, name: str) -> None:
-        self._armed[machine].pop(name, None)
-
-    def is_armed(self, machine: str, name: str) -> bool:
-        return name in self._armed[machine]
+    def extend(self, now: int, end: int) -> None:
+        """Let those that still wait for a drawn place do so at least until ``end``."""
+        for trap in chain.from_iterable(self._traps.values()):
+            if now < trap.end < end and not trap.place:
+                trap.end = end
 
     def on_wait(self, owner: Owner | None, handle: Any, is_over: bool) -> None:
-        if not isinstance(owner, Process) or not owner.alive or owner.stops:
+        if not isinstance(owner, Process) or not owner.alive or owner.stops or not self._traps[owner.machine.name]:
             return
         stack = _thread_frames() if handle is None else _task_frames(getattr(handle._callback, "__self__", None))
         if not stack or not (frames := _of_app(stack, owner.leader)):
             return
         # Lines count from the start of their function, so that a replay survives edits elsewhere.
-        calls = [(frame.f_code.co_name, frame.f_lineno - frame.f_code.co_firstlineno) for frame in frames]
-        place = f"{calls} {is_over}"
-        machine = owner.machine.name
-        weights = self._weights[machine]
-        if is_new := place not in weights:
-            if len(weights) >= PLACES_MAX:
+        calls = [f"{frame.f_code.co_name}+{frame.f_lineno - frame.f_code.co_firstlineno}" for frame in frames]
+        phase = "after" if is_over else "during"
+        name = f"{phase} {'>'.join(calls)}"
+        places = self._places[owner.machine.name]
+        if name not in places:
+            if len(places) >= PLACES_MAX:
                 return
-            weights[place] = IDLE_WEIGHT if _is_idle(stack[-1]) else 1.0
-        for name, trap in [*self._armed[machine].items()]:
-            rank = self._rank(name, place, weights[place])
-            trap.lowest = min(trap.lowest, rank)
-            if rank <= (FIRST_VISIT if is_new else trap.lowest) and trap.strike(_describe(frames, is_over)):
-                self.disarm(machine, name)
+            weight = (1.0 if is_over else LESS) * (LESS if _is_idle(stack[-1]) else 1.0)
+            places[name] = _Place(weight, self._began - SECOND // 2)
+        for trap in self._due(owner.machine.name, name, owner.loop.now):
+            if trap.strike(name, f"{phase} the wait at {_describe(frames)}"):
+                self._traps[owner.machine.name].remove(trap)
+                places[name].strikes += 1
+                return
 
-    def _rank(self, name: str, place: str, weight: float) -> float:
-        return int.from_bytes(self._seed.digest(f"{name} {place}", 4), "big") / (1 << 32) / weight
+    def _due(self, machine: str, name: str, now: int) -> list[Trap]:
+        """Record a visit of a place, and return the traps that may strike at it."""
+        places, traps = self._places[machine], self._traps[machine]
+        place = places[name]
+        gap_s = min((now - place.visited) / SECOND, GAP_MAX_S)
+        place.visited = now
+        while traps and traps[0].end <= now:
+            del traps[0]
+        waiting = [trap for trap in takewhile(lambda trap: trap.begin <= now, traps) if now < trap.end]
+        if not waiting or not gap_s:  # a replay could not tell two visits in one instant apart
+            return []
+        share = place.weight * LESS**place.strikes / max(PLACES_MIN, sum(other.weight for other in places.values()))
+        drawn = int.from_bytes(self._seed.digest(f"aim/{machine}/{name}/{now}", 4), "big") / (1 << 32)
+        is_drawn = drawn < min(CHANCE_MAX, STRIKES_PER_S * gap_s * share)
+        return [trap for trap in waiting if (trap.place == name if trap.place else is_drawn)]
 
 
 def waits_in_app(process: Process) -> bool:
@@ -121,6 +153,6 @@ def _of_app(frames: Iterable[FrameType], process: Process) -> list[FrameType]:
     ]
 
 
-def _describe(frames: list[FrameType], is_over: bool) -> str:
+def _describe(frames: list[FrameType]) -> str:
     calls = [f"{Path(frame.f_code.co_filename).name}:{frame.f_lineno} in {frame.f_code.co_name}" for frame in frames]
-    return f"{'after' if is_over else 'during'} the wait at {' < '.join(reversed(calls[-3:]))}"
+    return " < ".join(reversed(calls[-3:]))

@@ -116,6 +116,8 @@ FOCUSED: Sequence[Aims] = (
     {"crash": (2 * SECOND, DOWN_S), "kill": (2 * SECOND, DOWN_S)},
 )
 FOCUS_CHANCE = 0.6
+UNAIMED_CHANCE = 0.3  # that such a seed also has faults of its class at random times
+ONE_VICTIM_CHANCE = 0.6  # that all aimed faults are for one machine, so that the others keep it at work
 
 
 def draw_plan(
@@ -133,16 +135,19 @@ def draw_plan(
     names = [each.name for each in world.nodes]
     plan: list[Planned] = []
     aims = _draw_aims(world, classes) if aimed and any(map(_runs_an_app, world.nodes)) else {}
+    victims = _draw_victims(world) if aims else []
     for kind in classes:
         rng = world.seed.stream(f"nemesis/{kind}")
         within = chance(rng, SWARM_CHANCE) or not some
         if aims in FOCUSED:
             within = kind in aims
-        between, lasts, parameters = CLASSES[kind]
         if not within or len(names) < (2 if kind in BETWEEN_MACHINES else 1):
             continue
         if kind in aims:
-            plan += _aimed(world.seed.stream(f"nemesis/{kind}/aimed"), kind, aims, names, round(seconds * 1e9))
+            plan += _aimed(world.seed.stream(f"nemesis/{kind}/aimed"), kind, aims, victims, round(seconds * 1e9))
+        if aims in FOCUSED and not chance(rng, UNAIMED_CHANCE):
+            continue
+        between, lasts, parameters = CLASSES[kind]
         at, number = exponential(rng, between), 0
         while at < seconds * 1e9 and not (number and kind in ONCE):
             number += 1
@@ -172,12 +177,18 @@ def _draw_aims(world: World, classes: Sequence[str]) -> Aims:
     return focus if chance(rng, FOCUS_CHANCE) and focus.keys() & classes else MIXED
 
 
+def _draw_victims(world: World) -> list[str]:
+    rng = world.seed.stream("nemesis/victims")
+    names = [node.name for node in world.nodes if _runs_an_app(node)]
+    return [rng.choice(names)] if chance(rng, ONE_VICTIM_CHANCE) else names
+
+
 def _aimed(rng: Random, kind: str, aims: Aims, names: Sequence[str], end: int) -> list[Planned]:
     between, durations = aims[kind]
     plan: list[Planned] = []
     at = 0 if chance(rng, 0.3) else exponential(rng, between)  # an app may do all its work at once
     while at < end:
-        parameters = (rng.choice(names), AIMED, rng.choice(durations))
+        parameters = (rng.choice(names), AIMED, "", rng.choice(durations))
         plan.append(Planned(at, min(AIM_WITHIN_NS, end - at), kind, parameters, f"{kind}.aimed.{len(plan) + 1}"))
         at += exponential(rng, between)
     return plan

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING
 from mesh.transport.base import SECOND, StorageFault
 from sim.base import shapes
 from sim.base.plan import Planned
-from sim.chaos.awaits import Traps
+from sim.chaos.awaits import Trap, Traps
 from sim.chaos.crash_points import arm
-from sim.chaos.draws import CLASSES, MAY_MISS, is_about
+from sim.chaos.draws import AIM_WITHIN_NS, CLASSES, MAY_MISS, is_about
 from sim.host import Host
 
 if TYPE_CHECKING:
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 RETRY_NS = SECOND  # a node whose start failed is started again
 AGAIN_NS = SECOND // 4  # a fault that could not begin, or has not bitten when its time is over, is looked at again
 GRACE_NS = 15 * SECOND  # and so much longer than the faults' time at most
-OVERTIME_NS = 3 * SECOND
+OVERTIME_NS = 4 * SECOND  # after the first long pause, for the aimed faults that it has kept from their turn
 LONG_PAUSE_S = 5.0  # of the aimed pauses beyond this, one lasts at a time: the others must be able to take over
 
 
@@ -45,8 +45,8 @@ class Nemesis:
         self._failing_disks: dict[SimNode, list[Fault]] = {}
         self._number = 0
         self._began = 0
-        self._traps = Traps(world.seed)
-        self._overtime = 0  # the time until which aimed faults wait that a long pause has kept from their turn
+        self._traps = Traps(world.seed, world.loop.now)
+        self._overtime = 0  # the end of ``OVERTIME_NS``
         self._aimed_pauses: dict[Fault, float] = {}  # with their seconds
         # A host may use no disk, clock or datagram. Waiting for those faults to bite would only prolong each run.
         self._is_patient = not any(isinstance(node, Host) for node in world.nodes)
@@ -66,12 +66,14 @@ class Nemesis:
         until = began + world.wait(seconds)
         number = len(world.waits) - 1
         for each in self.plan:
-            self._at(began + each.begin, partial(self._begin, each, began + each.begin))
-        if any(each.is_aimed for each in self.plan):
-            world.loop.on_wait = self._traps.on_wait
+            if each.is_aimed:
+                self._aim(each)
+            else:
+                self._at(began + each.begin, partial(self._begin, each, began + each.begin))
         try:
             self._run_to(until)
             while self._is_unfinished(until):
+                world.stretched[number] = world.loop.now + AGAIN_NS - began  # also if the run fails meanwhile
                 self._run_to(world.loop.now + AGAIN_NS)
                 world.stretched[number] = world.loop.now - began
         finally:
@@ -153,9 +155,6 @@ class Nemesis:
         """``due``: when it was to begin; it may be a little later, since a restart takes its time."""
         world, is_drawn = self._world, planned.name in self._drawn
         node = world.named(planned.parameters[0]) if planned.kind in _OF_A_NODE else None
-        if node is not None and planned.is_aimed:
-            self._arm(planned, node, due)
-            return
         if node is not None and not _can_begin(planned.kind, node):
             if is_drawn and node.name not in world.dead:
                 again = world.loop.now + AGAIN_NS
@@ -175,20 +174,24 @@ class Nemesis:
         over = due + planned.length
         self._at(over, lambda: self._over(planned, fault, over))
 
-    def _arm(self, planned: Planned, node: SimNode, due: int) -> None:
-        seconds = planned.parameters[2]
-        strike = self._pause_at if planned.kind == "pause" else self._crash_at
-        self._traps.arm(node.name, planned.name, partial(strike, planned, node, seconds))
-        self._at(due + planned.length, partial(self._disarm, planned, node))
+    def _aim(self, planned: Planned) -> None:
+        """Let it wait for its place. The record then has that place and time, or no length if it never strikes."""
+        world = self._world
+        name, mark, wanted, seconds = planned.parameters
+        node = world.named(name)
+        act = self._pause_at if planned.kind == "pause" else self._crash_at
 
-    def _disarm(self, planned: Planned, node: SimNode) -> None:
-        """Its time is over. If a long pause is in its way, it gets one more chance after that."""
-        disarm = partial(self._traps.disarm, node.name, planned.name)
-        if (resumes := self._paused_until(LONG_PAUSE_S)) and self._traps.is_armed(node.name, planned.name):
-            self._overtime = resumes + OVERTIME_NS
-            self._at(self._overtime, disarm)
-        else:
-            disarm()
+        def strike(place: str, text: str) -> bool:
+            if not act(planned, node, seconds, text):
+                return False
+            begin = world.loop.now - self._began
+            self._record(replace(planned, begin=begin, length=AIM_WITHIN_NS, parameters=(name, mark, place, seconds)))
+            return True
+
+        self._record(replace(planned, length=0))
+        begin = self._began + planned.begin
+        self._traps.add(name, Trap(begin, begin + planned.length, wanted, strike))
+        world.loop.on_wait = self._traps.on_wait
 
     def _pause_at(self, planned: Planned, node: SimNode, seconds: float, place: str) -> bool:
         process = node.process
@@ -201,6 +204,9 @@ class Nemesis:
         self._faults.append(fault)
         self._aimed_pauses[fault] = seconds
         self._lives[fault.key] = lambda: process.alive
+        if seconds > LONG_PAUSE_S and not self._overtime:
+            self._overtime = fault.began + round(seconds * 1e9) + OVERTIME_NS
+            self._traps.extend(fault.began, self._overtime)
         return True
 
     def _crash_at(self, planned: Planned, node: SimNode, seconds: float, place: str) -> bool:

@@ -225,7 +225,7 @@ class ProcessLoop(SocketLoop, Border):
         """An error that the program has not handled fails the run."""
         if (error := context.get("exception")) is None:
             super().default_exception_handler(context)  # a warning, such as of a session that was not closed
-        else:
+        elif not isinstance(error, asyncio.CancelledError):  # asyncio's server reports its own cancelled handlers
             self._world.failures.append((self.owner, str(context.get("message", "")), error))
 
     # -- signals ---------------------------------------------------------------------------------------------------
