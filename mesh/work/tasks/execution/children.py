@@ -120,7 +120,8 @@ class Children:
         if child is None or (not child.is_created and not is_canceled):
             # Despite the outcome it may not exist: an earlier owner may have crashed while it replaced the child.
             await self._create(attempt, operation, name, submission, detached)
-        elif self._status.is_stale(child) and not is_canceled:
+            child = self._status.child_records[name]
+        if self._status.is_stale(child) and not is_canceled:
             with attempt.waiting(operation):
                 found = await _until_reachable(lambda: self._settled_status(child.started.id), self._rng)
             if found is not None and (not found.is_over or found.state == "completed"):
@@ -148,7 +149,8 @@ class Children:
                     is_detached=detached,
                     at_ms=self._context.now_ms() if earlier is None else earlier.at_ms,
                     keepers=self._choose_keepers(id, () if earlier is None else earlier.keepers),
-                    retries=self._status.retries,
+                    # The failure of the parent may have canceled what an earlier try has created, so that stays stale.
+                    retries=self._status.retries if earlier is None else earlier.retries,
                     namespace=submission.namespace,
                     version=submission.version,
                     agent=submission.agent,
@@ -165,7 +167,8 @@ class Children:
                 handle = await attempt.written(operation, creating)
                 if handle is not None:
                     await attempt.write(operation, ChildCreated(name))
-                    self._watch(name, handle)
+                    if not self._status.is_stale(self._status.child_records[name]):
+                        self._watch(name, handle)
                     return
                 earlier = started
             # Unlike a sleep, this frees the slot, which the pending tasks may need.

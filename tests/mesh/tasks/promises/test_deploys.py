@@ -146,7 +146,7 @@ def check_seed(seed: int) -> Counter[str]:
     return site.reached
 
 
-@pytest.mark.parametrize("seed", range(15))
+@pytest.mark.parametrize("seed", [*range(16), 145])
 def test_a_task_ends_consistently_or_is_held(seed: int) -> None:
     check_seed(seed)
 
