@@ -15,6 +15,7 @@ from mesh.protocol.prober import ProberConfig
 from mesh.protocol.stack import StackConfig
 from mesh.protocol.swim import SwimConfig
 from mesh.work.agents.digests import digest
+from sim.base.errors import NotSimulated
 from sim.base.verdict import Violated
 from sim.module_state import ModuleState
 from sim.node import SimNode
@@ -72,6 +73,7 @@ def survives(
     step.
 
     If the task fails also without a fault, this warns, and the text of its error is the result. So check ``result``.
+    If it fails after trying to reach a server, this raises ``NotSimulated`` instead.
     It also warns if a step changes a module's global, which a real restart would lose, and if a replay passes other
     arguments to a call, as after ``uuid4()`` outside of steps.
     """
@@ -323,6 +325,11 @@ class _Trial:
             for injected in world.faults:
                 injected.asked = False  # the task may end before a fault has had any effect
             status = task.known
+            if fault is None and status.state == "failed" and (server := world.loop.kernels.resolver.last_name):
+                raise NotSimulated(
+                    f"{self.made.name!r} needs the server {server}, which the world of survives() does not have: "
+                    f"replace that call in the test. The task ended with {result}"
+                )
             skipped = observer.skipped(status.epoch, {*status.outcomes, *status.begun, *status.questions})
             # In a cut, both sides may run a step, and pass different results on.
             varying = observer.varying if fault == "kill" else []

@@ -27,7 +27,7 @@ from sim.base.seed import Seed
 from sim.machine.machine import Process
 
 PLACES_MAX = 1000  # known for one machine
-STRIKES_PER_S = 1.0  # on one machine, while a fault waits; with more, a restarted app gets nothing done
+STRIKES_PER_S = (0.5, 1.5, 4.0)  # on one machine, by seed: few let an app get far, and many try more places
 PLACES_MIN = 4  # assumed at the beginning, or the first place would get all strikes
 GAP_MAX_S = 4.0  # a place that is reached less often gains no further chance
 CHANCE_MAX = 0.4  # at one visit, so that the places after it get their turn
@@ -63,6 +63,7 @@ class Traps:
     def __init__(self, seed: Seed, now: int) -> None:
         self._seed = seed
         self._began = now
+        self._strikes_per_s = seed.stream("nemesis/rate").choice(STRIKES_PER_S)
         self._traps: defaultdict[str, list[Trap]] = defaultdict(list)  # by machine, the earliest first
         self._places: defaultdict[str, dict[str, _Place]] = defaultdict(dict)  # by machine and name
 
@@ -110,7 +111,7 @@ class Traps:
             return []
         share = place.weight * LESS**place.strikes / max(PLACES_MIN, sum(other.weight for other in places.values()))
         drawn = int.from_bytes(self._seed.digest(f"aim/{machine}/{name}/{now}", 4), "big") / (1 << 32)
-        is_drawn = drawn < min(CHANCE_MAX, STRIKES_PER_S * gap_s * share)
+        is_drawn = drawn < min(CHANCE_MAX, self._strikes_per_s * gap_s * share)
         return [trap for trap in waiting if (trap.place == name if trap.place else is_drawn)]
 
 

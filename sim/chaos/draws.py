@@ -97,9 +97,9 @@ CORE = tuple(kind for kind in CLASSES if kind != "busy")
 BETWEEN_MACHINES = frozenset({"partition", "one_way", "flapping", "clog", "swizzle"})
 
 AIM_WITHIN_NS = 10 * SECOND  # an aimed fault waits this long for its place
-SHORT_PAUSES_S = (0.1, 0.3, 0.8, 1.5, 3.0, 5.0)  # let others overtake, and let timeouts expire
+SHORT_PAUSES_S = (0.2, 0.6, 1.2, 1.2, 2.5, 5.0)  # let others overtake, and let timeouts expire
 LONG_PAUSES_S = (20.0, 45.0, 45.0, 75.0)  # outlast the usual leases
-DOWN_S = (0.25, 0.25, 1.0, 3.0)
+DOWN_S = (0.25, 0.25, 0.25, 0.5, 2.0)  # mostly brief, which leaves time for more crashes
 
 # kind: (mean ns between two aimed faults, the seconds that one may last)
 Aims = Mapping[str, tuple[int, Sequence[float]]]
@@ -111,7 +111,7 @@ MIXED: Aims = {
 # Under all faults at once an app gets little done, and seldom reaches its critical lines. So some seeds have one of
 # these, and no other class of faults.
 FOCUSED: Sequence[Aims] = (
-    {"pause": (SECOND, SHORT_PAUSES_S)},
+    {"pause": (SECOND // 2, SHORT_PAUSES_S)},
     {"pause": (2 * SECOND, LONG_PAUSES_S)},
     {"crash": (2 * SECOND, DOWN_S), "kill": (2 * SECOND, DOWN_S)},
 )

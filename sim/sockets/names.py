@@ -42,12 +42,13 @@ class Resolver:
     def __init__(self, network: Network, outsider: Machine) -> None:
         self._machines = network.machines
         self._outsider = outsider
+        self.last_name = ""  # that a program has looked up or connected to
 
     def machine_at(self, address: str) -> Machine | None:
         return self._outsider if address == self._outsider.address else self._machines.get(address)
 
     def gethostbyname(self, host: str | bytes) -> str:
-        name = _text(host).lower().removesuffix(".").removeprefix(MAPPED)
+        name = self.last_name = _text(host).lower().removesuffix(".").removeprefix(MAPPED)
         if name in self._machines:
             return name
         if name in ALIASES:

@@ -101,14 +101,15 @@ async def leaves() -> None:
     os.system("true")  # noqa: ASYNC221
 
 
+@pytest.mark.parametrize("is_host", [True, False])
 @pytest.mark.parametrize("end", ["crash", "kill", "stop"])
-def test_the_error_of_a_task_outlives_its_process(end: str) -> None:
+def test_the_error_of_a_task_outlives_its_process(end: str, is_host: bool) -> None:
     async def main() -> None:
         _background = asyncio.create_task(buggy())  # noqa: RUF006
         await asyncio.sleep(math.inf)
 
     with pytest.raises(NodeFailed, match=r"KeyError.*n1"), World(1) as world:
-        (node,) = world.spawn(program=Toy)
+        node = world.host("n1") if is_host else world.spawn(program=Toy)[0]
         world.start_in(node, main())
         world.run_for(1.0)
         getattr(node, end)()
@@ -263,6 +264,31 @@ def test_survives_warns_of_a_changed_global_and_frees_the_agent(recwarn: pytest.
 
     survives(careful, faults=["kill"])
     assert not [warning for warning in recwarn if "global" in str(warning.message)]
+
+
+@pytest.mark.parametrize("server", ["bank.example", "localhost"])
+def test_survives_refuses_a_task_that_needs_a_server(server: str) -> None:
+    @Agent("shop").task("order", retries=0)
+    async def order(ctx: TaskContext) -> None:
+        await ctx.step("charge", asyncio.open_connection, server, 80)
+
+    with pytest.raises(NotSimulated, match="needs the server"):
+        survives(order)
+
+
+def test_a_server_that_stops_with_an_open_connection_has_not_failed() -> None:
+    async def main() -> None:
+        async def handle(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+            await reader.read()
+
+        await asyncio.start_server(handle, "localhost", 80)
+        _connection = await asyncio.open_connection("localhost", 80)
+        await asyncio.sleep(1.0)
+
+    with World(1) as world:
+        host = world.host("server", main)
+        world.run_for(2.0)
+        assert host.exit_code == 0
 
 
 def test_pytest_shows_an_error_that_was_only_logged(pytester: pytest.Pytester) -> None:
