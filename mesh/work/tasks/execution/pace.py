@@ -1,4 +1,4 @@
-"""Records the timers of asyncio that fire while a function has an open call, and says when to fire them on replay.
+"""Records the timers of asyncio that fire while a function has an open call, and orders them on replay.
 
 Each call, outcome and fired timer has a time on the function's clock. A replay jumps from one such time to the next,
 so they come in the same order, and it waits for none of them. A timer has no name, so it is recognized by its delay.

@@ -168,14 +168,10 @@ def _adapt_to_msgspec(cls: type, create: Any, arguments: Any, state: Any, *rest:
 
 def _define_struct(name: str, fields: list[msgspec.structs.FieldInfo], has_post_init: bool, **options: Any) -> type:
     """Return a struct without its methods and annotations, which may refer to it and are added later."""
-    declared = [
-        (
-            field.name,
-            Any,
-            msgspec.field(default=field.default, default_factory=field.default_factory, name=field.encode_name),
-        )  # type: ignore[call-overload]
-        for field in fields
-    ]
+    declared = []
+    for field in fields:
+        defaults = {"default": field.default, "default_factory": field.default_factory}
+        declared.append((field.name, Any, msgspec.field(name=field.encode_name, **defaults)))
     # msgspec looks this method up only when the class is created.
     namespace = {"__post_init__": lambda self: type(self).__post_init__(self)} if has_post_init else {}
     return msgspec.defstruct(name, declared, namespace=namespace, **options)

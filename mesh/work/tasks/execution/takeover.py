@@ -14,7 +14,7 @@ from mesh.work.tasks.journal.status import Status, was_computing
 from mesh.work.tasks.scheduling.decisions import DEATHS_MAX
 
 BLOCKED_OWNER_S = 45.0  # outlasts a blocking request with the usual timeout of 30 s
-TURN_S = 300.0  # a task that has run so long without progress no longer keeps other suspects waiting; a guess
+TURN_S = 300.0  # the longest that one suspect without progress keeps the others waiting; a guess
 TURN_POLL_S = 0.05
 
 
