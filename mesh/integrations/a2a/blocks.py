@@ -38,8 +38,10 @@ class ToolCall:
         match part.metadata.get(ADK_TYPE), part.data:
             case _, {"type": "tool_use", "id": str(id), "name": str(name), "input": dict(arguments)}:
                 return cls(id, name, arguments)
-            case "function_call", {"name": str(name), **rest} if isinstance(rest.get("args") or {}, dict):
-                return cls(str(rest.get("id") or ""), name, rest.get("args") or {})
+            case "function_call", {"name": str(name), **rest}:
+                given = rest.get("args") or {}
+                if isinstance(given, dict):
+                    return cls(str(rest.get("id") or ""), name, given)
         return None
 
 
