@@ -18,8 +18,9 @@ from itertools import chain, takewhile
 from operator import attrgetter
 from pathlib import Path
 from types import FrameType
-from typing import Any
+from typing import Any, NamedTuple
 
+from mesh.messaging.content.received import at_work
 from mesh.transport.base import SECOND
 from sim.base.occurrence import Owner
 from sim.base.place import is_of_library
@@ -37,17 +38,32 @@ LESS = 0.25  # the weight of such a sleep, of the beginning of a wait, and of a 
 _is_of_library = cache(is_of_library)
 
 
+class Visit(NamedTuple):
+    """The app has reached ``place``. ``frames`` are its waiting calls; a task that has ended has none."""
+
+    place: str
+    weight: float
+    frames: list[FrameType]
+
+    def __str__(self) -> str:
+        calls = [
+            f"{Path(frame.f_code.co_filename).name}:{frame.f_lineno} in {frame.f_code.co_name}"
+            for frame in reversed(self.frames[-3:])
+        ]
+        return f"{self.place.split()[0]} the wait at {' < '.join(calls)}" if calls else self.place
+
+
 @dataclass(slots=True, eq=False)
 class Trap:
     """Waits from ``begin`` to ``end`` for ``place``, or with "" for a drawn one.
 
-    ``strike`` is given the place and a description of it. It returns False to go on waiting.
+    ``strike`` returns False to go on waiting.
     """
 
     begin: int
     end: int
     place: str
-    strike: Callable[[str, str], bool]
+    strike: Callable[[Visit], bool]
 
 
 @dataclass(slots=True)
@@ -79,23 +95,19 @@ class Traps:
     def on_wait(self, owner: Owner | None, handle: Any, is_over: bool) -> None:
         if not isinstance(owner, Process) or not owner.alive or owner.stops or not self._traps[owner.machine.name]:
             return
-        stack = _thread_frames() if handle is None else _task_frames(getattr(handle._callback, "__self__", None))
-        if not stack or not (frames := _of_app(stack, owner.leader)):
+        visit = _visit(owner.leader, handle, is_over)
+        if visit is None:
             return
-        # Lines count from the start of their function, so that a replay survives edits elsewhere.
-        calls = [f"{frame.f_code.co_name}+{frame.f_lineno - frame.f_code.co_firstlineno}" for frame in frames]
-        phase = "after" if is_over else "during"
-        name = f"{phase} {'>'.join(calls)}"
-        places = self._places[owner.machine.name]
-        if name not in places:
+        machine = owner.machine.name
+        places = self._places[machine]
+        if visit.place not in places:
             if len(places) >= PLACES_MAX:
                 return
-            weight = (1.0 if is_over else LESS) * (LESS if _is_idle(stack[-1]) else 1.0)
-            places[name] = _Place(weight, self._began - SECOND // 2)
-        for trap in self._due(owner.machine.name, name, owner.loop.now):
-            if trap.strike(name, f"{phase} the wait at {_describe(frames)}"):
-                self._traps[owner.machine.name].remove(trap)
-                places[name].strikes += 1
+            places[visit.place] = _Place(visit.weight, self._began - SECOND // 2)
+        for trap in self._due(machine, visit.place, owner.loop.now):
+            if trap.strike(visit):
+                self._traps[machine].remove(trap)
+                places[visit.place].strikes += 1
                 return
 
     def _due(self, machine: str, name: str, now: int) -> list[Trap]:
@@ -121,14 +133,40 @@ def waits_in_app(process: Process) -> bool:
     return bool(_of_app((each.cr_frame for each in coroutines if getattr(each, "cr_frame", None)), process))
 
 
+def _visit(process: Process, handle: Any, is_over: bool) -> Visit | None:
+    """Where the app is in the task of ``handle``, or without one in this thread. ``None``: this is not its code."""
+    if handle is None:
+        stack = _thread_frames()
+    elif not isinstance(task := getattr(handle._callback, "__self__", None), asyncio.Task):
+        return None
+    elif task.done():
+        return _end_of(task, is_handler=handle._context.get(at_work) is task)
+    else:
+        stack = _task_frames(task)
+    if not (frames := _of_app(stack, process)):
+        return None
+    # Lines count from the start of their function, so that a replay survives edits elsewhere.
+    calls = [f"{frame.f_code.co_name}+{frame.f_lineno - frame.f_code.co_firstlineno}" for frame in frames]
+    weight = (1.0 if is_over else LESS) * (LESS if _is_idle(stack[-1]) else 1.0)
+    return Visit(f"{'after' if is_over else 'during'} {'>'.join(calls)}", weight, frames)
+
+
+def _end_of(task: asyncio.Task[Any], *, is_handler: bool) -> Visit | None:
+    """A handler may answer without ever waiting, and before its writes are safe."""
+    code = getattr(task.get_coro(), "cr_code", None)
+    if code is not None and not _is_of_library(code.co_filename):
+        return Visit(f"at the end of {code.co_name}", LESS, [])
+    return Visit("at the end of a handler", 1.0, []) if is_handler else None
+
+
 def _is_idle(innermost: FrameType) -> bool:
     return innermost.f_code is asyncio.tasks.sleep.__code__ and innermost.f_locals["delay"] >= IDLE_S
 
 
-def _task_frames(task: object) -> list[FrameType]:
+def _task_frames(task: asyncio.Task[Any]) -> list[FrameType]:
     """The suspended calls of a task, the outermost first."""
     frames = []
-    coroutine: Any = task.get_coro() if isinstance(task, asyncio.Task) else None
+    coroutine: Any = task.get_coro()
     while getattr(coroutine, "cr_suspended", False):
         frames.append(coroutine.cr_frame)
         coroutine = coroutine.cr_await
@@ -152,8 +190,3 @@ def _of_app(frames: Iterable[FrameType], process: Process) -> list[FrameType]:
         for frame in frames
         if not _is_of_library(frame.f_code.co_filename) or (app and app.is_named(frame.f_globals.get("__name__")))
     ]
-
-
-def _describe(frames: list[FrameType]) -> str:
-    calls = [f"{Path(frame.f_code.co_filename).name}:{frame.f_lineno} in {frame.f_code.co_name}" for frame in frames]
-    return " < ".join(reversed(calls[-3:]))

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from mesh.transport.base import SECOND, StorageFault
 from sim.base import shapes
 from sim.base.plan import Planned
-from sim.chaos.awaits import Trap, Traps
+from sim.chaos.awaits import Trap, Traps, Visit
 from sim.chaos.crash_points import arm
 from sim.chaos.draws import AIM_WITHIN_NS, CLASSES, MAY_MISS, is_about
 from sim.host import Host
@@ -181,11 +181,12 @@ class Nemesis:
         node = world.named(name)
         act = self._pause_at if planned.kind == "pause" else self._crash_at
 
-        def strike(place: str, text: str) -> bool:
-            if not act(planned, node, seconds, text):
+        def strike(visit: Visit) -> bool:
+            if not act(planned, node, seconds, visit):
                 return False
             begin = world.loop.now - self._began
-            self._record(replace(planned, begin=begin, length=AIM_WITHIN_NS, parameters=(name, mark, place, seconds)))
+            parameters = (name, mark, visit.place, seconds)
+            self._record(replace(planned, begin=begin, length=AIM_WITHIN_NS, parameters=parameters))
             return True
 
         self._record(replace(planned, length=0))
@@ -193,13 +194,13 @@ class Nemesis:
         self._traps.add(name, Trap(begin, begin + planned.length, wanted, strike))
         world.loop.on_wait = self._traps.on_wait
 
-    def _pause_at(self, planned: Planned, node: SimNode, seconds: float, place: str) -> bool:
+    def _pause_at(self, planned: Planned, node: SimNode, seconds: float, visit: Visit) -> bool:
         process = node.process
         if process is None or not node.answers or (seconds > LONG_PAUSE_S and self._paused_until(LONG_PAUSE_S)):
             return False
         with self._world.naming(planned.name):
             fault = node.pause(seconds)
-        fault.text += f" {place}"
+        fault.text += f" {visit}"
         fault.asked = False
         self._faults.append(fault)
         self._aimed_pauses[fault] = seconds
@@ -209,10 +210,12 @@ class Nemesis:
             self._traps.extend(fault.began, self._overtime)
         return True
 
-    def _crash_at(self, planned: Planned, node: SimNode, seconds: float, place: str) -> bool:
+    def _crash_at(self, planned: Planned, node: SimNode, seconds: float, visit: Visit) -> bool:
         world, process = self._world, node.process
         if process is None or not node.answers or planned.name in world.plan.left_out:
             return False
+
+        place = str(visit)
 
         def crash() -> None:
             if process.alive:
@@ -221,8 +224,11 @@ class Nemesis:
                 fault.text += f" {place}"
                 self._at(world.loop.now + max(AGAIN_NS, round(seconds * 1e9)), lambda: self._restart(node))
 
-        process.pause()  # it makes no further step, and ends as soon as none of its code is on the stack
-        world.loop.soon(crash)
+        if visit.frames:
+            process.pause()  # it makes no further step, and ends as soon as none of its code is on the stack
+            world.loop.soon(crash)
+        else:
+            world.loop.at(world.loop.now + 1, crash, world.source)  # the answer leaves first
         return True
 
     def _over(self, planned: Planned, fault: Fault, due: int) -> None:
