@@ -16,8 +16,9 @@ from gossamer import Agent, Fatal, Node, TaskCanceled, TaskContext, TaskOver, Us
 from gossamer.sim import World, survives
 from mesh.cli.commands.task_check import check_task
 from mesh.work.agents.digests import OPAQUE, code_fingerprint, digest
+from mesh.work.tasks.execution.call_digests import digests_of
 from mesh.work.tasks.journal import values
-from mesh.work.tasks.journal.call_records import differing, digests_of
+from mesh.work.tasks.journal.call_records import differing
 from tests.mesh.tasks.support import SECRET
 
 

@@ -22,13 +22,13 @@ from mesh.work.agents.task_function import BaseTaskContext
 from mesh.work.tasks.api.handle import TaskHandle
 from mesh.work.tasks.execution import operations
 from mesh.work.tasks.execution.attempt import STEP, Attempt
+from mesh.work.tasks.execution.call_digests import child_call, once_call, question_call
 from mesh.work.tasks.execution.child_handle import ChildHandle
 from mesh.work.tasks.execution.children import Children
 from mesh.work.tasks.execution.name_reuse import digest_of
 from mesh.work.tasks.execution.operations import Step
 from mesh.work.tasks.execution.progress import ProgressReports
 from mesh.work.tasks.execution.replay import Operation
-from mesh.work.tasks.execution.replay_check import child_call, once_call, question_call
 from mesh.work.tasks.execution.signals import Receive
 from mesh.work.tasks.execution.step_options import DEFAULT, Policy, StepOptions, policy_of
 from mesh.work.tasks.journal import submission, values

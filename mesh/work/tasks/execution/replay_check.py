@@ -13,15 +13,11 @@ replays are enough for any number of calls.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from functools import partial
-from typing import Any
-
 from msgspec.structs import replace
 
 from mesh.base.loggers import escaping_logger
-from mesh.work.tasks.execution.replay import STEP_CHARS_MAX, Operation, bounded_names
-from mesh.work.tasks.journal.call_records import differing, digests_of
+from mesh.work.tasks.execution.replay import Operation, bounded_names
+from mesh.work.tasks.journal.call_records import differing
 from mesh.work.tasks.journal.entries import CallDiffered, CallDigested, CallKind
 from mesh.work.tasks.journal.interface import Journal
 
@@ -29,26 +25,6 @@ SHOWN_MAX = 3  # calls in a reason, and paths for each
 KINDS: dict[CallKind, str] = {"once": "`once`", "question": "question", "child": "child"}
 
 log = escaping_logger("gossamer.tasks")
-
-
-def once_call(function: Callable[..., Any], arguments: Sequence[Any], named: Mapping[str, Any]) -> CallDigested:
-    """Describe a call of ``once``. Like the next two, it has no name until its operation begins."""
-    while isinstance(function, partial):
-        arguments = (*function.args, *arguments)
-        named = {**function.keywords, **named}
-        function = function.func
-    labeled = {f"argument {label}": value for label, value in (*enumerate(arguments, 1), *named.items())}
-    target = str(getattr(function, "__name__", ""))[:STEP_CHARS_MAX]
-    return CallDigested("", "once", digests_of(labeled), target)
-
-
-def question_call(text: str, data: Any) -> CallDigested:
-    return CallDigested("", "question", digests_of({"text": text, "data": data}))
-
-
-def child_call(task: str, arguments: Any) -> CallDigested:
-    labeled = {"task": task, "arguments": {} if arguments is None else arguments}
-    return CallDigested("", "child", digests_of(labeled), task)
 
 
 def title_of(call: CallDigested) -> str:

@@ -2,62 +2,13 @@
 
 from __future__ import annotations
 
-from collections import deque
 from dataclasses import dataclass, field
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
-from crdt.typed.fields import fields_of
-from crdt.typed.plain import SCALARS
-from mesh.work.agents.digests import OPAQUE, digest
 from mesh.work.tasks.journal.entries import CallDiffered, CallDigested
-
-# Digests are stored under their paths, so these limits and the form of a path must not change.
-PARTS_MAX = 32  # of one call; a value that would need more has one digest as a whole
-KEY_CHARS_MAX = 40
-ARGUMENT_LIST = "the list of arguments"
 
 Digests: TypeAlias = dict[str, bytes]
 """The digests of the arguments of one call, by a path such as "argument 1.amount"."""
-
-
-def digests_of(arguments: dict[str, Any]) -> Digests:
-    """Return a digest for each part of ``arguments``, so that a time in one field hides no change of another."""
-    if len(arguments) > PARTS_MAX:
-        return {ARGUMENT_LIST: digest(arguments)}
-    digests: Digests = {}
-    pending = deque((name, arguments[name]) for name in sorted(arguments))
-    while pending:
-        path, value = pending.popleft()
-        parts = _parts_of(value)
-        if not parts or len(digests) + len(pending) + len(parts) > PARTS_MAX:
-            digests[path] = digest(value)
-            continue
-        digests[path] = b""
-        # A class may gain or lose a field in a deploy. The keys of a dict and the length of a list are data.
-        if isinstance(value, dict | list | tuple):
-            digests[f"the items of {path}"] = digest(sorted(parts))
-        pending.extend((path + key, parts[key]) for key in sorted(parts))
-    digests[ARGUMENT_LIST] = digest({name for name in arguments if digests[name] != OPAQUE})
-    return digests
-
-
-def _parts_of(value: Any) -> dict[str, Any]:
-    """Return the parts of ``value`` by their step in a path, or none if it is compared as a whole."""
-    if isinstance(value, list | tuple):
-        if len(value) > PARTS_MAX or SCALARS.issuperset(map(type, value)):
-            return {}
-        return {f"[{index}]": item for index, item in enumerate(value)}
-    try:
-        fields = value if isinstance(value, dict) else fields_of(value)
-    except Exception:  # noqa: BLE001 - reading a field may run code of the application
-        return {}
-    if not fields or len(fields) > PARTS_MAX or not all(map(_is_field_name, fields)):
-        return {}
-    return {f".{name}": item for name, item in fields.items()}
-
-
-def _is_field_name(key: Any) -> bool:
-    return type(key) is str and len(key) <= KEY_CHARS_MAX and key.isascii() and key.isidentifier()
 
 
 def differing(one: Digests, other: Digests) -> set[str]:

@@ -893,8 +893,10 @@ class Status:
             self._forget_cancel(operation)
             self._forget_wait(operation)
             self._forget_call_order(operation)
-            for table in (self.questions, self.filled, *self.calls.values()):
-                table.pop(operation, None)
+            self.questions.pop(operation, None)
+            self.filled.pop(operation, None)
+            for calls in self.calls.values():
+                calls.pop(operation, None)
 
     def _on_resolved(self, command: Resolved) -> None:
         name = command.name
