@@ -84,13 +84,13 @@ def check_generated_receiver(seed: int) -> None:
         assert result_of(world, sender, task) == [*range(COUNT + 1)]
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(2))
 def test_signals_are_received_once_and_in_order(seed: int) -> None:
     check_generated_receiver(seed)
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize("seed", range(4, 120))
+@pytest.mark.parametrize("seed", range(2, 120))
 def test_signals_are_received_once_and_in_order_for_many_seeds(seed: int) -> None:
     check_generated_receiver(seed)
 

@@ -62,13 +62,13 @@ def check_generated_tree(seed: int) -> None:
         assert paid == Counter(paths) and set(answered.values()) == {1}
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(2))
 def test_a_tree_is_steered_at_its_root_and_pays_once(seed: int) -> None:
     check_generated_tree(seed)
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize("seed", range(4, 120))
+@pytest.mark.parametrize("seed", range(2, 120))
 def test_a_tree_is_steered_at_its_root_for_many_seeds(seed: int) -> None:
     check_generated_tree(seed)
 
