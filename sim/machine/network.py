@@ -39,6 +39,7 @@ class Path:
     __slots__ = (
         "_cuts",
         "_judges",
+        "_scope",
         "_streams",
         "_version",
         "bytes",
@@ -53,12 +54,13 @@ class Path:
         "source",
     )  # fmt: skip
 
-    def __init__(self, network: Network, sender: Machine, receiver: Machine) -> None:
+    def __init__(self, network: Network, sender: Machine, receiver: Machine, scope: str = "net") -> None:
+        self._scope = scope  # paths of different scopes draw different numbers
         self.network = network
         self.sender, self.receiver = sender, receiver
         self.name = f"{sender.name}>{receiver.name}"
         self.delays = exponentials(LOOPBACK_NS, 0) if sender is receiver else network.delays
-        self.source = network.seed.source(f"net/{self.name}")
+        self.source = network.seed.source(f"{scope}/{self.name}")
         self.dials = 0
         self.frames = self.bytes = 0  # sent on connections
         self._version = -1
@@ -79,7 +81,7 @@ class Path:
     def _stream(self, rule: Rule) -> Random:
         found = self._streams.get(rule)
         if found is None:
-            found = self._streams[rule] = self.network.seed.stream(f"net/{self.name}/{rule.key}")
+            found = self._streams[rule] = self.network.seed.stream(f"{self._scope}/{self.name}/{rule.key}")
         return found
 
     def severed(self) -> bool:

@@ -49,7 +49,7 @@ class Flow:
     __slots__ = (
         "_attempts", "_busy_until", "_checksum", "_last_arrival", "_loop", "_network", "_stalled", "_stalled_since",
         "_tie", "_unacked", "_unacked_since", "far", "flying", "give_up_ns", "halted", "label", "near", "path", "queue",
-        "source", "unarrived", "unread",
+        "unarrived", "unread",
     )  # fmt: skip
 
     def __init__(self, path: Path, near: SimConduit, label: str) -> None:
@@ -58,7 +58,6 @@ class Flow:
         self.near = near
         self.far: SimConduit
         self.label = label
-        self.source = path.source
         self.give_up_ns = GIVE_UP_NS
         self._checksum = adler32(f"{path.name} {label}".encode())
         self._tie = path.source.tie()  # one for all its packets: no two of them arrive at the same time
@@ -95,7 +94,7 @@ class Flow:
         if network.rules or self._stalled or self._attempts or self.halted or not path.receiver.powered:
             self.put(Packet(message, size, checksum))
         else:  # nothing is in its way
-            self._fly(Packet(message, size, checksum), now + self.source.pick(path.delays))
+            self._fly(Packet(message, size, checksum), now + path.source.pick(path.delays))
 
     def _keep(self, verb: str, message: bytes) -> str:
         """Keep its line of the trace. Returns what it is called there."""
@@ -114,7 +113,7 @@ class Flow:
         now = loop.now
         while self.queue and not self._stalled and not self.halted:
             packet = self.queue[0]
-            delay = path.judge(packet.size, network.frames, self.source)
+            delay = path.judge(packet.size, network.frames)
             if delay == HELD:
                 self._stalled = True
                 network.holding[self] = None
@@ -153,14 +152,14 @@ class Flow:
         if self._stalled_since is None:
             self._stalled_since = loop.now
         if self._attempts == 0:  # the first is often noticed sooner, by what arrives behind it
-            wait = 2 * MILLISECOND + (self.source.tie() * RETRANSMIT_NS >> 64)
+            wait = 2 * MILLISECOND + (self.path.source.tie() * RETRANSMIT_NS >> 64)
         else:
             wait = min(RETRANSMIT_NS << self._attempts, RETRANSMIT_NS_MAX)
         self._attempts += 1
         if loop.now + wait - self._stalled_since > self.give_up_ns:
-            loop.at(self._stalled_since + self.give_up_ns, self._give_up, self.source)
+            loop.at(self._stalled_since + self.give_up_ns, self._give_up, self.path.source)
         else:
-            loop.at(loop.now + wait, self.wake, self.source)
+            loop.at(loop.now + wait, self.wake, self.path.source)
 
     def wake(self) -> None:
         """Try again now."""
@@ -234,7 +233,7 @@ class Flow:
         loop = self._loop
         if self._unacked_since is None:
             self._unacked_since = loop.now
-            loop.at(loop.now + SECOND, self._check_acknowledgement, self.source)
+            loop.at(loop.now + SECOND, self._check_acknowledgement, self.path.source)
 
     def _check_acknowledgement(self) -> None:
         loop = self._loop
@@ -246,15 +245,15 @@ class Flow:
         elif loop.now - self._unacked_since >= self.give_up_ns:
             self._give_up()
         else:
-            loop.at(loop.now + SECOND, self._check_acknowledgement, self.source)
+            loop.at(loop.now + SECOND, self._check_acknowledgement, self.path.source)
 
     def _refuse(self) -> None:
         """Nobody is there any more: a reset goes back, if it can, behind what was said before."""
         flow = self.far.back
-        delay = flow.path.judge(END_BYTES, self._network.frames, flow.source)
+        delay = flow.path.judge(END_BYTES, self._network.frames)
         if delay >= 0:
             arrives = max(self._loop.now + delay, flow._last_arrival + 1)
-            self._loop.at(arrives, self._was_refused, flow.source)
+            self._loop.at(arrives, self._was_refused, flow.path.source)
 
     def _was_refused(self) -> None:
         if not self.far.back.path.severed():

@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 from mesh.transport.base import SECOND
 from sim.base.occurrence import Occurrence
+from sim.machine.network import Path
 from sim.machine.stream import RESET, TIMED_OUT, WINDOW_BYTES, SimConduit
 from sim.sockets.segments import Placeholder, Segmenter
 
@@ -49,7 +50,9 @@ class Connection:
         self._flow = flow = conduit.flow
         self._far = flow.far
         # Programs keep connections in sets, whose order differs between runs. So each has its own random numbers.
-        self._source = flow.source = flow.path.network.seed.source(f"tcp/{flow.label}/{conduit.remote}")
+        shared = flow.path
+        flow.path = Path(shared.network, shared.sender, shared.receiver, f"tcp/{flow.label}/{conduit.remote}")
+        self._source = flow.path.source
         self.segmenter = Segmenter(self._source)
         self._inbox: deque[tuple[bytes, int]] = deque()  # data, and its size on the network
         self._is_at_eof = False
@@ -99,7 +102,7 @@ class Connection:
             return b""
         if peek:
             return b"".join(data for data, _ in inbox)[:limit]
-        pieces = []
+        pieces: list[bytes] = []
         flow = self._far.flow
         was_full = flow.unread >= WINDOW_BYTES
         while inbox and limit:
@@ -124,7 +127,7 @@ class Connection:
         return error
 
     def shutdown(self, *, reading: bool, writing: bool) -> None:
-        if self.is_broken:
+        if self.is_broken or (self._has_sent_fin and self._is_at_eof):
             raise os_error(errno.ENOTCONN)
         self._is_at_eof |= reading
         if writing and not self._has_sent_fin:
@@ -149,8 +152,9 @@ class Connection:
             self.on_change()
 
     def _on_window(self) -> None:
-        self._start_probing(self._keepalive)
-        self.on_change()
+        if self._has_window():
+            self._start_probing(self._keepalive)
+            self.on_change()
 
     def _on_close(self, reason: str) -> None:
         self._start_probing(None)

@@ -45,6 +45,8 @@ def _describe(entry: entries.Entry | None) -> str:
             return f"asks {entry.name!r}"
         case entries.Answered():
             return f"{entry.name!r} answered with {brief(entries.shown(entry.stored))}"
+        case entries.Signaled():
+            return f"signal {entry.name!r} with {brief(entries.shown(entry.stored))}"
         case entries.TimedOut():
             return f"{entry.name!r} timed out"
         case entries.TimerStarted():
@@ -69,7 +71,11 @@ def tap_locks(timeline: Timeline) -> None:
         if claim.token:
             timeline.add("lock", f"{claim.name}: token {claim.token} {what}")
 
+    def on_release(claim: Claim) -> None:
+        if not claim.ended.is_set():
+            add(claim, "released")
+
     timeline.before(Lock, "_acquire", lambda lock, *_: timeline.add("lock", f"{lock.name}: requested"))
     timeline.after(Claim, "begin", lambda _, claim, *args: add(claim, "acquired"))
     timeline.before(Claim, "_report_loss", lambda claim, cause: add(claim, f"lost: {cause}"))
-    timeline.before(Claim, "release", lambda claim: claim.ended.is_set() or add(claim, "released"))
+    timeline.before(Claim, "release", on_release)

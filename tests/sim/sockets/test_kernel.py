@@ -66,6 +66,7 @@ async def outcomes_of(program, delivery_s):
 @given(st.lists(st.tuples(st.integers(0, 1), st.sampled_from(["send", "recv", *CALLS])), min_size=4, max_size=14))
 @example([(0, "send"), (1, "send"), (1, "close"), (0, "recv"), (0, "recv"), (0, "recv"), (0, "send")])
 @example([(1, "close"), (0, "send"), (0, "recv"), (0, "send")])
+@example([(0, "shutdown"), (1, "shutdown"), (1, "shutdown")])
 def test_calls_on_a_connection_end_as_on_loopback(program):
     real = asyncio.run(outcomes_of(program, 0))  # loopback delivers within the call
     with World(1) as world:
@@ -182,6 +183,29 @@ def test_a_reader_that_waits_slows_the_writer():
         world.run_for(2000)
         assert 100_000 < ends.written < 1_000_000
         assert len(world.run_in(ends.server, ends.far_reader.read())) == 5_000_000
+
+
+@pytest.mark.parametrize("burst", [0, 0.5])
+def test_the_order_of_a_broadcast_does_not_reach_the_trace(burst):
+    """Servers keep their connections in sets, whose order depends on addresses in memory."""
+
+    async def broadcast(order):
+        streams = [await asyncio.open_connection("server", 80) for _ in range(4)]
+        for number in range(20):
+            await asyncio.sleep(0.1)
+            for _, writer in order(streams):
+                writer.write(b"news %d" % number)
+        await forever()
+
+    def trace(order):
+        with World(1) as world:
+            world.start_in(Connected(world).client, broadcast(order))
+            world.run_for(0.1)
+            with world.loss(0.2, burst=burst):
+                world.run_for(5)
+            return world.trace_hash
+
+    assert trace(list) == trace(reversed)
 
 
 def test_reads_are_split_and_merged():
