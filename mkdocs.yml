@@ -125,6 +125,7 @@ nav:
   - Reference:
       - Python API:
           - All names: reference/api.md  # docs/hooks/reference.py adds the other pages
+      - The simulator: reference/simulator.md
       - Settings: reference/settings.md
       - Errors: reference/errors.md
       - Metrics: reference/metrics.md

@@ -151,7 +151,7 @@ def workshop(tmp_path: Path) -> Path:
 @pytest.mark.timeout(600)
 @pytest.mark.slow
 def test_the_course(workshop: Path) -> None:
-    found = blocks("docs/simulator.md")
+    found = blocks("docs/simulator.md") + blocks("docs/reference/simulator.md")
     assert len(found) >= 9
     for kind, text in found:
         if kind == "console":
@@ -165,8 +165,8 @@ def test_the_course(workshop: Path) -> None:
                 timeout=300, check=False,
             )  # fmt: skip
             assert done.returncode == 0, f"{text}\n{done.stderr}"
-    page = (workshop / "box-office.html").read_text(encoding="utf-8")
-    assert "box-office" in page and "seats were sold" in page
+    page = (workshop / "tickets.html").read_text(encoding="utf-8")
+    assert "POST /tickets" in page and "was sold twice" in page
 
 
 class Reader:

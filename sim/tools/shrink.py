@@ -17,6 +17,7 @@ from mesh.core.diagnosis import counted
 from sim.base.plan import Broke, Plan, Planned
 from sim.outcome import Outcome
 from sim.scenario import Scenario
+from sim.tools.silence import silent_hosts
 
 T = TypeVar("T")
 
@@ -94,7 +95,8 @@ class Shrinker:
 
     def _tell(self, plan: Plan) -> Outcome:
         self.runs += 1
-        return self._told.tell(plan.seed, plan=plan)
+        with silent_hosts():
+            return self._told.tell(plan.seed, plan=plan)
 
     def _try(self, plan: Plan) -> bool:
         """Keep it if it fails alike."""

@@ -18,6 +18,7 @@ from sim.base.errors import SimError
 from sim.base.seed import Seed
 from sim.scenario import find
 from sim.tools.determinism import difference_to
+from sim.tools.silence import silent_hosts
 
 BATCH = 20  # seeds per process: what one run leaves behind in globals reaches few others
 STEP = 5  # seeds told between two words to the one who waits
@@ -48,7 +49,8 @@ def run_batch(name: str, seeds: Sequence[int], share: float = 0.0) -> Iterator[R
     """Tell the scenario for these seeds, here, and check the determinism of a share of them."""
     told = find(name)
     for seed in seeds:
-        outcome = told.tell(seed)
+        with silent_hosts():
+            outcome = told.tell(seed)
         broke, where = "", ""
         if outcome.broke is not None:
             broke, where = outcome.explain(), outcome.broke.where
