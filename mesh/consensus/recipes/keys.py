@@ -17,6 +17,7 @@ from mesh.consensus.recipes.listing import read_all
 from mesh.consensus.recipes.service import Service, wait_for_all
 from mesh.consensus.recipes.values import decode_value, encode_text, encode_value, prefix_of
 from mesh.consensus.recipes.watch import Feed, KeyWatch
+from mesh.core.blocking import live_object
 from mesh.transport.backoff import FULL_JITTER, pause_after
 
 UPDATES_MAX = 100  # attempts of one ``update``
@@ -172,6 +173,8 @@ class KeyValues:
     ) -> Outcome:
         service = self._service()
         compare = [Compare(self._key(key), "modified", _version("a version", it)) for key, it in versions.items()]
+        # It may be the blocking form of another client, or of another thread of a task.
+        lease = live_object(lease)
         if lease is not None:
             compare.append(await condition_of(lease))
         timeout_s = self._timeout_s

@@ -240,7 +240,7 @@ class Claim:
         self._cause = cause
         self.lost.set()
         self.on_lost()
-        if self._service.is_open:
+        if self._service.admits(self.blocks):  # the end by an orderly stop is no fault
             self._service.emit(LeaseExpired(self.name, self.token, cause))
 
     def end(self) -> None:

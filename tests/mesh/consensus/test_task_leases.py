@@ -12,6 +12,7 @@ import pytest
 
 from gossamer import Agent, LeaseLost, Node, TaskContext, TaskFailed
 from gossamer.bench.etcd_cluster import EtcdCluster, missing
+from gossamer.blocking import BlockingTaskContext
 from gossamer.sim import World
 
 TTL_S = 12.0
@@ -75,7 +76,7 @@ def bank(node: Any, tokens: list[int]) -> Agent:
                 await ctx.checkpoint(number + 1)
 
     @agent.task("threaded")
-    def threaded(ctx: Any) -> None:
+    def threaded(ctx: BlockingTaskContext) -> None:
         with agent.node.lock("ann", TTL_S) as lease:
             tokens.append(lease.token)
             balance = ctx.step("read", read, "ann")
@@ -229,7 +230,7 @@ async def move_twice(first: Any, second: Any, third: Any) -> None:
 
     first.add(bank(first, tokens))
     task = await third.submit("threaded")
-    async for event in task.watch():
+    async for event in task.events():
         if event.state == "waiting_input":
             break
     await first.stop()
@@ -238,7 +239,7 @@ async def move_twice(first: Any, second: Any, third: Any) -> None:
     await second.stop()
     assert await third.lock("ann").evict(tokens[0])
     await deposit_one(third)
-    await task.answer(True, name="go?")
+    await task.answer(True, question="go?")
     third.add(bank(third, tokens))
     with pytest.raises(TaskFailed, match="LeaseLost"):
         await task
@@ -254,8 +255,8 @@ async def test_a_lease_moves_with_its_task_on_etcd(tmp_path: Any) -> None:
         await cluster.leader()
         url = f"etcd://{cluster.addresses[0]}"
 
-        def node(name: str, join: Any = ()) -> Node:
-            return Node(name, data=tmp_path / name, discovery=False, join=join, consensus=url)
+        def node(name: str, bootstrap: Any = ()) -> Node:
+            return Node(name, data=tmp_path / name, discovery=False, bootstrap=bootstrap, consensus=url)
 
         async with node("c") as third, node("a", third.addresses) as first, node("b", third.addresses) as second:
             await third.wait_for_members(3)
