@@ -128,7 +128,7 @@ def test_branches_with_time_limits_end_in_the_same_order_on_replay(branches, dep
             order = []
             await asyncio.gather(*(branch(number, *each, order) for number, each in enumerate(branches)))
             orders.append([each for each in order if is_distinct(each)])
-            await ctx.once("act", effects.append, order)
+            await ctx.once("act", effects.append, orders[-1])
             if len(orders) == 1:
                 await asyncio.sleep(5.0)
                 raise ConnectionError

@@ -178,11 +178,6 @@ class Attempt:
         return list(self._branches)
 
     @property
-    def has_timer(self) -> bool:
-        """Whether the function, or a step with open calls, has a pending timer of asyncio."""
-        return any(order.scope.next_timer() < inf for order in self._open_orders())
-
-    @property
     def only_waits(self) -> bool:
         """Whether all of the function is in waits that the journal shows."""
         if self.why is not None or self.is_closed or not self.activity.is_suspended or self.has_own_work:

@@ -29,6 +29,7 @@ from mesh.work.tasks.journal.entries import CANCEL, AnyEntry, Called, Cancelled,
 from mesh.work.tasks.journal.interface import Journal
 
 BRANCHES_MAX = 1000  # whose last timer is remembered
+CLEANUP_TIMERS_MAX = 8  # of each of them
 LOGGED_S = 60.0  # a longer wait is logged, since the task seems to hang meanwhile
 
 log = escaping_logger("gossamer.tasks")
@@ -67,7 +68,7 @@ class CallOrder:
         self._is_advancing = False
         self._just_fired: dict[int, None] = {}  # the times of the recorded timers to which the function still reacts
         self._cancelled_by: dict[Operation, tuple[int, ...]] = {}  # the same for calls that are slow to end
-        self._last_timers: dict[asyncio.Task[Any], int] = {}  # the time of each branch's last timer, if it is on record
+        self._last_timers: dict[asyncio.Task[Any], list[int]] = {}  # the times of those that may end each branch
 
         # This run.
         self._last_outcome = ""  # the operation whose outcome the function saw last
@@ -188,9 +189,13 @@ class CallOrder:
                 self.scope.scheduler.when_idle(self._after_timers)
             self._just_fired[at_ms] = None
         if timer.branch is not None:
-            self._last_timers.pop(timer.branch, None)
-            if at_ms is not None:
-                self._last_timers[timer.branch] = at_ms
+            earlier = self._last_timers.pop(timer.branch, [])
+            # A sleep in a ``finally`` block must not hide the timeout that has led there.
+            times = earlier if timer.is_cleanup else []
+            if at_ms is not None and len(times) < CLEANUP_TIMERS_MAX:
+                times.append(at_ms)
+            if times:
+                self._last_timers[timer.branch] = times
             if len(self._last_timers) > BRANCHES_MAX:
                 del self._last_timers[next(iter(self._last_timers))]
         self.advance()
@@ -228,7 +233,7 @@ class CallOrder:
                 return branch is asyncio.current_task()
             return any(branch.exception() is error for error in errors)
 
-        cleared = [at_ms for branch, at_ms in self._last_timers.items() if has_raised(branch)]
+        cleared = [at_ms for branch, times in self._last_timers.items() if has_raised(branch) for at_ms in times]
         if cleared:
             self._record_pace()
             self._add(Paced(self._step, calls={}, timers=[], fired=[], cleared=cleared))

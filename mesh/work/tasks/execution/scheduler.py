@@ -6,6 +6,7 @@ A *scope* is one run of a function: an attempt of the task outside of steps, or 
 from __future__ import annotations
 
 import asyncio
+import sys
 from bisect import bisect_left, insort
 from collections import deque
 from collections.abc import Callable, Iterator
@@ -90,11 +91,12 @@ class TimerListener(Protocol):
 class Timer:
     """A pending timer of a function. ``branch`` has started it, and ``when`` is the loop time at which it is due."""
 
-    __slots__ = ("branch", "context", "handle", "order", "run", "start", "when")
+    __slots__ = ("branch", "context", "handle", "is_cleanup", "order", "run", "start", "when")
 
     branch: asyncio.Task[Any] | None
     context: Context
     handle: asyncio.TimerHandle
+    is_cleanup: bool  # its branch was handling an exception
     order: tuple[int, int]
     run: Callable[[], object]
     start: TimerStart
@@ -150,6 +152,7 @@ class Scope:
         timer.start = self.clock.start_timer(when - delay, delay)
         timer.order = (timer.start.due_ms, next(self._numbers))
         timer.branch = asyncio.current_task(loop)
+        timer.is_cleanup = sys.exception() is not None
         timer.context = copy_context() if context is None else context
         timer.run = lambda: callback(*arguments)
         timer.handle = loop.call_at(when, self._fire, timer, context=timer.context)
