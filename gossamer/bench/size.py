@@ -15,7 +15,7 @@ from gossamer.bench.size_plot import Panel, plot
 from gossamer.bench.table import Line, show
 from sim.node import SimNode
 from sim.scenarios.size import FIRST_CALL_FRAMES, REPEATED_CALL_FRAMES, Cost, call_costs, idle_cost, settle, worker
-from sim.tools.message_text import said
+from sim.tools.message_text import Describer
 from sim.world import World
 
 AGENTS = 30  # all nodes read the record of each, and one process does that for all of them
@@ -36,12 +36,13 @@ def optimum(what: str, nodes: int) -> int | None:
 def _cost(world: World, action: Callable[[], object]) -> Cost:
     """What all nodes send because of ``action``: the median of three, after two that open links and build trees."""
     costs, sent = [], list[bytes]()
+    describe = Describer({}).describe
     world.trace.is_kept, world.network.overhear = True, lambda text, raw: sent.append(raw)
     for _ in range(5):
         sent.clear()
         action()
         world.run_for(ROUND_S)
-        sizes = [len(raw) for raw in sent if not ROUTINE.issuperset(said(raw).words.split(", "))]
+        sizes = [len(raw) for raw in sent if not ROUTINE.issuperset(describe(raw, "", "").words.split(", "))]
         costs.append(Cost(len(sizes), sum(sizes)))
     world.trace.is_kept, world.network.overhear = False, None
     return median_low(costs[2:])

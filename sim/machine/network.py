@@ -155,7 +155,7 @@ class Network:
         self.segment: dict[SimScout, None] = {}  # who listens to the scout's multicast group
         self.responders: dict[SimMdns, None] = {}  # who listens to that of mDNS
         self.blocked: dict[str, Fault] = {}  # kinds of discovery that no switch lets through, by name
-        self.overhear: Callable[[str, bytes], None] | None = None  # a report's: what the trace calls so, and its bytes
+        self.overhear: Callable[[str, bytes], None] | None = None  # each message's name in the trace, and its bytes
         self.on_process_end: list[Callable[[Machine, bool], None]] = []  # and whether the power was cut
         self._waves: dict[int, list[tuple[Machine, Sequence[Listener], str]]] = {}  # by when they arrive
         self._held: list[Callable[[], None]] = []
