@@ -134,7 +134,7 @@ def test_a_damaged_task_leaves_nothing_behind(world: World) -> None:
     ids = run(world, a, 2, size=2000)
     a.stop()
     wanted = (b"c/" + ids[0].encode(), ids[1].encode())
-    assert a.rot(9, lambda _, key: not (wanted[0] in key or (wanted[1] in key and b"3t/" in key))) == 2
+    assert a.rot(99, lambda _, key: not (wanted[0] in key or (wanted[1] in key and b"3t/" in key))) == 2
     a.skew(8 * DAY)
     a.restart()
     world.run_for(5.0)
