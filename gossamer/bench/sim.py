@@ -20,6 +20,7 @@ from hypothesis import strategies as st
 from gossamer.bench.growth import cost
 from gossamer.bench.sim_http import http_echo
 from gossamer.bench.table import Line, show
+from mesh import Agent, TaskContext
 from sim import World, converged
 from sim.base.plan import Planned
 from sim.chaos.nemesis import Nemesis
@@ -146,6 +147,31 @@ def written(nodes: int, seconds: int, at_least: float | None = None) -> list[Lin
     ]
 
 
+def skipped() -> Line:
+    """A task that sleeps for 30 days may cost as much as 20 idle minutes that are not skipped."""
+    agent = Agent("sleeper")
+
+    @agent.task("sleep")
+    async def sleep(ctx: TaskContext) -> None:
+        await ctx.sleep(30 * 86_400)
+
+    def month() -> None:
+        with World(seed=7, skip_idle=True) as world:
+            node = world.spawn(3)[0].node
+            node.add(agent)
+            task = world.run(node.submit("sleep"))
+            world.run(task.result())
+
+    def minutes() -> None:
+        with World(seed=7) as world:
+            world.spawn(3)
+            world.run_for(20 * 60)
+
+    month()  # imports
+    note = "the limit is the time of 20 idle minutes without skipping"
+    return Line("3 nodes: a task sleeps for 30 days", [cpu(month)], "s", at_most=round(cpu(minutes), 2), note=note)
+
+
 def grown() -> list[Line]:
     """Ten times as many nodes: time and memory may grow as much as the number of writes delivered, and no more."""
     small, large = (cost(nodes, GROWN_S) for nodes in GROWN)
@@ -175,7 +201,7 @@ def large() -> list[Line]:
 def main() -> None:
     """All of it."""
     logging.getLogger("gossamer").setLevel(logging.CRITICAL)
-    lines = [*told(), hypothesised(5.0, 3), hypothesised(10.0, 5)]
+    lines = [*told(), hypothesised(5.0, 3), hypothesised(10.0, 5), skipped()]
     for nodes, (seconds, at_least) in SIZES.items():
         lines += written(nodes, seconds, at_least)
     lines += http_echo() + grown() + large()

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from typing import Any
 
 import pytest
-from hypothesis import Phase, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from gossamer import Agent, Client, LockTimeout, Node, TaskContext, TaskFailed, UnknownTask
@@ -96,7 +96,7 @@ def test_a_sleep_of_30_days_takes_fewer_steps_than_20_idle_minutes(wait: str) ->
         assert 30 * DAY <= ended[0] <= world.now < 30 * DAY + 6
 
 
-@settings(max_examples=2, phases=[Phase.generate])
+@settings(max_examples=3)
 @given(seed=st.integers(0, 999), delays=st.lists(st.floats(100, 90 * DAY), min_size=5, max_size=5))
 def test_all_kinds_of_timers_ring_on_time(seed: int, delays: list[float]) -> None:
     async def delayed_task(seconds: float) -> None:
@@ -149,6 +149,22 @@ def test_locks_and_leaders_keep_their_leases_and_waiters_time_out() -> None:
         assert world.run(second.node.leader("leader").holder()).token == leases[1].token
 
 
+def test_a_task_keeps_its_lock_while_it_sleeps() -> None:
+    agent = Agent("guard")
+
+    @agent.task("guard")
+    async def guard(ctx: TaskContext) -> None:
+        async with agent.node.lock("door") as lease:
+            await ctx.sleep(DAY)
+            lease.check()
+
+    with skipping(5) as world:
+        node = voters(world)[0].node
+        node.add(agent)
+        world.run(world.run(node.submit("guard")).result())
+        assert world.now == pytest.approx(DAY, abs=5)
+
+
 def test_the_lease_of_a_crashed_holder_expires_on_time() -> None:
     with skipping() as world:
         first, second, _ = voters(world)
@@ -177,7 +193,8 @@ def test_a_schedule_runs_on_time_and_its_tasks_are_kept_for_their_time() -> None
             world.run(node.task(oldest).refresh())
 
 
-def test_certificates_are_renewed_and_expire_without_their_issuer() -> None:
+@pytest.mark.slow
+def test_certificates_are_renewed_and_nodes_warn_in_time_without_their_issuer() -> None:
     with skipping(30, invited=True) as world:
         (issuer,) = world.spawn(names=["issuer"], role="admin")
         first, _ = world.spawn(2)
@@ -220,6 +237,7 @@ def test_open_spaces_subscriptions_blobs_and_quotas_do_not_keep_a_mesh_awake(pro
             world.run(main())
 
 
+@pytest.mark.slow
 def test_hosts_skip_by_default_also_with_several_nodes_and_blocking_code() -> None:
     async def servers() -> None:
         async with sleeper("one", secret=SECRET, data="one"), Node("two", secret=SECRET):
