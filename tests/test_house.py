@@ -44,7 +44,7 @@ CORES = (
     *(f"mesh/observe/web/{each}.py" for each in ("topology", "excerpts", "json_values")),
     "mesh/messaging/calls/idempotency.py", "mesh/messaging/content/metadata.py",
     *(f"mesh/work/tasks/journal/{each}.py" for each in ("entries", "status", "wire", "errors", "failures")),
-    *(f"mesh/work/tasks/journal/{each}.py" for each in ("timeline", "child_records", "head")),
+    *(f"mesh/work/tasks/journal/{each}.py" for each in ("timeline", "child_records", "head", "call_records", "rewind")),
     "mesh/work/tasks/journal/inbox.py", "mesh/work/tasks/journal/child_questions.py",
     "mesh/work/tasks/execution/signal_names.py", "mesh/work/tasks/execution/child_retry.py",
     "mesh/work/tasks/scheduling/candidates.py",

@@ -30,7 +30,7 @@ ALLOWED = {
         watch-agents* trust.statements* trust.cut trust.publish""",
     "by its fields": """get* keys* text* dump* digest* watch space-content* space-value* call call-stream explain-call*
         task-submit task-show* task-wish task-answer task-signal
-        task-resolve task-watch* client-plan* client-submit client-read*
+        task-accept task-retry-from task-resolve task-watch* client-plan* client-submit client-read*
         client-load* client-note* client-command* export""",
 }
 
