@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 REPLAY = pytest.StashKey[dict[str, list[str]]]()  # by test
 REMARKS = "beside the verdict of the simulator"  # the title of a section
 REMARKS_MAX = 20  # lines in the summary, unless pytest is verbose
+REMARKS_PER_TEST = 5
 SEED_MAX = (1 << 64) - 1
 SEED = "gossamer_seed"  # the argument that is given each seed; ``sim.scenario`` uses the same name
 
@@ -123,7 +124,7 @@ def _remarks(reports: Iterable[Any]) -> list[str]:
     for report in reports:
         if text := dict(getattr(report, "sections", ())).get(REMARKS):
             lines = [f"{report.nodeid}: {line.strip()}" for line in dict.fromkeys(text.splitlines())]
-            by_test.setdefault(report.nodeid.partition("[")[0], lines)
+            by_test.setdefault(report.nodeid.partition("[")[0], lines[:REMARKS_PER_TEST])
     return list(chain.from_iterable(by_test.values()))
 
 

@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 
 from mesh.messaging.content.received import at_work
 from mesh.transport.base import SECOND
-from sim.base.occurrence import Owner
+from sim.base.occurrence import OWNER, Owner
 from sim.base.place import is_of_library
 from sim.base.seed import Seed
 from sim.machine.machine import Process
@@ -39,7 +39,7 @@ _is_of_library = cache(is_of_library)
 
 
 class Visit(NamedTuple):
-    """The app has reached ``place``. ``frames`` are its waiting calls; a task that has ended has none."""
+    """The app has reached ``place``. ``frames`` are its waiting calls, and empty after an answer."""
 
     place: str
     weight: float
@@ -74,7 +74,7 @@ class _Place:
 
 
 class Traps:
-    """The aimed faults of a world that wait for their moment. ``on_wait`` is for ``SimLoop.on_wait``."""
+    """The aimed faults of a world that wait for their moment. ``on_wait`` and ``on_send`` are for ``SimLoop``."""
 
     def __init__(self, seed: Seed, now: int) -> None:
         self._seed = seed
@@ -93,18 +93,28 @@ class Traps:
                 trap.end = end
 
     def on_wait(self, owner: Owner | None, handle: Any, is_over: bool) -> None:
-        if not isinstance(owner, Process) or not owner.alive or owner.stops or not self._traps[owner.machine.name]:
-            return
-        visit = _visit(owner.leader, handle, is_over)
-        if visit is None:
-            return
-        machine = owner.machine.name
+        if (process := self._target(owner)) and (visit := _visit(process, handle, is_over)):
+            self._on_visit(process, visit)
+
+    def on_send(self) -> None:
+        """A server may answer without ever waiting, and before its writes are safe."""
+        if process := self._target(OWNER.get()):
+            self._on_visit(process, Visit("after sending on a socket", 1.0, []))
+
+    def _target(self, owner: Owner | None) -> Process | None:
+        """The process of ``owner``, if it runs and a trap is left for it."""
+        if isinstance(owner, Process) and owner.alive and not owner.leader.stops and self._traps[owner.machine.name]:
+            return owner.leader
+        return None
+
+    def _on_visit(self, process: Process, visit: Visit) -> None:
+        machine = process.machine.name
         places = self._places[machine]
         if visit.place not in places:
             if len(places) >= PLACES_MAX:
                 return
             places[visit.place] = _Place(visit.weight, self._began - SECOND // 2)
-        for trap in self._due(machine, visit.place, owner.loop.now):
+        for trap in self._due(machine, visit.place, process.loop.now):
             if trap.strike(visit):
                 self._traps[machine].remove(trap)
                 places[visit.place].strikes += 1

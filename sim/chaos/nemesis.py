@@ -77,7 +77,7 @@ class Nemesis:
                 self._run_to(world.loop.now + AGAIN_NS)
                 world.stretched[number] = world.loop.now - began
         finally:
-            world.loop.on_wait = None
+            world.loop.on_wait = world.loop.on_send = None
 
     def _is_unfinished(self, until: int) -> bool:
         now = self._world.loop.now
@@ -193,6 +193,7 @@ class Nemesis:
         begin = self._began + planned.begin
         self._traps.add(name, Trap(begin, begin + planned.length, wanted, strike))
         world.loop.on_wait = self._traps.on_wait
+        world.loop.on_send = self._traps.on_send
 
     def _pause_at(self, planned: Planned, node: SimNode, seconds: float, visit: Visit) -> bool:
         process = node.process

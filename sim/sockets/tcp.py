@@ -119,6 +119,8 @@ class TcpSocket(SimSocket):
     def send(self, data: Any, flags: int = 0) -> int:
         if type(data) is not bytes:
             data = bytes(memoryview(data).cast("B")[:SEND_BYTES_MAX])
+        if (on_send := self.kernel.network.loop.on_send) is not None:
+            on_send()
         return self._connected("send", flags).send(data)
 
     def recv(self, size: int, flags: int = 0) -> bytes:

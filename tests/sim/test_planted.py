@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import time
+from typing import Any
 
 import pytest
 
@@ -10,7 +12,7 @@ from gossamer.sim import Nemesis, Plan, World, draw_plan
 from sim.outcome import Outcome
 from sim.tools.shrink import Shrinker
 from tests.sim.planted import meshes, services  # noqa: F401 - they fill ``APPS``
-from tests.sim.planted.support import APPS, BugFound, scenario_of
+from tests.sim.planted.support import APPS, PORT, BugFound, call, repeat, scenario_of
 
 
 def first_failure(name: str, *, fixed: bool, seeds: range = range(100)) -> Outcome | None:
@@ -53,6 +55,34 @@ def test_a_recorded_plan_repeats_the_run(name: str) -> None:
     for seed in range(12):
         outcome = told.tell(seed)
         assert told.tell(seed, plan=Plan.decode(outcome.plan().encode())).trace_hash == outcome.trace_hash, seed
+
+
+def test_a_crash_falls_just_after_an_answer_has_left() -> None:
+    def loses_an_answered_write(seed: int) -> bool:
+        answered, saved = [], []
+
+        class Server(asyncio.Protocol):
+            def connection_made(self, transport: Any) -> None:
+                self.transport = transport
+
+            def data_received(self, data: bytes) -> None:
+                now = time.time()
+                asyncio.get_running_loop().call_later(1e-6, saved.append, now)
+                self.transport.write(b"%r\n" % now)
+
+        async def server() -> None:
+            await (await asyncio.get_running_loop().create_server(Server, "0.0.0.0", PORT)).serve_forever()
+
+        async def write() -> None:
+            answered.append(await call("server"))
+
+        with World(seed) as world:
+            world.host("server", server)
+            world.start(repeat(write))
+            Nemesis(world, draw_plan(world, 10.0, ["crash", "kill"])).run(10.0)
+            return not set(answered) <= set(saved)
+
+    assert any(map(loses_an_answered_write, range(20)))
 
 
 def test_only_the_given_classes_are_drawn_and_a_finished_program_stays_ended() -> None:

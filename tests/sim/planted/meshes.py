@@ -145,7 +145,7 @@ def answer_before_the_flush(world: World, fixed: bool) -> Check:
             node.counter("tickets").increment()
             number = node.counter("tickets").value
             if fixed:
-                await node.flush()
+                await node.space().flush()
             return number
 
     async def take(node: Node) -> None:

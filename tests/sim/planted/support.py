@@ -42,6 +42,7 @@ def scenario_of(name: str, *, fixed: bool) -> Any:
         nemesis.run(FAULTS_S)
         nemesis.end()
         world.run_for(3.0)
+        assert not world.logged, "an app whose handlers fail would pass without doing its work"
         if not holds():
             raise BugFound(APPS[name].__doc__)
 
