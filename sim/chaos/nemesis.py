@@ -176,6 +176,8 @@ class Nemesis:
 
     def _aim(self, planned: Planned) -> None:
         """Let it wait for its place. The record then has that place and time, or no length if it never strikes."""
+        if not planned.length:
+            return
         world = self._world
         name, mark, wanted, seconds = planned.parameters
         node = world.named(name)
