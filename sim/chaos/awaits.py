@@ -29,7 +29,7 @@ from sim.machine.machine import Process
 
 PLACES_MAX = 1000  # known for one machine
 STRIKES_PER_S = (0.5, 1.5, 4.0)  # on one machine, by seed: few let an app get far, and many try more places
-PLACES_MIN = 4  # assumed at the beginning, or the first place would get all strikes
+PLACES_MIN = 4  # assumed in the first two seconds, or the first place would get all strikes
 GAP_MAX_S = 4.0  # a place that is reached less often gains no further chance
 CHANCE_MAX = 0.4  # at one visit, so that the places after it get their turn
 IDLE_S = 0.2  # faults at random times find a sleep of this length
@@ -131,7 +131,8 @@ class Traps:
         waiting = [trap for trap in takewhile(lambda trap: trap.begin <= now, traps) if now < trap.end]
         if not waiting or not gap_s:  # a replay could not tell two visits in one instant apart
             return []
-        share = place.weight * LESS**place.strikes / max(PLACES_MIN, sum(other.weight for other in places.values()))
+        least = PLACES_MIN if now < self._began + 2 * SECOND else 1
+        share = place.weight * LESS**place.strikes / max(least, sum(other.weight for other in places.values()))
         drawn = int.from_bytes(self._seed.digest(f"aim/{machine}/{name}/{now}", 4), "big") / (1 << 32)
         is_drawn = drawn < min(CHANCE_MAX, self._strikes_per_s * gap_s * share)
         return [trap for trap in waiting if (trap.place == name if trap.place else is_drawn)]

@@ -25,6 +25,7 @@ RETRY_NS = SECOND  # a node whose start failed is started again
 AGAIN_NS = SECOND // 4  # a fault that could not begin, or has not bitten when its time is over, is looked at again
 GRACE_NS = 15 * SECOND  # and so much longer than the faults' time at most
 OVERTIME_NS = 4 * SECOND  # after the first long pause, for the aimed faults that it has kept from their turn
+WITNESS_NS = 2 * SECOND  # after a restart no aimed crash ends another machine, which may be about to see the damage
 LONG_PAUSE_S = 5.0  # of the aimed pauses beyond this, one lasts at a time: the others must be able to take over
 
 
@@ -42,6 +43,7 @@ class Nemesis:
         self._faults: list[Fault] = []
         self._lives: dict[str, Callable[[], bool]] = {}  # whether the program that a fault holds up still runs
         self._pending: list[tuple[int, int, Callable[[], None]]] = []  # a heap of (ns of the world, number, act)
+        self._recovering: dict[SimNode, int] = {}  # the end of ``WITNESS_NS`` for each
         self._failing_disks: dict[SimNode, list[Fault]] = {}
         self._number = 0
         self._began = 0
@@ -218,6 +220,10 @@ class Nemesis:
         if process is None or not node.answers or planned.name in world.plan.left_out:
             return False
 
+        if any(other is not node and world.loop.now < until for other, until in self._recovering.items()):
+            return False
+        down_ns = max(AGAIN_NS, round(seconds * 1e9))
+        self._recovering[node] = world.loop.now + down_ns + WITNESS_NS
         place = str(visit)
 
         def crash() -> None:
@@ -225,7 +231,7 @@ class Nemesis:
                 with world.naming(planned.name):
                     fault = node.kill() if planned.kind == "kill" else node.crash()
                 fault.text += f" {place}"
-                self._at(world.loop.now + max(AGAIN_NS, round(seconds * 1e9)), lambda: self._restart(node))
+                self._at(world.loop.now + down_ns, lambda: self._restart(node))
 
         if visit.frames:
             process.pause()  # it makes no further step, and ends as soon as none of its code is on the stack
