@@ -14,7 +14,8 @@ from sim.machine.machine import Machine, Process
 from sim.machine.storage import Fate
 from sim.node import SimNode
 from sim.process.entry_point import EntryPoint
-from sim.process.modules import Globals
+from sim.process.files import OpenFiles
+from sim.process.modules import Globals, close_log_handlers
 from sim.process.scheduler import MainThread
 from sim.process.signals import Signals
 from sim.process.threads import join_all
@@ -132,6 +133,8 @@ class Host(SimNode["Node"]):
                 join_all(scheduler)
             while signals.at_exit:
                 signals.at_exit.pop()()
+            close_log_handlers()
+            OpenFiles.of(process).flush()
         except KeyboardInterrupt:
             if signal.SIGINT not in signals.received:
                 raise  # the real Ctrl-C

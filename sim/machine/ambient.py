@@ -13,7 +13,6 @@ may use them. The order of sets of strings is not controlled; ``gossamer sim che
 from __future__ import annotations
 
 import asyncio
-import copy
 import logging
 import os
 import random
@@ -90,6 +89,9 @@ class Ambient:
     def thread(self) -> int:
         """The thread that has the turn; 0 while real work is done, such as the import of a library."""
         return self._loop.thread
+
+    def read(self, clock: int) -> int:
+        return self.wall() if clock == time.CLOCK_REALTIME else self.mono()
 
     def chance(self) -> Random:
         """The stream of the asking node; of the test itself, outside any."""
@@ -247,6 +249,8 @@ class _Replacements:
             "monotonic_ns": Ambient.mono,
             "perf_counter": lambda world: world.mono() / 1e9,
             "perf_counter_ns": Ambient.mono,
+            "clock_gettime": lambda world, clock: world.read(clock) / 1e9,
+            "clock_gettime_ns": Ambient.read,
         }.items():
             self._replace(time, name, self._asking(answer))
         self._spare_stopwatches()
@@ -280,7 +284,7 @@ class _Replacements:
             self._modules = len(sys.modules)
             rebind(self._answers)
         self._replace(logging.Logger, "handle", self._hearing)
-        self._replace(logging.Formatter, "formatMessage", _naming_machine)
+        self._replace(logging.Handler, "format", _naming_machine)
         self._replace(frame, "_parse", _remembering)
         self._replace_dates()
 
@@ -415,13 +419,18 @@ class _Replacements:
 
 
 def _naming_machine(original: Callable[..., str]) -> Callable[..., str]:
-    def format_message(formatter: logging.Formatter, record: logging.LogRecord) -> str:
-        if machine := getattr(record, "sim_machine", ""):
-            record = copy.copy(record)  # tests compare the message of the record itself
-            record.message = f"[{machine}] {record.message}"
-        return original(formatter, record)
+    def format_line(handler: logging.Handler, record: logging.LogRecord) -> str:
+        # Only where all machines write together. A log file or a queue is the app's own.
+        is_console = getattr(handler, "stream", None) in (sys.stdout, sys.stderr)
+        machine = getattr(record, "sim_machine", "")
+        line = original(handler, record)
+        return f"[{machine}] {line}" if machine and (is_console or _is_of_pytest(handler)) else line
 
-    return format_message
+    return format_line
+
+
+def _is_of_pytest(handler: logging.Handler) -> bool:
+    return type(handler).__module__.startswith("_pytest")
 
 
 def _remembering(read: Callable[[bytes], Any]) -> Callable[[bytes], Any]:

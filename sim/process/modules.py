@@ -6,6 +6,7 @@ import importlib
 import logging
 import os
 import sys
+import time
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from types import ModuleType
@@ -17,6 +18,9 @@ from sim.process.stand_ins import Function, stand_in
 from sim.process.threads import adapt_anyio
 
 _NEVER = ("gossamer", "conftest", "__main__")  # are loaded anew, wherever they lie
+# Django keeps the app's settings, models and views in its globals. So it and its add-ons count as part of the app.
+_ALWAYS = ("django", "rest_framework", "channels.", "ninja.")
+_LOGGING: Any = logging
 
 
 class AppModules:
@@ -24,7 +28,7 @@ class AppModules:
 
     def __init__(self, folder: Path, reloaded: Collection[str], shared: Collection[str]) -> None:
         self._folder = folder.resolve()
-        self._reloaded = tuple(f"{name}." for name in reloaded)
+        self._reloaded = tuple(f"{name}." for name in reloaded) + _ALWAYS
         self._shared = tuple(f"{name}." for name in (*shared, *_NEVER))
         self._seen: set[str] = set()
         self.names: set[str] = set()
@@ -67,7 +71,14 @@ class Globals:
         environ: Any = os.environ
         given = {environ.encodekey(name): environ.encodevalue(value) for name, value in variables.items()}
         self._variables = {**environ._data, **given}
-        self._log_handlers = [*logging.root.handlers]
+        self._log_handlers: dict[logging.Logger, list[logging.Handler]] = {logging.root: [*logging.root.handlers]}
+        self._open_handlers: list[object] = []  # those that ``logging.shutdown`` closes
+
+    def separate(self, logger: logging.Logger) -> None:
+        """The process is about to change the handlers of ``logger``, so it gets a list of its own."""
+        if logger not in self._log_handlers:
+            self._log_handlers[logger] = logger.handlers
+            logger.handlers = [*logger.handlers]
 
     def _swap(self, *_: object) -> None:
         modules = sys.modules
@@ -76,7 +87,11 @@ class Globals:
         sys.path, self._path = self._path, sys.path
         environ._data, self._variables = self._variables, environ._data
         modules["__main__"], self._main = self._main, modules["__main__"]
-        logging.root.handlers, self._log_handlers = self._log_handlers, logging.root.handlers
+        _LOGGING._handlerList, self._open_handlers = self._open_handlers, _LOGGING._handlerList
+        for logger, handlers in self._log_handlers.items():
+            logger.handlers, self._log_handlers[logger] = handlers, logger.handlers
+        if environ._data.get(b"TZ") != self._variables.get(b"TZ"):
+            _set_time_zone()
         if self.app is None:
             return
         if len(modules) != self._size:
@@ -89,11 +104,44 @@ class Globals:
     __enter__ = __exit__ = _swap
 
 
+def _set_time_zone() -> None:
+    if "TZ" in os.environ:
+        os.putenv("TZ", os.environ["TZ"])
+    else:
+        os.unsetenv("TZ")
+    time.tzset()
+
+
+def close_log_handlers() -> None:
+    """Flush and close those that the calling process has created, as Python does when a program exits."""
+    logging.shutdown(_LOGGING._handlerList)
+
+
+def _own(scheduler: Scheduler) -> Globals | None:
+    """The globals of the calling thread, if it is a host's."""
+    own = None if scheduler.current is None or scheduler.process is None else scheduler.process.globals
+    return own if isinstance(own, Globals) else None
+
+
+@stand_in(logging.Logger, "addHandler", "removeHandler")
+def _change_handlers(scheduler: Scheduler, original: Function, logger: logging.Logger, hdlr: logging.Handler) -> None:
+    if (own := _own(scheduler)) is not None:
+        own.separate(logger)
+    original(logger, hdlr)
+
+
+@stand_in(os, "putenv", "unsetenv")
+def _change_variable(scheduler: Scheduler, original: Function, name: str | bytes, *value: object) -> None:
+    """The variables of a host would else reach the subprocesses of later tests."""
+    if _own(scheduler) is None or os.fsdecode(name) == "TZ":
+        original(name, *value)
+
+
 @stand_in(vars(importlib)["_bootstrap"], "_load_unlocked")
 def _import(scheduler: Scheduler, original: Function, spec: Any) -> Any:
     """A library is imported once for all runs. So that happens in the real world, or the first run would differ."""
-    own = None if scheduler.current is None or scheduler.process is None else scheduler.process.globals
-    is_reloaded = isinstance(own, Globals) and own.app is not None and own.app.is_named(spec.name)
+    own = _own(scheduler)
+    is_reloaded = own is not None and own.app is not None and own.app.is_named(spec.name)
     if is_reloaded or not is_of_library(spec.origin or ""):
         return original(spec)
     with scheduler.outside():

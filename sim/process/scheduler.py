@@ -117,6 +117,7 @@ class Scheduler:
             with warnings.catch_warnings(action="ignore"):
                 for thread in reversed([*self.threads]):
                     thread.take_turn()
+                self.loop.close()  # unwinds the tasks
             _discard_unstarted(self.handed_over)
         finally:
             Scheduler.running = running
