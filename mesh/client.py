@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Self, cast
 from mesh.base.durations import positive_seconds
 from mesh.base.errors import Closed
 from mesh.base.secret_file import given_secret
+from mesh.base.simulated_process import suite_of
 from mesh.control.client import local_node
 from mesh.control.client.background import Background
 from mesh.control.client.blobs import RemoteBlobs
@@ -27,7 +28,6 @@ from mesh.core.blocking import Blocking
 from mesh.core.membership import Member
 from mesh.shared_methods import Work
 from mesh.transport.base import Env
-from mesh.transport.identity import ED25519
 from mesh.transport.system import host_name
 from mesh.trust.invite import Invite
 
@@ -68,7 +68,7 @@ class Client(Work):
         invite: str | None = None,
     ) -> None:  # fmt: skip
         secret = given_secret(secret, secret_file)
-        invited = None if invite is None else Invite.parse(invite, env.suite if env else ED25519)
+        invited = None if invite is None else Invite.parse(invite, suite_of(env))
         if invited is not None:
             if join is None:
                 raise ValueError(

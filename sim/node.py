@@ -220,6 +220,7 @@ class _OwnNodes:
 
     def __init__(self, world: World[Any], process: Process, on_node: Callable[..., None]) -> None:
         self._world = world
+        self.suite = world.suite
         self.locals = process.locals
         self.on_node = on_node
 

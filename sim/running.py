@@ -8,10 +8,11 @@ import inspect
 import textwrap
 from collections.abc import Callable, Coroutine, Iterator
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from mesh.transport.base import SECOND
-from sim.base.errors import SimError
+from sim.base.errors import Deadlock, SimError
 from sim.base.plan import Demand, Plan
 from sim.idle import Skipper
 from sim.loop.loop import SimLoop
@@ -180,10 +181,16 @@ class Course:
         if self._drive(began + round((RUN_WITHIN_S if within is None else within) * 1e9), task.done):
             return
         if within is None:
-            self._drive(None, lambda: task.done() or is_overdue())
+            try:
+                self._drive(None, lambda: task.done() or is_overdue())
+            except Deadlock as deadlock:
+                deadlock.add_note(_waits_at(task))
+                raise
         if not task.done():
             task.cancel()
-            raise NotReached(f"{task.get_name()} did not end within {(self.loop.now - began) / 1e9:g} s")
+            late = NotReached(f"{task.get_name()} did not end within {(self.loop.now - began) / 1e9:g} s")
+            late.add_note(_waits_at(task))
+            raise late
 
     def _result(self, task: asyncio.Task[T]) -> T:
         """Return the result of a task to the test. An error that the test receives is the test's to judge."""
@@ -226,6 +233,16 @@ class Course:
             name = owner.name if isinstance(owner, Process) else "the test"
             said = "" if wrong is None else f": {type(wrong).__name__}: {wrong}"
             raise NodeFailed(f"{name} raised {text} at {self.now:.6f} s{said}") from wrong
+
+
+def _waits_at(task: asyncio.Task[Any]) -> str:
+    """The chain of its awaits."""
+    places = []
+    awaited: Any = task.get_coro()
+    while (frame := getattr(awaited, "cr_frame", None)) is not None:
+        places.append(f"{Path(frame.f_code.co_filename).name}:{frame.f_lineno} in {frame.f_code.co_name}")
+        awaited = awaited.cr_await
+    return f"it waits at {' > '.join(places)}"
 
 
 def _said(predicate: Callable[..., object]) -> str:

@@ -6,11 +6,13 @@ from contextvars import ContextVar
 from typing import Any, Protocol
 
 from mesh.transport.base import Env
+from mesh.transport.identity import ED25519, Suite
 
 
 class SimulatedProcess(Protocol):
     """``locals`` has what a real process keeps in globals."""
 
+    suite: Suite
     locals: dict[object, Any]
 
     def new_env(self) -> Env:
@@ -21,3 +23,9 @@ class SimulatedProcess(Protocol):
 
 
 SIMULATED: ContextVar[SimulatedProcess | None] = ContextVar("gossamer.simulated_process", default=None)
+
+
+def suite_of(env: Env | None) -> Suite:
+    """The signatures that a node or client with this ``env=`` will use."""
+    source = env or SIMULATED.get()
+    return ED25519 if source is None else source.suite

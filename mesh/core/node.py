@@ -21,7 +21,7 @@ from mesh.base.errors import AnotherLoop, Closed, StorageInUse
 from mesh.base.loggers import enable_loggers
 from mesh.base.own_loop import check_home
 from mesh.base.secret_file import given_secret
-from mesh.base.simulated_process import SIMULATED
+from mesh.base.simulated_process import SIMULATED, suite_of
 from mesh.core import data_in_use
 from mesh.core.admission import OtherMeshId
 from mesh.core.config import DEFAULT, NodeConfig, Profile, with_profile
@@ -48,7 +48,7 @@ from mesh.transport.address import (
 )
 from mesh.transport.base import SECOND, Announcement, Discovery, Env, Listener, Put, Storage, Thread
 from mesh.transport.discovery.bootstrap import Bootstrap
-from mesh.transport.identity import ED25519, Identity, Mesh, NodeId, verify
+from mesh.transport.identity import Identity, Mesh, NodeId, verify
 from mesh.transport.mesh_keys import admission
 from mesh.transport.offload import offloaded
 from mesh.transport.upkeep import Upkeep
@@ -108,7 +108,7 @@ class CoreNode(SharedState, Messenger, Membership):
             raise TypeError(f"alone must be bool, not {type(alone).__name__}")
         if secret is not None and open:
             raise ValueError("secret=… and open=True cannot be combined")
-        self._invite = None if invite is None else Invite.parse(invite, env.suite if env else ED25519)
+        self._invite = None if invite is None else Invite.parse(invite, suite_of(env))
         self._is_invited = invite is not None  # or its data directory is, which the start shows
         if self._invite is not None:
             if open:

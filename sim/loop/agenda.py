@@ -1,4 +1,4 @@
-"""Sorts the calendar into upkeep and what matters, by the marks of ``transport/upkeep.py``, and postpones the upkeep."""
+"""Sorts the calendar into upkeep and what matters, by the marks of ``transport/upkeep.py``, and postpones upkeep."""
 
 from __future__ import annotations
 

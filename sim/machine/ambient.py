@@ -153,6 +153,10 @@ class Ambient:
         name = _machine_name() or "the test"
         error = f"{type(wrong).__name__}: {wrong} ({line_of(wrong)})"
         self.logged.append(Logged(self._loop.now, name, record.getMessage(), error))
+        owner = OWNER.get()
+        # A web framework logs what a handler raises. That may be the effect of a fault, but an assertion never is.
+        if isinstance(wrong, AssertionError) and isinstance(owner, Process) and owner.is_hosted:
+            self._loop.failures.append((owner, "in a handler", wrong))
 
 
 def _machine_name() -> str:

@@ -140,6 +140,11 @@ class Process:
         self.siblings.append(sibling)
         return sibling
 
+    @property
+    def is_hosted(self) -> bool:
+        """Whether ``world.host`` has started it."""
+        return not isinstance(self.leader.globals, nullcontext)
+
     def adopt_context(self) -> None:
         """Make the current context one of this process."""
         OWNER.set(self)

@@ -41,4 +41,4 @@ def describe(what: str, machine: str, target: object) -> str | None:
     path = os.fsdecode(target)
     if is_of_library(path) or path.startswith(_SYSTEM_FILES) or path.endswith(".py") or "__pycache__" in path:
         return None
-    return f"not simulated: files, first {path} by {machine}. All machines share them, and a power cut loses no flushed write"
+    return f"not simulated: files, first {path} by {machine}. Machines share them, and flushed data is never lost"

@@ -15,6 +15,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import NamedTuple, TypeAlias
 
+from sim.base.place import is_of_library
 from sim.process.modules import AppModules
 
 Main: TypeAlias = Callable[[], object] | str | os.PathLike[str]
@@ -47,7 +48,10 @@ def entry_point(main: Main, reloaded: Collection[str], shared: Collection[str]) 
     if module.endswith(".py") or not all(part.isidentifier() for part in module.split(".")):
         raise ValueError(f'{name!r} names no program: write "app.py", "package.module" or "module:function"')
     package = module.partition(".")[0]
-    app = AppModules(_folder_of(package), [package, *reloaded], shared)
+    folder = _folder_of(package)
+    if is_of_library(str(folder)):  # a server such as uvicorn, which loads the app from the working directory
+        folder = Path.cwd()
+    app = AppModules(folder, [package, *reloaded], shared)
     if function:
         return EntryPoint(module, lambda: _call(pkgutil.resolve_name(name)), app)
     return EntryPoint(module, partial(runpy.run_module, module, run_name="__main__", alter_sys=True), app)

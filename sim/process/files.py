@@ -12,7 +12,6 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from sim.machine.machine import Process
-from sim.process.modules import Globals
 from sim.process.scheduler import Scheduler, ThreadEnded
 from sim.process.stand_ins import Function, stand_in
 
@@ -53,7 +52,7 @@ class OpenFiles:
 
 def _host(scheduler: Scheduler) -> Process | None:
     process = scheduler.process
-    return process if process is not None and isinstance(process.globals, Globals) else None
+    return process if process is not None and process.is_hosted else None
 
 
 @stand_in(builtins, "open")

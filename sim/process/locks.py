@@ -13,6 +13,7 @@ from collections.abc import Callable
 from functools import cache, partial
 from typing import Any
 
+from sim.base.errors import Deadlock
 from sim.base.place import is_of_library
 from sim.machine.machine import Process
 from sim.process.scheduler import OsThread, Scheduler, SimThread
@@ -25,7 +26,8 @@ _RLOCK: Any = type(threading.RLock())
 _ACQUIRE = {_LOCK: _LOCK.acquire, _RLOCK: _RLOCK.acquire}
 
 _waiting: dict[object, dict[SimThread, None]] = {}  # by lock or queue
-_holders: dict[object, Process] = {}  # of the locks that the app's own code has taken
+_holders: dict[object, tuple[Process, SimThread | None]] = {}  # of the locks that the app's own code has taken
+_wanted: dict[SimThread | None, object] = {}  # what threads wait for without a timeout
 
 
 def _wait(scheduler: Scheduler, resource: object, take: Callable[[], object], seconds: float | None) -> bool:
@@ -33,11 +35,28 @@ def _wait(scheduler: Scheduler, resource: object, take: Callable[[], object], se
     waiters = _waiting.setdefault(resource, {})
     waiters[thread] = None
     try:
+        if seconds is None:
+            _wanted[thread] = resource
+            _check_for_deadlock(thread)
         return thread.wait(take, seconds)
     finally:
+        _wanted.pop(thread, None)
         del waiters[thread]
         if not waiters:
             del _waiting[resource]
+
+
+def _check_for_deadlock(first: SimThread) -> None:
+    """Fail the run if threads wait for each other's locks. One alone may wait for its own, as for a signal."""
+    chain: list[SimThread | None] = [first]
+    while (holder := _holders.get(_wanted.get(chain[-1]))) is not None and holder[1] not in chain[1:]:
+        if holder[1] is first:
+            if len(chain) > 1:
+                error = Deadlock(f"{len(chain)} threads wait for each other's locks: take locks in one order")
+                first.scheduler.loop.tasks.unhandled.add(first.process, "a thread would hang", error)
+                raise error
+            return
+        chain.append(holder[1])
 
 
 def _waking(original: Function) -> Function:
@@ -81,14 +100,14 @@ def _acquire(scheduler: Scheduler, _: Function, lock: Any, blocking: bool = True
             is_taken = acquire(True, OUTSIDE_S)
         is_taken = is_taken or _wait(scheduler, lock, partial(acquire, False), None if timeout < 0 else timeout)
     if is_taken and is_of_app and (process := scheduler.process) is not None and process.alive:
-        _holders[lock] = process
+        _holders[lock] = process, scheduler.current
         process.on_end.setdefault(_release_all, None)
     return is_taken
 
 
 def _release_all(process: Process) -> None:
     """A lock in a module that is not loaded anew would else stay locked for the next process."""
-    held: list[Any] = [lock for lock, holder in _holders.items() if holder is process]
+    held: list[Any] = [lock for lock, (holder, _) in _holders.items() if holder is process]
     for lock in held:
         del _holders[lock]
         try:

@@ -18,6 +18,7 @@ from sim.running import NotReached
 from sim.scenario import SCRIPT_MARK, Scenario, UnknownScenario
 from sim.world import World
 
+MET_FAULTS = "the script still ran when the faults began"
 WARM_UP_S = 2.0
 RECOVERY_S = 10.0  # after the faults, for restarted programs to do their first work
 AGREE_WITHIN_S = 120.0
@@ -58,6 +59,7 @@ class ScriptRun:
     def run(self, world: World) -> None:
         """The script raises no error, and its nodes agree once the faults have ended."""
         world.run_for(WARM_UP_S)
+        world.sometimes(any(host.alive for host in world.nodes), MET_FAULTS)
         kinds = self.faults or [kind for kind in CLASSES if kind not in ON_REQUEST]
         nemesis = Nemesis(world, draw_plan(world, self.seconds, kinds))
         nemesis.run(self.seconds)

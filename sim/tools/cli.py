@@ -29,7 +29,7 @@ from sim.base.trace import json_of
 from sim.chaos.draws import CLASSES
 from sim.outcome import Outcome
 from sim.scenario import Scenario, UnknownScenario, find, shipped
-from sim.scenarios.script import ON_REQUEST, ScriptRun
+from sim.scenarios.script import MET_FAULTS, ON_REQUEST, ScriptRun
 from sim.tools.determinism import check
 from sim.tools.progress import Bar
 from sim.tools.record import Recorder
@@ -188,6 +188,8 @@ def app(
         lines += [f"reduced from {shrunk.before}", f"to {shrunk.after}"]
         lines += [f"  {fault.name}: {fault}" for fault in plan.faults or ()]
         lines.append(f"replay: {again}")
+    elif not summary.told(took, False)["sometimes"][MET_FAULTS]:
+        lines.append(f"no fault was tested, because {script} exits at once: give a script that keeps running")
     if report is not None:
         _tell(told, plan, None, report, again)
         lines.append(f"report: {report}")

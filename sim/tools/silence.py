@@ -9,7 +9,6 @@ from typing import Any, TextIO
 
 from sim.base.occurrence import OWNER
 from sim.machine.machine import Process
-from sim.process.modules import Globals
 
 
 class _WithoutHosts:
@@ -18,7 +17,7 @@ class _WithoutHosts:
 
     def write(self, text: str) -> int:
         owner = OWNER.get()
-        is_host = isinstance(owner, Process) and isinstance(owner.leader.globals, Globals)
+        is_host = isinstance(owner, Process) and owner.is_hosted
         return len(text) if is_host else self._stream.write(text)
 
     def __getattr__(self, name: str) -> Any:

@@ -2,6 +2,7 @@
 
 import asyncio
 import atexit
+import logging
 import os
 import signal
 import sys
@@ -198,11 +199,18 @@ def fails_in_a_thread():
     threading.Thread(target={}.pop, args=["planted"]).start()
 
 
+async def logs_an_assertion():
+    logging.getLogger("web").error("a handler failed", exc_info=AssertionError("planted"))
+    await forever()
+
+
 def exits():
     sys.exit("planted")
 
 
-@pytest.mark.parametrize("main", [fail, fails_in_a_task, fails_in_a_callback, fails_in_a_thread, exits])
+@pytest.mark.parametrize(
+    "main", [fail, fails_in_a_task, fails_in_a_callback, fails_in_a_thread, logs_an_assertion, exits]
+)
 def test_an_error_of_the_program_fails_the_run_also_if_it_crashes_later(main):
     with pytest.raises(NodeFailed, match="planted"), World() as world:
         shop = world.host("shop", main)
@@ -242,3 +250,14 @@ def test_cancelling_all_tasks_spares_other_machines():
 def test_a_program_that_is_not_found_is_refused(main, text):
     with World() as world, pytest.raises(ValueError, match=text):
         world.host("shop", main)
+
+
+def test_a_host_joins_with_an_invitation_of_the_world():
+    async def main():
+        async with Node(invite=os.environ["INVITE"], data="state") as node:
+            await node.wait_for_members(2)
+
+    with World(invited=True) as world:
+        world.spawn(1)
+        shop = world.host("shop", main, environ={"INVITE": world.invite("shop")})
+        world.run_until(lambda: shop.exit_code == 0, within=30)

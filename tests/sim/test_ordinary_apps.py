@@ -58,7 +58,7 @@ def test_sim_app_passes_a_script_that_never_stops_writing(folder):
     (folder / "ticks.py").write_text(NODE.format(secret="'the secret of this test'") + writes)
     done = sim(folder, "app", "ticks.py", "--seeds", 2, "--jobs", 1, "--json")
     assert (done.returncode, done.stderr) == (0, "")
-    assert json.loads(done.stdout)["sometimes"] == {"replicas were compared": 2}
+    assert json.loads(done.stdout)["sometimes"]["replicas were compared"] == 2
 
 
 @pytest.mark.slow

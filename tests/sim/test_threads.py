@@ -14,6 +14,7 @@ from hypothesis import strategies as st
 from gossamer import AnotherThread
 from gossamer.sim import NodeFailed, World
 from sim.loop import step_timeout
+from sim.machine.ambient import REPLACEMENTS
 
 MACHINES = {"host": lambda world: world.host("a"), "spawned": lambda world: world.spawn(1)[0]}
 on_both = pytest.mark.parametrize("machine", MACHINES.values(), ids=MACHINES)
@@ -189,6 +190,7 @@ def test_the_test_wakes_a_thread_between_two_runs():
 
 def test_a_thread_that_never_blocks_fails_the_run(monkeypatch):
     monkeypatch.setattr(step_timeout, "STEP_CPU_S", 0.2)
+    monkeypatch.setattr(REPLACEMENTS._patience, "_had_enough", False)  # later worlds get their whole time again
 
     def spin():
         while True:
@@ -206,3 +208,17 @@ def test_a_crashed_reader_takes_no_item_of_a_queue_of_the_test(kind):
         host.crash().remove()
         items.put_nowait("tea")
         world.run_until(lambda: host.exit_code == 0)
+
+
+def test_threads_that_wait_for_each_others_locks_fail_the_run():
+    a, b = threading.Lock(), threading.RLock()
+
+    def take(first, second):
+        with first:
+            time.sleep(1)
+            with second:
+                pass
+
+    run_threads(0, [lambda: take(a, b)] * 3)
+    with pytest.raises(NodeFailed, match="2 threads wait for each other's locks"):
+        run_threads(0, [lambda: take(a, b), lambda: take(b, a)])

@@ -8,6 +8,7 @@ import math
 import os
 import queue
 import random
+import re
 import sqlite3
 import sys
 import time
@@ -206,7 +207,7 @@ def test_files_and_drivers_work_and_are_listed_once(tmp_path: Path, caplog: pyte
             world.run_in(node, main())
     files, driver = world.warnings
     assert "orders by n1" in files and "sqlite3" in driver
-    assert "[n2] found 7" in caplog.text and "found 7" in caplog.messages
+    assert re.search(r"\[n2\] .*found 7", caplog.text) and "found 7" in caplog.messages
 
 
 @pytest.mark.parametrize("is_set_up_again", [True, False])
