@@ -19,7 +19,7 @@ from tests.mesh.tasks.promises.ledger import Entry
 from tests.mesh.tasks.promises.program import Answer, Ask, walk
 
 REPLY_S = 35.0  # about 20 s are promised, and a node that has just started first waits 10 s for the mesh
-READ_S = 60.0
+READ_S = 90.0  # above the 60 s for which `await task` waits for a firm end
 AGAIN_S = 4.0
 
 
