@@ -6,7 +6,6 @@ stops for each timer without a mark. So a missing mark only makes a simulation s
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Iterable
 from contextvars import ContextVar
 from dataclasses import dataclass
@@ -49,7 +48,7 @@ class Upkeep:
 
     due_in: Callable[[], float] = never
     lease: int | None = None
-    handler: asyncio.Task[Any] | None = None
+    handler: Any = None
     is_open: bool = True
 
     def __enter__(self) -> None:
