@@ -339,7 +339,7 @@ def test_a_task_that_upkeep_has_started_is_not_upkeep() -> None:
         assert world.run(main()) == pytest.approx(DAY, abs=1)
 
 
-@pytest.mark.slow
+@pytest.mark.soak
 def test_survives_tries_a_task_that_sleeps_for_a_month() -> None:
     agent = Agent("billing")
 
