@@ -14,12 +14,13 @@ from msgspec.structs import replace
 
 from mesh.core.extension import Context
 from mesh.storage.records.client import Client
-from mesh.storage.records.keeper import Keeper
+from mesh.storage.records.keeper import BULK_MIN, Keeper
 from mesh.storage.records.log import NONCE_BITS, Answers, extended, is_majority, members_with, next_ballot
 from mesh.storage.records.marks import pack
 from mesh.storage.records.wire import DIFFERENT, OUT_OF_STEP, Answer, Code, Config, Header, Many, Phase, Survey, Tail
 
 IN_STEP_S = (0.0, 0.05, 0.2, 0.5, 1.0)  # before each try, while a change of keepers is on its way to some copies
+BUSY_S = (2.0, 4.0)  # further pauses if many are left, since treating them alone would slow a busy keeper even more
 
 
 class Outcome(Enum):
@@ -48,17 +49,21 @@ class Bulk:
         members = self._members
         await self._context.wait_for_mesh()
         failed = []
-        for pause in IN_STEP_S:
-            if not keys:
+        for pause in IN_STEP_S + BUSY_S:
+            if not keys or (pause in BUSY_S and len(keys) < BULK_MIN):
                 break
             await asyncio.sleep(pause)
             headers = [self._store.open[key].header for key in keys if key in self._store.open]
             others = [keeper for keeper in keepers if keeper != members.me and members.is_present(keeper)]
+            if any(map(members.is_expected, keepers)):
+                continue
             if not others or not all(map(members.is_upgraded, others)):
                 break
             answers = await self._client.poll(others, Survey(pack(headers)))
             if len(_complete(answers, len(headers))) < len(others):
-                break
+                if len(keys) < BULK_MIN:
+                    break
+                continue
             async with self._keeper.changing():
                 outcomes = {header.key: self._learn(header, index, answers) for index, header in enumerate(headers)}
             failed += [key for key, outcome in outcomes.items() if outcome is Outcome.ALONE]

@@ -79,6 +79,7 @@ class Repair:
         self._workers = 0
         self._changed: dict[str, None] = {}  # since the last tick
         self._due: dict[str, None] = {}  # compared at the next tick
+        self._kept: dict[str, None] = {}  # the kept copies in batches, which are compared once in ``WAKE_TICKS``
         self._learning_until: dict[str, float] = {}  # see ``LEARNING_S``
 
         now = context.clock()
@@ -112,6 +113,10 @@ class Repair:
         """Plan a comparison for a copy that has changed on disk, or cancel it if the copy is no longer open."""
         if key in self._store.open:
             self._changed[key] = None
+            header = self._store.open[key].header
+            # One comparison after the last step of a change of keepers is enough.
+            if header.config.seq == header.seq and self._keeper.has_many and key not in self._keeper.unverified:
+                self._due.pop(key, None)
         else:
             self._changed.pop(key, None)
             self._due.pop(key, None)
@@ -142,6 +147,11 @@ class Repair:
             self._due[key] = None
         elif not self._add_to_batch(key, compares=True):
             self.compare(key)
+
+    def _is_named(self, key: str) -> bool:
+        """Whether this node is a keeper or a stand-in, by its open copy."""
+        row = self._store.open.get(key)
+        return row is not None and self._members.me in row.header.config.members
 
     def _keep_as_learner(self, key: str) -> None:
         self._learning_until[key] = self._context.clock() + LEARNING_S
@@ -203,7 +213,11 @@ class Repair:
             if until < now and key not in self._running:
                 # The comparison drops the copy if this node has not become a keeper after all.
                 del self._learning_until[key]
-                self._due[key] = None
+                if not self._keeper.has_many or not self._is_named(key):
+                    self._due[key] = None
+        if wakes_readers:
+            self._due.update((key, None) for key in self._kept if not self._is_named(key))
+            self._kept.clear()
         # A changed copy waits for a whole tick. A short task is sealed by then, and is never compared.
         due = self._due
         self._due = self._changed
@@ -357,7 +371,7 @@ class Repair:
                 self._queue[header.key] = None
             elif members.me not in config.members:
                 # A kept copy is compared until this node is a keeper again, or has been replaced.
-                self._due[header.key] = None
+                self._kept[header.key] = None
             elif self._is_coordinator(config) and self._should_change(header):
                 joint = Config(config.keepers, joining=members.target(header.id, config.keepers))
                 if joint.joining != joint.keepers and self._is_stable(header):
