@@ -82,7 +82,7 @@ class Bulk:
             return Outcome.LATER
         lines = tails[0].lines
         header = extended(asked, lines, b"") if lines else asked
-        outcome = self._judge(header.config, answers)
+        outcome = self._judge(asked.config, header.config, answers)
         if outcome is not Outcome.DONE:
             return outcome
         committed = [header.seq - tail.uncommitted for tail in tails]
@@ -99,15 +99,16 @@ class Bulk:
             self._keeper.on_status(asked.key)
         return Outcome.DONE
 
-    def _judge(self, config: Config, answers: Answers) -> Outcome:
-        """Judge whether equal copies on the members that have answered suffice to verify this one."""
+    def _judge(self, asked: Config, config: Config, answers: Answers) -> Outcome:
+        """Judge whether equal copies on the members that have answered verify one that then has ``config``."""
         members = self._members
         heard = (members.me, *answers)
         # A single keeper is its own majority, so only the other members could show that the record has moved.
         relevant: Iterable[bytes] = config.members if len(config.members) > 1 else members.usable
         unheard = [member for member in relevant if member not in heard]
         if any(members.is_expected(member) or members.is_present(member) for member in unheard):
-            return Outcome.LATER
+            # Another try would ask only the same keepers.
+            return Outcome.LATER if set(unheard).issubset(asked.members) else Outcome.ALONE
         is_wanted = members.me in config.members or members.should_keep_copy(config)
         return Outcome.DONE if is_wanted and is_majority(config, heard) else Outcome.ALONE
 
