@@ -218,6 +218,26 @@ def test_deadlines_about_a_member_that_is_off_are_kept() -> None:
         assert world.now == pytest.approx(7 * DAY, abs=15)
 
 
+@pytest.mark.parametrize("end", [pytest.param("crash", marks=pytest.mark.slow), "stop"])
+@pytest.mark.parametrize(("count", "off"), [(1, 1), (2, 1), (3, 1), (3, 2)])
+def test_tasks_and_clients_that_wait_for_members_do_not_keep_a_mesh_awake(count: int, off: int, end: str) -> None:
+    with skipping(25) as world:
+        hosts = world.spawn(count)
+        world.spawn(program=lambda name, env, data: Client(hosts[0].node.addresses, secret=SECRET, env=env))
+        world.run_for(5)
+        task = world.run(hosts[-1].node.submit("nap", {"seconds": HOUR}))
+        world.run_for(5)
+        for host in hosts[:off]:
+            getattr(host, end)()
+        if hosts[-1].alive:
+            world.run_for(6 * MINUTE)
+            world.run(hosts[-1].node.submit("nap", key="meanwhile"))
+        world.run_for(2 * HOUR)
+        for host in hosts[:off]:
+            host.restart()
+        world.run(hosts[0].node.task(task.id).result(), within=MINUTE)
+
+
 @pytest.mark.parametrize("profile", ["default", "quiet"])
 def test_open_spaces_subscriptions_blobs_and_quotas_do_not_keep_a_mesh_awake(profile: str) -> None:
     async def main() -> None:

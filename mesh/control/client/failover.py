@@ -206,7 +206,8 @@ class Failover:
                 self._rounds += 1
                 self._is_wanted.clear()
                 self._notify()
-                await asyncio.sleep(0 if self._is_hopeless else backoff.next_s())
+                with Upkeep():
+                    await asyncio.sleep(0 if self._is_hopeless else backoff.next_s())
                 if self._is_hopeless:
                     await self._is_wanted.wait()
         finally:

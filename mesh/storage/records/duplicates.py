@@ -13,6 +13,7 @@ from mesh.storage.records.client import Client
 from mesh.storage.records.events import TaskDuplicated
 from mesh.storage.records.log import members_with
 from mesh.storage.records.wire import Code, Find, id_of
+from mesh.transport.upkeep import Upkeep
 
 UNCHECKED_MAX = 10_000  # past it the oldest is not checked
 AT_ONCE = 200  # records that are checked at the same time
@@ -52,7 +53,8 @@ class DuplicateCheck:
         members = self._client.members
         with suppress(Closed):
             while self._unchecked:
-                await members.changed(AGAIN_S)
+                with Upkeep():
+                    await members.changed(AGAIN_S)
                 present = set(members.present())
                 due = [(key, silent) for key, silent in self._unchecked.items() if not present.isdisjoint(silent)]
                 for first in range(0, len(due), AT_ONCE):

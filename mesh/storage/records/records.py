@@ -76,6 +76,7 @@ from mesh.storage.records.wire import (
 from mesh.storage.records.writer import Writer
 from mesh.transport.backoff import Backoff
 from mesh.transport.identity import NodeId
+from mesh.transport.upkeep import Upkeep
 from mesh.trust.policy import WRITE_RECORDS
 
 CREATE_S = 15.0  # how long a creation is tried without progress
@@ -326,7 +327,8 @@ class Records:
                 if absent := self._absent_successors(answers):
                     if not store.successors:
                         store.set_successors(absent[:SUCCESSORS_MAX])
-                    await members.changed(SUCCESSORS_AGAIN_S)
+                    with Upkeep():
+                        await members.changed(SUCCESSORS_AGAIN_S)
                 else:
                     keeper.is_newcomer = False
                     store.set_successors([])

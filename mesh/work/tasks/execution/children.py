@@ -28,6 +28,7 @@ from mesh.storage.records.log import is_majority
 from mesh.storage.records.wire import Config
 from mesh.transport.backoff import Backoff
 from mesh.transport.tasks import start_later
+from mesh.transport.upkeep import Upkeep
 from mesh.work.agents.errors import UnexpectedResult
 from mesh.work.agents.results import as_type
 from mesh.work.tasks.api.handle import TaskHandle, cancel_for_parent
@@ -472,7 +473,8 @@ async def _until_reachable(work: Callable[[], Coroutine[Any, Any, T]], rng: Rand
             return await work()
         except (KeepersUnreachable, SignalsFull) as obstacle:
             log.info("a task waits for its child: %s", obstacle)
-        await asyncio.sleep(backoff.next_s())
+        with Upkeep():
+            await asyncio.sleep(backoff.next_s())
 
 
 async def _result(attempt: Attempt, operation: Operation, end: ChildEnded, returns: Any) -> Any:

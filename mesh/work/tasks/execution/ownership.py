@@ -10,6 +10,7 @@ from msgspec import Raw
 
 from mesh.storage.errors import KeepersUnreachable, UnknownBlob
 from mesh.storage.records.clock import SharedClock
+from mesh.transport.upkeep import Upkeep
 from mesh.work.tasks.execution.progress import ProgressReports
 from mesh.work.tasks.journal.entries import AnyEntry, Queued, StepCompleted, large_of
 from mesh.work.tasks.journal.errors import Fatal
@@ -212,7 +213,8 @@ class Ownership:
                 ) from None
             except KeepersUnreachable:
                 # The function got this value before. An error in its place could send a replay down another branch.
-                await asyncio.sleep(AGAIN_S)
+                with Upkeep():
+                    await asyncio.sleep(AGAIN_S)
 
 
 def _wake(future: asyncio.Future[None]) -> None:

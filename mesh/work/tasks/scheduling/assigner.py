@@ -26,7 +26,7 @@ from mesh.core.node import CoreNode
 from mesh.messaging.content.received import Request
 from mesh.storage.records.wire import CREATED, Header, Row, encode
 from mesh.transport.identity import NodeId
-from mesh.transport.upkeep import Upkeep
+from mesh.transport.upkeep import Upkeep, next_of
 from mesh.work.agents.directory import Directory
 from mesh.work.tasks.journal.audit_entries import audit_end
 from mesh.work.tasks.journal.end_log import log_end
@@ -352,7 +352,8 @@ class Assigner:
             head = task.head
             if task.recheck_s is not None:
                 due_at = task.recheck_s if task.is_parked else task.released_at + head.delay_ms / 1000
-                left_s.append(due_at - self._context.clock())
+                # After that time the task waits for members or agents, however often it is checked.
+                left_s.append(next_of([due_at - self._context.clock()]))
             if task.recheck_ms is not None:
                 began_ms = task.delayed_since_ms if task.is_early else task.began_ms(task.recheck_ms)
                 deadline_ms = task.recheck_ms + self._records.clock.shift_ms(began_ms, task.id)

@@ -21,6 +21,7 @@ from mesh.storage.records.members import COPIES, NAMES_MAX
 from mesh.storage.records.records import Records
 from mesh.storage.records.wire import Header
 from mesh.transport.backoff import Backoff
+from mesh.transport.upkeep import Upkeep
 from mesh.work.tasks.journal.entries import KeyAwaited, KeySearch, KeySettled
 from mesh.work.tasks.store.duplicates import dropped, is_dropped
 from mesh.work.tasks.store.record_journal import RecordJournal
@@ -75,7 +76,8 @@ class KeySettlement:
             if obstacle != recorded:
                 self._journal.add(KeyAwaited(obstacle))
                 recorded = obstacle
-            await self._members.changed(backoff.next_s())
+            with Upkeep():
+                await self._members.changed(backoff.next_s())
         await self._journal.write(KeySettled(), decision=True)
 
     async def _try(self) -> str:

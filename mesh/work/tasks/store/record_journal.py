@@ -22,6 +22,7 @@ from mesh.storage.records.reader import Entry
 from mesh.storage.records.records import Records
 from mesh.storage.records.wire import CREATED, LINE_BYTES_MAX, Config, Header, Kind, Row, Term, Watch
 from mesh.transport.backoff import pause_after
+from mesh.transport.upkeep import Upkeep
 from mesh.work.tasks.journal.entries import (
     Answered,
     AnyEntry,
@@ -184,7 +185,8 @@ class RecordJournal(Journal):
             try:
                 await reader.wait(Watch.COMMIT)
             except KeepersUnreachable:
-                await self._members.changed(MINORITY_AGAIN_MAX_S)
+                with Upkeep():
+                    await self._members.changed(MINORITY_AGAIN_MAX_S)
             header = reader.header
             self._note_header(header)
             is_ahead = header is not before and rank(header) > rank(writer.header)
@@ -240,7 +242,8 @@ class RecordJournal(Journal):
     async def _pause(self, seconds: float) -> None:
         # ``flush`` ends only a long pause. If it ended the short ones too, a busy writer would never back off.
         self._woken = asyncio.get_running_loop().create_future() if seconds > AGAIN_MAX_S else None
-        await self._members.changed(seconds, self._woken)
+        with Upkeep():
+            await self._members.changed(seconds, self._woken)
 
     async def _claim(self) -> None:
         """Get a ballot, or else the right to continue as a minority. Then catch up with the record."""

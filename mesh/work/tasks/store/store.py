@@ -21,6 +21,7 @@ from mesh.storage.records.records import CREATE_S, Created, Found, Records
 from mesh.storage.records.wire import CREATED, Header, Place
 from mesh.transport.backoff import Backoff
 from mesh.transport.identity import NodeId
+from mesh.transport.upkeep import Upkeep
 from mesh.trust.policy import WRITE_RECORDS, Need
 from mesh.work.tasks.journal.audit_entries import audit_command
 from mesh.work.tasks.journal.entries import Answered, Command, KeySearch, Requested, Submitted, encode
@@ -450,7 +451,8 @@ class TaskStore:
                 raise error
             return False
         except KeepersUnreachable:
-            await self.records.members.changed(AGAIN_MAX_S)
+            with Upkeep():
+                await self.records.members.changed(AGAIN_MAX_S)
             return False
         finally:
             journal.close()
