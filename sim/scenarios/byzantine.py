@@ -20,7 +20,7 @@ HOUR_NS = 3600 * SECOND
 
 
 def _honest_agree(world: World, liar: str, total: int, within: float = 20.0) -> None:
-    agree = Converged(but=(liar,), strict=False)
+    agree = Converged("main", but=(liar,), strict=False)  # a flooded space never comes to rest
     honest = [each for each in world.nodes if each.name != liar]
     world.run_until(lambda: all(each.node.counter("n").value >= total for each in honest), within=within)
     world.run_until(agree, within=within)
