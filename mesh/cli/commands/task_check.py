@@ -22,7 +22,7 @@ from mesh.work.tasks.journal.errors import UnknownTask
 from mesh.work.tasks.store.listing import TaskSummary
 
 AT_ONCE = 32  # tasks that are read and replayed together
-WORDS = {"held": "would be held", "unknown": "may be held"}
+WORDS = {"held": "would be held", "unknown": "may be held", "skips": "would end"}
 
 
 async def check_open_tasks(client: Client, agents: Sequence[Agent]) -> dict[str, Any]:

@@ -272,7 +272,10 @@ def signal(
         reading = (
             Reading(None) if given is None else given.as_answer(Expected.of(awaited.get(name)), f"the signal {name!r}")
         )
-        found = _ask(client, "task-signal", id=shown["id"], name=name, value=reading.value, key=key, by=by)
+        others = [] if given is None or name in awaited else given.other_readings()
+        found = _ask(
+            client, "task-signal", id=shown["id"], name=name, value=reading.value, key=key, by=by, readings=others
+        )
     for warning in reading.warnings:
         complain(*warning)
     Output(json=as_json).value(found, "sent" if name in awaited else "sent; the task does not wait for it yet")

@@ -9,16 +9,18 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from decimal import Decimal
-from itertools import islice
+from itertools import islice, product
 from typing import Any
 
-from mesh.cli.input.schemas import Expected, WrongType
+from mesh.cli.input.schemas import BOOLEANS, Expected, WrongType
 from mesh.cli.input.spelling import choices, nearest
 from mesh.cli.output.values import DEPTH_MAX, Number, ValueUnreadable, parse
 from mesh.control.errors import Misused
 
 NESTING_MAX = 256  # twice what a node takes, and within Python's stack
 WARNINGS_MAX = 3  # about numbers, and about nested fields: a file may have thousands of them
+READINGS_MAX = 64  # of words whose type is not known yet
+READINGS_CHARS_MAX = 8000  # of all of them together
 
 _PAIR = re.compile(r"([^\W\d][\w-]*(?:\.[\w-]+)*)(:?)=(.*)", re.DOTALL)
 _STRING_OR_CONSTANT = re.compile(r'"(?:[^"\\]|\\.)*"|(NaN|-?Infinity)')
@@ -123,6 +125,20 @@ class Input:
             warnings.append(doubt)
         return Reading(_as_expected(value, expected, warnings), warnings)
 
+    def other_readings(self) -> list[Any]:
+        """Return what the words may mean once their type is known: 12345 may be a text, and yes a boolean."""
+        if self.document is not None or self.files:
+            return []
+        limit = min(READINGS_MAX, READINGS_CHARS_MAX // (1 + sum(map(len, self.words))))
+        unknown = Expected()
+        readings = []
+        for words in islice(product(*map(_spellings, self.words)), limit):
+            with suppress(Misused, ValueUnreadable):
+                value, pairs = Input(words)._split(unknown, unknown)
+                value = _with_pairs(value, pairs, unknown, "") if pairs else value
+                readings.append(_as_expected(value, unknown, []))
+        return readings
+
     @property
     def _only_word(self) -> str | None:
         return self.words[0] if len(self.words) == 1 and self.document is None and not self.files else None
@@ -143,6 +159,20 @@ class Input:
         saved, pairs = ([_as_declared(each, expected) for each in some] for some in (saved, pairs))
         typed = tuple(f"{each.name}." for each in pairs)
         return value, [*(each for each in saved if not f"{each.name}.".startswith(typed)), *pairs]
+
+
+def _spellings(word: str) -> list[str]:
+    """Return ``word``, and its explicit forms for the other types that it may have."""
+    pair = Pair.of(word)
+    if pair is not None and pair.is_json:
+        return [word]
+    prefix, text = ("", word) if pair is None else (f"{pair.name}:=", str(pair.content))
+    spellings = [word]
+    if isinstance(parse(text), int | float):
+        spellings.append(prefix + json.dumps(text))
+    if text.lower() in BOOLEANS:
+        spellings.append(prefix + json.dumps(BOOLEANS[text.lower()]))
+    return spellings
 
 
 def read_json(text: str, source: str) -> Any:

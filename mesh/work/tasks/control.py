@@ -20,7 +20,7 @@ from mesh.core.node import CoreNode
 from mesh.transport.upkeep import Upkeep
 from mesh.trust.policy import READ_TASKS, WRITE_RECORDS, Need
 from mesh.trust.statements import Access
-from mesh.work.tasks.api.handle import TaskHandle
+from mesh.work.tasks.api.handle import TaskHandle, signal_untyped
 from mesh.work.tasks.extension import TasksExtension
 from mesh.work.tasks.journal.entries import Asked, StepFailed
 from mesh.work.tasks.journal.errors import UnknownTask
@@ -189,13 +189,14 @@ class TaskSignal(TaskChange, frozen=True, tag="task-signal"):
     value: Any = None
     key: str | None = None
     by: Annotated[str, Meta(max_length=256)] = ""
+    readings: Annotated[tuple[Any, ...], Meta(max_length=64)] = ()  # see ``Signaled``
 
     async def need(self, node: CoreNode) -> Need:
         return await task_need(node, self.id, "write")
 
     async def apply(self, tasks: Tasks, node: Members) -> Any:
         task = await _find_task(tasks, self.id)
-        await task.signal(self.name, self.value, self.by, key=self.key)
+        await signal_untyped(task, self.name, (self.value, *self.readings), self.by, self.key)
         return task_fields(node, task)
 
 

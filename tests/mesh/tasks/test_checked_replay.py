@@ -15,7 +15,10 @@ import pytest
 from gossamer import Agent, Fatal, Node, TaskCanceled, TaskContext, TaskOver, UsageError
 from gossamer.sim import World, survives
 from mesh.cli.commands.task_check import check_task
+from mesh.cli.input.arguments import Input
+from mesh.cli.input.schemas import Expected
 from mesh.work.agents.digests import OPAQUE, code_fingerprint, digest
+from mesh.work.tasks.api.handle import signal_untyped
 from mesh.work.tasks.execution.call_digests import digests_of
 from mesh.work.tasks.journal import values
 from mesh.work.tasks.journal.call_records import differing
@@ -323,6 +326,31 @@ def test_a_retry_from_a_step_repeats_what_followed_it_except_a_once(shop: Shop) 
     assert shop.task.known.question.text == "good"
     shop.answer()
     assert (shop.result(), sorted(shop.effects)) == ("good", ["bad", "charge", "good", "search"])
+
+
+@dataclass
+class Parcel:
+    code: str
+    count: int
+
+
+@pytest.mark.parametrize(
+    ("words", "value"), [("1.50", "1.50"), ("17", 17), ("yes", True), ("code=12345 count=2", Parcel("12345", 2))]
+)
+def test_the_words_of_an_early_signal_get_its_type_in_every_run(shop: Shop, words: str, value: Any) -> None:
+    async def order(ctx: TaskContext) -> None:
+        await ctx.sleep(10)
+        shop.effects.append(await ctx.receive("shipped", returns=type(value)))
+        await ctx.ask("go")
+
+    shop.start(order)
+    given = Input(words.split())
+    readings = (given.as_answer(Expected(), "").value, *given.other_readings())
+    shop.world.run(signal_untyped(shop.task, "shipped", readings, "", None))
+    shop.settle()
+    shop.deploy(order)
+    shop.answer()
+    assert shop.effects == [value, value]
 
 
 @pytest.mark.parametrize("kind", ["step", "once"])

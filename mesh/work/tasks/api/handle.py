@@ -572,6 +572,9 @@ class TaskHandle(Generic[Result]):
 
         Raises ``TaskOver``, ``SignalsFull`` or ``NoQuorum``, and ``UnfitValue`` if the task waits for another type.
         """
+        await self._signal(name, value, by, key)
+
+    async def _signal(self, name: str, value: Any, by: str, key: str | None, readings: tuple[Any, ...] = ()) -> None:
         check_signal_name(name)
         if key is not None and not (isinstance(key, str) and key):
             raise ValueError(f"the key of a signal is a text that is not empty, or None, not {key!r:.80}")
@@ -580,23 +583,23 @@ class TaskHandle(Generic[Result]):
         raw = encoded(value, what)
         if len(raw) > QUEUED_BYTES_MAX:
             raise UnfitValue(what, f"it has more than {QUEUED_BYTES_MAX} bytes; put it into node.blobs")
-        await self._send_signal(name, raw, by, key)
+        await self._send_signal(name, raw, by, key, tuple(encoded(reading, what) for reading in readings))
 
-    async def _send_signal(self, name: str, raw: bytes, by: str, key: str | None) -> None:
-        signal = self._signal_entry(name, raw, by, key)
+    async def _send_signal(self, name: str, raw: bytes, by: str, key: str | None, readings: tuple[bytes, ...]) -> None:
+        signal = self._signal_entry(name, raw, by, key, readings)
         status = await self._refresh()
         wait = next((wait for wait in status.awaited_signals if wait.name == name), None)
         # Behind a queued signal it is meant for a later call, which may take another type.
-        if wait is not None and not any(status.inbox.named(name)) and signal.id not in status.accepted:
+        if wait is not None and not readings and not any(status.inbox.named(name)) and signal.id not in status.accepted:
             try:
                 values.check_answer(wait.returns, values.decode(raw))
             except values.ValueUnfit as wrong:
                 raise UnfitValue(f"the signal {name!r}", f"the task waits for another type: {wrong}") from None
         await self._command(signal, "a signal")
 
-    def _signal_entry(self, name: str, raw: bytes, by: str, key: str | None) -> Signaled:
+    def _signal_entry(self, name: str, raw: bytes, by: str, key: str | None, readings: tuple[bytes, ...]) -> Signaled:
         id = self._tasks.new_id() if key is None else id_of("signal", name, key)
-        return Signaled(name, Raw(raw), self._by(by), id)
+        return Signaled(name, Raw(raw), self._by(by), id, readings)
 
     def _by(self, by: str) -> str:
         """Return who gives a command, as a text that can be stored: short, and without lone surrogates."""
@@ -623,6 +626,11 @@ class TaskHandle(Generic[Result]):
 
     def __repr__(self) -> str:
         return f"<TaskHandle {self.id}, {self.known.task.name or 'not heard of yet'}, {self.known.state}>"
+
+
+async def signal_untyped(task: TaskHandle, name: str, readings: tuple[Any, ...], by: str, key: str | None) -> None:
+    """Send a signal whose value is the first of ``readings`` that has the type which the task receives."""
+    await task._signal(name, readings[0], by, key, readings[1:])
 
 
 def source_of(task: TaskHandle) -> Source:

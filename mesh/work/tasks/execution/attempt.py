@@ -30,6 +30,7 @@ from mesh.core import function_threads as threads
 from mesh.transport.tasks import OBSERVER, start_later
 from mesh.work.agents.waiting import HOLDER
 from mesh.work.tasks.execution.call_order import CallOrder
+from mesh.work.tasks.execution.detour import Detour
 from mesh.work.tasks.execution.forgotten import ForgottenCalls
 from mesh.work.tasks.execution.name_reuse import NameReuse
 from mesh.work.tasks.execution.new_calls import admit_call
@@ -154,6 +155,7 @@ class Attempt:
 
         # Replay.
         self.replay_check = ReplayCheck(self.journal, code)
+        self._detour = Detour(status, code)
         self.is_replaying = bool(status.outcomes) or status.checkpoint is not None  # until new work begins
         self.unreached = status.frontier  # the last recorded operation; "" once the function has called it again
         self.is_standing = False  # a branch of a replay for the clean-up has come to new work
@@ -484,7 +486,7 @@ class Attempt:
             self._end_timer.cancel()
         if self.is_standing:
             seconds = STANDING_S
-        elif self.unreached:
+        elif self.unreached or any(operation.is_detour for operation in self._branches):
             seconds = self._canceled_at + CATCH_UP_S - self._loop.time()
         else:
             seconds = REPLAY_S
@@ -493,7 +495,7 @@ class Attempt:
     def _end_replay(self) -> None:
         assert self._canceled_at is not None
         is_replaying = any(
-            operation.name in self.status.outcomes or operation.is_held_back
+            operation.name in self.status.outcomes or operation.is_held_back or operation.is_detour
             for operation in self._branches
             if not self._is_withheld(operation)
         )
@@ -509,7 +511,9 @@ class Attempt:
 
         With the outcome it could leave a ``try``, and the cancel would then end its ``finally`` block.
         """
-        return self.why is None and self.status.is_withheld(operation.name)
+        return (
+            self.why is None and self.status.is_withheld(operation.name) and not self._detour.leads_past(operation.name)
+        )
 
     # -- the state of the task ---------------------------------------------------------------------------------------
 
@@ -607,6 +611,7 @@ class Attempt:
         if is_cleanup and name:
             self.cleanups.append(name)
         self.activity.change(operation, is_open=True)
+        self._detour.on_call(name)
         if name == self.unreached:
             self.unreached = ""
         self._extend_replay()
@@ -788,7 +793,7 @@ class Attempt:
         """Return when new work may begin. Raises ``CancelledError`` if the attempt ends first."""
         if self.replay_check.differences and not operation.is_in_once:
             await self._stop_for_differences(operation)
-        if self._canceled_at is not None and self.why is None:
+        if self._canceled_at is not None and self.why is None and not operation.is_detour:
             # A replay for the clean-up must do no new work. The branch stays here until it is interrupted.
             self.is_standing = True
             self._extend_replay()
@@ -871,13 +876,16 @@ class Attempt:
         self._leave_turnstile(operation)
         is_new = is_repeated or operation.name not in self.status.outcomes
         if is_new:
+            if self._canceled_at is not None and self.why is None and self.status.call_records.last_waits:
+                operation.is_detour = self._detour.admit(operation.name, operation.passable_as)
+                self._extend_replay()
             await self.safe_point(operation)
             await admit_call(self, operation)
             if self.leases is not None:
                 await self.leases.guard(operation)
             self.is_replaying = False
             # In a clean-up it stays, so that the task's error can report that the replay fell short.
-            if not operation.is_cleanup:
+            if not operation.is_cleanup and not operation.is_detour:
                 self.unreached = ""
             outcome = await perform()
         else:

@@ -111,12 +111,12 @@ class ChildHandle(TaskHandle[Result]):
         with suppress(TaskOver, UnknownTask):
             await super()._request(do, by)
 
-    async def _send_signal(self, name: str, raw: bytes, by: str, key: str | None) -> None:
+    async def _send_signal(self, name: str, raw: bytes, by: str, key: str | None, readings: tuple[bytes, ...]) -> None:
         """Send it once. An error that depends on the moment would send a replay down another branch."""
 
         async def send(own_key: str) -> None:
             self._follow_replacement()
-            signal = self._signal_entry(name, raw, by, own_key if key is None else key)
+            signal = self._signal_entry(name, raw, by, own_key if key is None else key, readings)
             with suppress(TaskOver, UnknownTask):
                 await without_slot(self._children.until_accepted(partial(self._try_signal, signal)))
 

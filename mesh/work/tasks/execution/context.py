@@ -29,6 +29,7 @@ from mesh.work.tasks.execution.name_reuse import digest_of
 from mesh.work.tasks.execution.operations import Step
 from mesh.work.tasks.execution.progress import ProgressReports
 from mesh.work.tasks.execution.replay import Operation
+from mesh.work.tasks.execution.sample_sites import site_of
 from mesh.work.tasks.execution.signals import Receive
 from mesh.work.tasks.execution.step_options import DEFAULT, Policy, StepOptions, policy_of
 from mesh.work.tasks.journal import submission, values
@@ -334,8 +335,8 @@ class TaskContext(BaseTaskContext):
     def now(self, name: str | None = None) -> Coroutine[Any, Any, datetime]:
         """Return the current time in UTC, and record it. A replay gets the same time.
 
-        Calls without a ``name`` are identified by their order. Give one in a parallel branch, and between reading
-        ``restored`` and a loop with checkpoints.
+        Calls without a ``name`` are identified by the words on their line, and then by their order. Give one in a
+        parallel branch, and between reading ``restored`` and a loop with checkpoints.
         """
 
         async def read_clock() -> str:
@@ -358,14 +359,15 @@ class TaskContext(BaseTaskContext):
         attempt = self._attempt
         # Until it reads its checkpoint, a function makes the same calls in every run.
         is_lasting = not self._is_restored_read
+        site = site_of(sys._getframe(2) if name is None else None)
 
         def make_name() -> str:
             if name is not None:
                 return attempt.names.use(f"{kind}({name})", STEP.get(), is_timer=True)
-            return attempt.names.sample(kind, STEP.get(), is_lasting=is_lasting)
+            return attempt.names.sample(kind, STEP.get(), site, attempt.status, is_lasting=is_lasting)
 
         async def work(operation: Operation) -> Any:
-            return parse(await operations.sample(attempt, operation, make))
+            return parse(await operations.sample(attempt, operation, make, site.lines))
 
         return self._operate(make_name, work)
 

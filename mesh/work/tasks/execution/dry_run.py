@@ -33,7 +33,7 @@ REPLAY_S = 30.0  # the limit of one replay
 class Verdict(NamedTuple):
     """What a deploy would mean for a task. It is "unknown" if only new work or a node could show that."""
 
-    result: Literal["fits", "held", "unknown"]
+    result: Literal["fits", "held", "unknown", "skips"]
     reason: str = ""
 
 
@@ -132,7 +132,7 @@ class _DryAttempt(Attempt):
         check = self.replay_check
         if self._node.used:
             return Verdict("unknown", f"it uses `agent.node.{self._node.used}` outside of steps, which needs a node")
-        for operation in filter(check.is_new, self._standing):
+        for operation in filter(check.applies_to, self._standing):
             check.judge(operation)
         if check.differences or self.unfit:
             return Verdict("held", check.summary or self.unfit)
@@ -142,7 +142,10 @@ class _DryAttempt(Attempt):
             # The function has ended, so it begins nothing that could repeat a recorded call.
             error = "" if self.error is None else failures.describe(self.error).text
             is_new_error = error and all(attempt.error != error for attempt in self.status.attempts)
-            return Verdict("unknown", f"its replay raises {error}") if is_new_error else FITS
+            if is_new_error:
+                return Verdict("unknown", f"its replay raises {error}")
+            skipped = check.describe_skipped()
+            return Verdict("skips", skipped) if skipped else FITS
         missing = check.missing()
         if not missing:
             return FITS
@@ -150,5 +153,5 @@ class _DryAttempt(Attempt):
         return Verdict(
             "unknown",
             f"it comes to {next(names, 'new work'):.200} before {title_of(missing[0])}, which is recorded. It may be "
-            "held if that call then differs, or is skipped",
+            "held if that call then differs, or is skipped. A step that replaces the call would repeat its effect",
         )

@@ -1,4 +1,4 @@
-"""Lets a new ``once``, question or child begin, unless ``replay_check`` holds the task."""
+"""Lets new work begin, unless ``replay_check`` holds the task."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ BRANCH_S = 300.0  # a guess: the longest wait for a branch that is not known to 
 async def admit_call(attempt: Attempt, operation: Operation) -> None:
     """Record the arguments of ``operation`` if it is new. If the task is held, this ends the attempt."""
     check = attempt.replay_check
-    if not check.is_new(operation):
+    if not check.applies_to(operation):
         return
     try:
         if check.skipped_by(operation):
@@ -32,7 +32,8 @@ async def admit_call(attempt: Attempt, operation: Operation) -> None:
         raise
     check.judge(operation)
     await attempt.safe_point(operation)
-    check.record(operation)
+    if check.is_new(operation):
+        check.record(operation)
 
 
 async def _wait_for_branches(attempt: Attempt, operation: Operation) -> None:

@@ -116,6 +116,7 @@ class Step:
         await require_kind(attempt, self._name, "step")
         # What has begun as a ``once`` must not run again, even if a deploy has made it a step since.
         is_once = is_once or self._name in attempt.status.begun
+        operation.passable_as = None if is_once else "step"
         outcome = await attempt.outcome(operation, self._run_once if is_once else self._run)
         entry = outcome.entry
         if isinstance(entry, StepCompleted | StepFailed) and not operation.names:
@@ -604,8 +605,11 @@ async def sleep(attempt: Attempt, operation: Operation, seconds: float, place: s
     assert operation.order is not None
     # The outcomes of other calls come at once, so a sleep that began anew would now lose against them.
     is_repeated = operation.name in attempt.names.repeated and not operation.order.has_won_race(operation.name)
+    operation.passable_as = "sleep"
 
     async def perform() -> Outcome:
+        if operation.is_detour:
+            return Outcome(attempt.status.count + 1, TimerFired(name))
         timer = None if is_repeated else attempt.status.timers.get(operation.name)
         ends = loop.time() + seconds
         if timer is not None:
@@ -637,11 +641,14 @@ async def sleep(attempt: Attempt, operation: Operation, seconds: float, place: s
         attempt.names.wake(operation.name)
 
 
-async def sample(attempt: Attempt, operation: Operation, make: Callable[[], Awaitable[str]]) -> str:
+async def sample(
+    attempt: Attempt, operation: Operation, make: Callable[[], Awaitable[str]], site: tuple[bytes, ...]
+) -> str:
     """Record the time or the id that ``make`` returns, or replay it."""
+    operation.passable_as = "sample"
 
     async def perform() -> Outcome:
-        await attempt.write(operation, Sampled(operation.name, await make()))
+        await attempt.write(operation, Sampled(operation.name, await make(), site))
         return await outcome_of(attempt, operation)
 
     try:

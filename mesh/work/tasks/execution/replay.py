@@ -13,9 +13,20 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias
 
 from mesh.base import error_texts
 from mesh.transport.backoff import pause_after
+from mesh.work.tasks.execution.detour import Passable
+from mesh.work.tasks.execution.sample_sites import RecordedSamples, SampleSite
 from mesh.work.tasks.execution.signal_names import SignalNames
 from mesh.work.tasks.journal import failures
-from mesh.work.tasks.journal.entries import NAMED, TIMER, AttemptFailed, CallDigested, Ended, StepFailed, TimerStarted
+from mesh.work.tasks.journal.entries import (
+    NAMED,
+    TIMER,
+    AttemptFailed,
+    CallDigested,
+    Ended,
+    Sampled,
+    StepFailed,
+    TimerStarted,
+)
 from mesh.work.tasks.journal.errors import Fatal, NameInUse
 from mesh.work.tasks.journal.status import Status
 
@@ -61,6 +72,8 @@ class Operation:
     order: CallOrder | None = None  # of the function that has called it
     inner_order: CallOrder | None = None  # of the calls of its current try
     call: CallDigested | None = None  # its arguments, if a replay compares them
+    passable_as: Passable | None = None  # see ``detour``
+    is_detour: bool = False  # it is performed although the task is canceled
     awaits_branches: bool = False  # see ``new_calls``
     scope: Scope | None = None  # of its current try
     try_began: float = 0.0
@@ -183,6 +196,7 @@ class Names:
         self.repeated: set[str] = set()  # sleeps of a failed try, which the next try sleeps again
         self._used_waits: set[str] = set()
         self._wait_counts: dict[str, int] = {}  # by prefix
+        self._recorded_samples: dict[str, RecordedSamples] = {}  # by prefix; read anew when its count begins
         self._recorded_sleeps: dict[SleepSite, deque[TimerStarted]] | None = None  # built when it is first needed
 
     def __len__(self) -> int:
@@ -287,16 +301,31 @@ class Names:
         self._take(operation, parent)
         return operation
 
-    def sample(self, kind: str, parent: Operation | None, *, is_lasting: bool) -> str:
+    def sample(self, kind: str, parent: Operation | None, site: SampleSite, status: Status, *, is_lasting: bool) -> str:
         """Return a name for a time or an id. Unless it ``is_lasting``, it is counted from the last checkpoint."""
         prefix = LASTING_SAMPLE if is_lasting else SAMPLE
-        operation = self._next_wait(f"{prefix}{kind}/{parent.name if parent else ''}/")
+        prefix += f"{kind}/{parent.name if parent else ''}/"
+        if prefix not in self._wait_counts:
+            self._read_samples(prefix, status)
+        number = self._recorded_samples[prefix].take(site)
+        operation = self._next_wait(prefix) if number is None else f"{prefix}{number}"
         if not is_lasting:
             self.slept += 1
         self._open_waits.add(operation)
         if parent is not None:
             self._take(operation, parent)
         return operation
+
+    def _read_samples(self, prefix: str, status: Status) -> None:
+        """Collect the recorded times or ids with ``prefix``, and count new ones from behind them."""
+        recorded = RecordedSamples()
+        count = 0
+        while (outcome := status.outcomes.get(f"{prefix}{count + 1}")) and isinstance(outcome.entry, Sampled):
+            count += 1
+            if not self._is_taken(outcome.entry.operation):
+                recorded.add(outcome.entry.site, count)
+        self._recorded_samples[prefix] = recorded
+        self._wait_counts[prefix] = count
 
     def signal(self, name: str, parent: Operation | None, child: str = "") -> str:
         """Return a name for a call that receives the signal ``name``, or sends it to ``child``."""

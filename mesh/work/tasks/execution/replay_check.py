@@ -1,14 +1,16 @@
 """Compares the calls of a replay with the recorded ones, and decides whether the task is held.
 
-A task is held in three cases:
+A task is held in five cases:
 
 1. Other code makes a recorded ``once``, question or child with other arguments. An argument that also differs between
    two runs of the same code, such as a time, is only reported. So the first difference leads to a second replay.
 2. A new ``once`` would begin, while one that other code has recorded was not called. It may have been renamed.
 3. A new ``once`` would get the arguments of a recorded one that got others in this replay, as in a loop over a set.
+4. A new question without a name would take the place of an answered one of other code. It may have been reworded.
+5. After a retry, new work would begin before a ``once`` that has handled an error. That may have been a refund.
 
-The last two also apply among children. After a difference the replay continues up to its first new work, so that two
-replays are enough for any number of calls.
+A child counts as a ``once``. After a difference the replay continues up to its first new work, so that two replays are
+enough for any number of calls.
 """
 
 from __future__ import annotations
@@ -16,9 +18,10 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from mesh.base.loggers import escaping_logger
+from mesh.work.agents.digests import digest
 from mesh.work.tasks.execution.replay import Operation, bounded_names
 from mesh.work.tasks.journal.call_records import differing
-from mesh.work.tasks.journal.entries import CallDiffered, CallDigested, CallKind
+from mesh.work.tasks.journal.entries import Answered, CallDiffered, CallDigested, CallKind
 from mesh.work.tasks.journal.interface import Journal
 
 SHOWN_MAX = 3  # calls in a reason, and paths for each
@@ -48,6 +51,9 @@ class ReplayCheck:
             for name, record in journal.status.call_records.expected.items()
             if record.code != code and self._has_begun(name)
         }
+        self._compensations = list(filter(self._has_begun, journal.status.call_records.compensations))
+        self._missing.update((name, journal.status.call_records.compensations[name]) for name in self._compensations)
+        self._position = 0  # of the latest outcome that this replay has come to
         # The recorded calls that got other arguments, with the paths of those; by each such path and its old digest.
         self._displaced: dict[tuple[str, bytes], list[tuple[CallDigested, set[str]]]] = {}
 
@@ -70,6 +76,8 @@ class ReplayCheck:
         if self._missing:
             self._called.add(name)
             self._missing.pop(name, None)
+            if outcome := self._journal.status.outcomes.get(name):
+                self._position = max(self._position, outcome.position)
         call = operation.call
         if call is None or not self._has_begun(name):
             return
@@ -104,12 +112,20 @@ class ReplayCheck:
                 text,
             )
 
-    def missing(self, kind: CallKind | None = None) -> list[CallDigested]:
+    def missing(self) -> list[CallDigested]:
         """Return the calls of other code that this replay has neither made, nor passed inside a finished step."""
         for name, call in list(self._missing.items()):
             if any(map(self._has_passed, call.steps)):
                 del self._missing[name]
-        return [call for call in self._missing.values() if kind in (None, call.kind)]
+        return list(self._missing.values())
+
+    def _missing_effects(self) -> list[CallDigested]:
+        return [call for call in self.missing() if call.kind != "question"]
+
+    def describe_skipped(self) -> str:
+        """Name each recorded ``once`` or child that this replay has not called. Returns "" if there is none."""
+        titles = ", ".join(map(title_of, self._missing_effects()[:SHOWN_MAX]))
+        return titles and f"the code here has skipped {titles}, which has run"
 
     def pass_step(self, step: str) -> None:
         """Stop expecting the calls inside ``step``, which this replay does not enter."""
@@ -125,26 +141,62 @@ class ReplayCheck:
         """Return whether ``operation`` is a ``once``, a question or a child that has not begun before."""
         return operation.call is not None and not self._has_begun(operation.name)
 
+    def applies_to(self, operation: Operation) -> bool:
+        """Return whether ``operation``, which has no outcome, must be judged before it is performed."""
+        return self.is_new(operation) or bool(self._compensations_after(operation))
+
     def skipped_by(self, operation: Operation) -> list[CallDigested]:
         """Return the recorded calls that the replay has to make before the new ``operation`` may begin."""
-        assert operation.call is not None
         # A clean-up leaves the recorded path on purpose, and a running ``once`` has to finish.
-        if operation.call.kind == "question" or operation.is_cleanup or operation.is_in_once:
+        if operation.is_cleanup or operation.is_in_once:
             return []
-        return self.missing(operation.call.kind)
+        if compensations := self._compensations_after(operation):
+            return compensations
+        if operation.call is None or not self.is_new(operation):
+            return []
+        if operation.call.kind != "question":
+            return self._missing_effects()
+        has_name = operation.call.digests["text"] != digest(operation.name)
+        return [] if has_name else list(filter(self._may_be_reworded, self.missing()))
+
+    def _compensations_after(self, operation: Operation) -> list[CallDigested]:
+        if not self._compensations:
+            return []
+        calls = (call for call in self.missing() if call.name in self._compensations)
+        return [call for call in calls if operation.name not in call.steps]
+
+    def _may_be_reworded(self, call: CallDigested) -> bool:
+        """Return whether ``call`` is an answered question without a name, at whose place the replay may be."""
+        status = self._journal.status
+        outcome = status.outcomes.get(call.name)
+        if outcome is None or not isinstance(outcome.entry, Answered) or call.digests["text"] != digest(call.name):
+            return False
+        # A later outcome shows that the question was removed, unless that may belong to another branch.
+        return outcome.position > self._position or any(call.name in calls for calls in status.calls.values())
 
     def judge(self, operation: Operation) -> None:
-        """Add a difference if the new ``operation`` may repeat the effect of a recorded call."""
-        assert operation.call is not None
+        """Add a difference if the new ``operation`` may repeat a recorded call, or rely on an undone one."""
+        if difference := self._objection_to(operation):
+            self.differences.append(difference)
+            self.is_certain = True
+
+    def _objection_to(self, operation: Operation) -> str:
+        skipped = self.skipped_by(operation)
+        if skipped and skipped[0].name in self._compensations:
+            return (
+                f"before its retry, its clean-up has run {title_of(skipped[0])}, which may have undone its work. If "
+                "it has, submit a new task"
+            )
+        if operation.call is None or not self.is_new(operation):
+            return ""
         call = replace(operation.call, name=operation.name)
-        if skipped := self.skipped_by(operation):
+        if skipped:
             text = f"would begin, although the code here has skipped {title_of(skipped[0])}, which is recorded"
         elif repeated := self._repeated_by(call):
             text = f"would repeat {title_of(repeated)}, which now gets other arguments, as in a loop over a set"
         else:
-            return
-        self.differences.append(f"{title_of(call)} {text}")
-        self.is_certain = True
+            return ""
+        return f"{title_of(call)} {text}"
 
     def _repeated_by(self, call: CallDigested) -> CallDigested | None:
         if call.kind == "question":

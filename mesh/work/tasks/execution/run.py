@@ -386,6 +386,8 @@ class Run:
             raise asyncio.CancelledError
         if attempt.replay_check.differences and attempt.why != "canceled":
             return await self._release_for_differences(attempt)
+        if attempt.why is None and (skipped := attempt.replay_check.describe_skipped()):
+            log.warning("in the task %s (%s), %s. Check its effect", self.status.id, function.name, skipped)
         return self._judge(function, attempt, main)
 
     async def _release_for_differences(self, attempt: Attempt) -> Released:
@@ -443,7 +445,7 @@ class Run:
         # next attempt, or the clean-up would never run.
         self._needs_cleanup = attempt.why == "timeout" and self.status.tries < function.retries
         if self._is_cancel_requested and not self._needs_cleanup:
-            return self._canceled(attempt)
+            return self._canceled(attempt, _cleanup_note(attempt) if attempt.unreached else "")
         return self._judge_failure(function, attempt, error, now_ms)
 
     def _judge_failure(
@@ -625,6 +627,8 @@ def _cleanup_note(attempt: Attempt) -> str:
         return f"its clean-up did not end within {CLEANUP_S:g} s"
     if attempt.cut_short:
         return f"its clean-up was cut short in {attempt.cut_short!r:.200}"
+    if skipped := attempt.replay_check.describe_skipped():
+        return f"its clean-up may not have run: {skipped}"
     return ""
 
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
+from msgspec import Raw
 from msgspec.structs import replace
 
 from mesh.base.loggers import escaping_logger
@@ -52,13 +54,22 @@ class Receive:
             raise error
         signal = attempt.status.inbox.taken[operation.name].entry
         try:
-            value = await filled_in(attempt, operation, operation.name, signal.stored, self._build)
+            value = await filled_in(attempt, operation, operation.name, await self._reading_of(signal), self._build)
         except values.ValueUnfit as wrong:
             # Other code has received it, and may have acted on it.
             attempt.unfit = f"the received signal {self._name!r} does not fit the code here: {wrong}"
             await attempt.stop_here("moved")
         await attempt.deliver(operation, outcome)
         return value
+
+    async def _reading_of(self, signal: Signaled) -> Raw:
+        """Return the stored value of ``signal``, or else the first of its other readings that has the right type."""
+        if signal.readings:
+            for stored in (signal.stored, *map(Raw, signal.readings)):
+                with suppress(values.ValueUnfit):
+                    self._build(await self._attempt.load(self._operation, stored))
+                    return stored
+        return signal.stored
 
     def _next(self) -> Signaled | None:
         """Return the signal for this call. Calls that wait side by side get theirs in the order of the calls."""
@@ -92,7 +103,7 @@ class Receive:
         operation = self._operation
         entry: Received | SignalDropped = Received(operation.name, signal.id, self._name, attempt.own.wall_ms())
         try:
-            self._build(await attempt.load(operation, signal.stored))
+            self._build(await attempt.load(operation, await self._reading_of(signal)))
         except values.ValueUnfit as wrong:
             reason = f"the signal {self._name!r} was dropped: {wrong}"[:REFUSAL_CHARS_MAX]
             log.warning("in the task %s, %s", attempt.status.id, reason)

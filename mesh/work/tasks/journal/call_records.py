@@ -40,6 +40,9 @@ class CallRecords:
     accepted: set[str] = field(default_factory=set)  # calls that the next replay records anew
     hold: str = ""  # why the task is held; it stays while the same code tries again
     was_accepted: bool = False  # since the last start
+    compensations: dict[str, CallDigested] = field(default_factory=dict)  # see ``on_retry``
+    last_waits: frozenset[str] = frozenset()  # in which an earlier owner has left the task, until it advances
+    waiting_code: bytes = b""  # the fingerprint of that owner's code
 
     def start(self, code: bytes) -> None:
         """Note that a new owner runs ``code``."""
@@ -63,9 +66,30 @@ class CallRecords:
         """Let the calls of the next replay count as the recorded ones."""
         self.accepted.update(self.by_name)
         self.by_name.clear()
-        self.expected.clear()
+        self.expect_nothing()
         self.hold = ""
         self.was_accepted = True
+
+    def expect_nothing(self) -> None:
+        """Let a replay skip all calls so far."""
+        self.expected.clear()
+        self.compensations.clear()
+
+    def on_retry(self) -> None:
+        """Note each ``once`` or child that handled an error after an earlier one, which it may have undone."""
+        has_effect = False
+        for name, record in self.by_name.items():
+            if record.entry.kind == "question":
+                continue
+            if not record.entry.handles_error:
+                has_effect = True
+            elif has_effect and name in self.expected:
+                self.compensations[name] = record.entry
+
+    def on_rewind(self) -> None:
+        """Compare the next replay like one of other code, since the steps that run again may have other results."""
+        for record in self.by_name.values():
+            record.seen.clear()
 
     def forget_error_path(self, step: str | None = None) -> None:
         """Stop expecting the last calls that handled an error, which the next attempt or try of ``step`` may lack."""

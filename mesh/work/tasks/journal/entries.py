@@ -227,6 +227,7 @@ class Sampled(Entry, frozen=True, tag="sampled"):
 
     operation: str
     value: str
+    site: tuple[bytes, ...] = ()  # see ``sample_sites``
 
 
 class StepFailed(Entry, frozen=True, tag="failed"):
@@ -321,6 +322,7 @@ class Signaled(Entry, frozen=True, tag="signaled"):
     stored: Raw
     by: str
     id: str
+    readings: tuple[bytes, ...] = ()  # what else the words of a command may mean, if ``stored`` has another type
 
 
 class Receiving(Entry, frozen=True, tag="receiving"):

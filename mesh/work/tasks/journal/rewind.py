@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from mesh.work.tasks.journal.entries import ChildCreated, Joined, StepCompleted, StepFailed
+from mesh.work.tasks.journal.entries import ChildCreated, Joined, Sampled, StepCompleted, StepFailed
 
 if TYPE_CHECKING:
     from mesh.work.tasks.journal.status import Status
@@ -32,7 +32,7 @@ def obstacle(status: Status, step: str) -> str:
 
 
 def operations_from(status: Status, step: str) -> list[str]:
-    """Return ``step``, the calls inside it, and all that had not ended before it."""
+    """Return ``step``, the calls inside it, and all that had not ended before it, except what has to stay."""
     first = status.outcomes[step].position
     entry = _ended_steps(status)[step]
     inner = set(entry.inner)
@@ -45,4 +45,15 @@ def operations_from(status: Status, step: str) -> list[str]:
     # A question that is still open shows data that the step may now replace.
     waits = (*status.questions, *status.timers)
     operations += [name for name in waits if name not in status.outcomes and name not in status.cancelled]
-    return [name for name in operations if name not in status.begun and name not in status.child_records]
+    effects = {*status.begun, *status.child_records}
+    kept = effects | _samples_before(status, effects)
+    return [name for name in operations if name not in kept]
+
+
+def _samples_before(status: Status, effects: set[str]) -> set[str]:
+    """Return the times and ids that one of ``effects`` may have used."""
+    outcomes = status.outcomes
+    last = max((outcomes[name].position if name in outcomes else status.count for name in effects), default=0)
+    return {
+        name for name, outcome in outcomes.items() if isinstance(outcome.entry, Sampled) and outcome.position < last
+    }

@@ -684,6 +684,8 @@ class Status:
     def _apply(self, entry: AnyEntry | None) -> None:
         """Apply an entry other than a command to a task that has not ended."""
         self._add_to_timeline(entry)
+        if self.call_records.last_waits and isinstance(entry, _Advance) and self.request.do != "cancel":
+            self.call_records.last_waits = frozenset()
         if self.call_records.hold and isinstance(entry, _Advance):
             self.call_records.hold = ""
         match entry:
@@ -888,6 +890,7 @@ class Status:
             self.released = replace(self.released, next_ms=None, delay_ms=0)
 
     def _rewind(self, step: str) -> None:
+        self.call_records.on_rewind()
         for operation in rewind.operations_from(self, step):
             self._forget_timers_during(operation)
             self._forget_cancel(operation)
@@ -919,6 +922,8 @@ class Status:
         assert self.end is not None
         if self.is_resumable:
             self._forget_cleanup(self.end.clears)
+        else:
+            self.call_records.on_retry()
         # The failed waits are forgotten first, since a child keeps its end while a wait refers to it.
         self._forget_failures(self.end.clears, with_children=True)
         self.child_records.reopen()
@@ -950,6 +955,9 @@ class Status:
                 self.silent = (*self.silent, former_owner)
         if self.released is None and entry.cause not in ("closed", "lost"):
             self.leases.on_silent_owner()
+        if self.waits and not self.is_busy and not self.is_backing_off and not self.call_records.last_waits:
+            self.call_records.last_waits = frozenset(self.waits)
+            self.call_records.waiting_code = self.call_records.code
         self._leave_attempt()
         text = self.retry_text if self.is_retried else CAUSES.get(entry.cause, entry.cause)
         self.epoch = (entry.epoch, entry.node)
@@ -1165,7 +1173,7 @@ class Status:
         self.checkpoint_position = self.count
         self.digests.update(entry.digests)
         self.inbox.saved_counts.update(entry.signals)
-        self.call_records.expected.clear()
+        self.call_records.expect_nothing()
         self._reset_lost_owners()
         # A replay continues from the checkpoint, so it would wait in vain for the calls before it.
         self.calls = {}

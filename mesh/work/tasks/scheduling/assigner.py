@@ -266,7 +266,9 @@ class Assigner:
 
     def _add(self, key: str, header: Header) -> OpenTask:
         now = self._context.clock()
-        task = OpenTask(header.id, decode_head(header.head), header, released_at=now)
+        head = decode_head(header.head)
+        # Other code may have arrived since a release that this node has not seen, so its delay counts as over.
+        task = OpenTask(header.id, head, header, released_at=now - head.delay_ms / 1000)
         self._open[key] = task
         self._wake.set()
         if task.head.owner:

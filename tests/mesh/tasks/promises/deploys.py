@@ -19,7 +19,7 @@ from tests.mesh.tasks.promises.program import Data, data, walk
 
 SIMPLE = ("step", "step", "once", "once", "once", "ask", "child", "sleep", "pause", "uuid")
 HARMLESS = ("bodies", "append")
-EDITS = ("add", "remove", "rename", "reorder")
+EDITS = ("add", "remove", "rename", "reorder", "move")
 
 
 @data
@@ -93,6 +93,8 @@ class Releases:
             del calls[at]
         elif edit == "rename":
             calls[at] = renamed(call)
+        elif edit == "move":
+            calls = list(map(moved, calls))
         else:
             calls.insert(other + 1, calls.pop(at))
         return tuple(calls)
@@ -100,6 +102,12 @@ class Releases:
 
 def renamed(call: Call) -> Call:
     return replace(call, name=f"{call.name}x", bodies=tuple(tuple(map(renamed, body)) for body in call.bodies))
+
+
+def moved(call: Call) -> Call:
+    """Move a payment into a child, or out of one."""
+    kind = {"once": "child", "child": "once"}.get(call.kind)
+    return call if kind is None else replace(renamed(call), kind=kind)
 
 
 def calls_in(*releases: Release) -> Iterator[Call]:
