@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Mapping
 from copy import deepcopy
 from dataclasses import dataclass
 from datetime import timedelta
+from functools import partial
 from typing import Any
 
 from mesh.base.durations import positive_seconds
@@ -171,10 +172,16 @@ class KeyValues:
     async def _write(
         self, writes: tuple[Put | Delete, ...], versions: Mapping[str, int], lease: Lease | None
     ) -> Outcome:
-        service = self._service()
-        compare = [Compare(self._key(key), "modified", _version("a version", it)) for key, it in versions.items()]
         # It may be the blocking form of another client, or of another thread of a task.
         lease = live_object(lease)
+        write = partial(self._transact, writes, versions, lease)
+        return await (lease._claim.around_write(write) if isinstance(lease, Lease) else write())
+
+    async def _transact(
+        self, writes: tuple[Put | Delete, ...], versions: Mapping[str, int], lease: Lease | None
+    ) -> Outcome:
+        service = self._service()
+        compare = [Compare(self._key(key), "modified", _version("a version", it)) for key, it in versions.items()]
         if lease is not None:
             compare.append(await condition_of(lease))
         timeout_s = self._timeout_s
@@ -197,7 +204,7 @@ class KeyValues:
             found = outcome.found[0] if otherwise else await self._read(key)
             if (actual := 0 if found is None else found.modified) != expected:
                 raise VersionMismatch(key, expected, actual)
-        return await self._write(writes, versions, lease)  # a key that had to be absent was deleted meanwhile
+        return await self._transact(writes, versions, lease)  # a key that had to be absent was deleted meanwhile
 
     def __repr__(self) -> str:
         return f"<KeyValues {self.name!r}>"

@@ -7,12 +7,12 @@ import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import timedelta
-from typing import Any
+from typing import Any, TypeAlias
 
 from mesh.base.blocks import open_blocks
 from mesh.base.durations import to_seconds
 from mesh.base.errors import Closed, MeshError
-from mesh.consensus.base.backend import TIMEOUT_S, Compare
+from mesh.consensus.base.backend import TIMEOUT_S, Compare, Outcome
 from mesh.consensus.base.errors import ConsensusRefused, LeaseLost
 from mesh.consensus.base.events import LeaseExpired, LeaseNotReleased
 from mesh.consensus.recipes.service import Service, wait_for_all
@@ -25,6 +25,8 @@ AGAIN_S = 0.1  # between attempts that fail
 RELEASE_AGAIN_S = 0.5  # the same for a release, which no caller waits for
 ENDED = "it has expired, or was ended by an eviction or a recovery"
 GAP = "it ended while its task was interrupted, so what the block has read may be out of date"
+
+Write: TypeAlias = Callable[[], Awaitable[Outcome]]
 
 
 class LostEvent(asyncio.Event):
@@ -104,8 +106,6 @@ async def condition_of(lease: Lease) -> Compare:
     ``LeaseLost`` if it has ended: the voters keep the key of a lost lease for the rest of its time to live."""
     if not isinstance(lease, Lease):
         raise TypeError(f"if_held is the lease that `async with node.lock(…)` gives, not {lease!r:.80}")
-    if lease._claim.is_replayed and lease.remaining:
-        await lease._claim.before_write()
     if lease._process == os.getpid() and not lease.remaining:  # a forked process does not see the renewals
         raise _not_written(lease)
     return Compare(lease._claim.key, "modified", lease._claim.version)
@@ -154,7 +154,9 @@ class Claim:
         self.delays_stop = False
         self.is_replayed = False  # it shows a recorded token, and has no lease of its own yet
         self.shared_until = 0.0  # another process may believe for this long that it holds the lock
-        self.before_write: Callable[[], Awaitable[None]] = _nothing  # while it ``is_replayed``
+        self.error: BaseException | None = None  # that has ended its ``with`` statement
+        self.is_kept = False  # its block has ended, and its task decides when the next caller gets the lock
+        self.around_write: Callable[[Write], Awaitable[Outcome]] = lambda write: write()  # for ``if_held``
         self.before_release: Callable[[], Awaitable[None]] = _nothing
         self.on_lost: Callable[[], None] = lambda: None
         self._service, self._ttl_s = service, ttl_s
@@ -192,8 +194,8 @@ class Claim:
         finally:
             if not self.is_in_with:
                 self.block.is_open = False
-            done = self.abandon()
-        if not self._cause:
+            done = None if self.is_kept else self.abandon()
+        if done is not None and not self._cause:
             await wait_for_all({done: None}, TIMEOUT_S)
 
     async def grant(self, timeout_s: float) -> None:
@@ -251,7 +253,9 @@ class Claim:
 
     def abandon(self) -> asyncio.Event:
         """Release it in the background, which no cancellation of the caller interrupts. The event is set after that."""
-        if self._service.clock() < self.shared_until or (self.is_replayed and not self._is_granted):
+        if self._service.clock() < self.shared_until:
+            self.release_after(0.0)
+        elif self.is_replayed and not self._is_granted:
             self._let_expire()
         if self._release is None:
             self._refresh()
@@ -263,6 +267,18 @@ class Claim:
             self._service.releases[self._release] = None
             self._service.spawn(self._revoke(self._release), "release of a lease")
         return self._release
+
+    def release_after(self, seconds: float) -> None:
+        """Stop renewing it, and release it later. That does not affect a process that has taken the hold over."""
+
+        async def revoke() -> None:
+            await asyncio.sleep(max(seconds, self.shared_until - self._service.clock()))
+            with suppress(MeshError):  # it expires anyway
+                await self._service.backend.revoke(self.id, timeout=TIMEOUT_S)
+
+        if self._release is None:
+            self._let_expire()
+            self._service.spawn(revoke(), "late release of a lease")
 
     def leave_to_successor(self) -> None:
         """Give it up without a release, so that another process can take the hold over."""

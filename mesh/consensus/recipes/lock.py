@@ -103,7 +103,9 @@ class Lock:
         own = [block for block in open_blocks() if block in self._entered]
         block = own[-1] if own else next(iter(self._entered))
         block.is_open = False
-        await self._entered.pop(block).release()
+        lease = self._entered.pop(block)
+        lease._claim.error = next((part for part in error if isinstance(part, BaseException)), None)
+        await lease.release()
 
     async def _enter_block(self, block: Block) -> Lease:
         lease = await self._acquire(block)

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import wraps
 from typing import Any, NoReturn, Self, TypeAlias, cast
 
 from msgspec import Raw
 
+from mesh.consensus.base.errors import LockTimeout
 from mesh.work.tasks.execution.attempt import Attempt
 from mesh.work.tasks.execution.children import Children
 from mesh.work.tasks.execution.operations import outcome_of, require_kind
@@ -18,6 +20,7 @@ from mesh.work.tasks.execution.replay import Operation
 from mesh.work.tasks.journal.entries import CallDiffered, Cleared
 from mesh.work.tasks.journal.errors import Fatal, UnknownTask
 from mesh.work.tasks.journal.interface import Journal, Write
+from mesh.work.tasks.journal.lease_records import LockCall
 from mesh.work.tasks.journal.status import Status
 from mesh.work.tasks.journal.submission import Submission
 
@@ -99,13 +102,23 @@ class DryNode:
         self.used = ""
         self._node_class = node_class
         self._leases = [record for record in status.leases.by_call.values() if not record.step]
+        self._misses = status.leases.misses
+        self._missed = Counter[LockCall]()
+        self._blocks = Counter[str]()
 
     def lock(self, name: str, *_: Any, **__: Any) -> _DryLock:
         return _DryLock(lambda: self._next_token(name))
 
     def _next_token(self, name: str) -> int:
+        lock = f"the lock {name!r}"
+        call = (lock, "", self._blocks[lock] + 1)
+        miss = self._misses.get(call)
+        if miss is not None and self._missed[call] < miss.count:
+            self._missed[call] += 1
+            raise LockTimeout(name, miss.holder, 0)
+        self._blocks[lock] += 1
         for record in self._leases:
-            if record.lock == f"the lock {name!r}":
+            if record.lock == lock:
                 self._leases.remove(record)
                 return record.token
         return 0

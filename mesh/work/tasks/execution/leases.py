@@ -4,12 +4,14 @@ Each operation in the block of a lock is recorded with the lease. A block withou
 ordinary code. When a replay comes to a recorded block, it gets the same token:
 
 - If the block was open, it takes the lease over.
-- If the block had ended, it passes through without the lock. It needs the lease again only for new work, as in a retry.
+- If the block had ended, it passes through without the lock, and repeats no write with ``if_held``. It needs the lease
+  again only for new work, as in a retry.
 - If another caller may have had the lock since, the lease is lost after the last recorded outcome, and each new
   operation in the block raises ``LeaseLost``.
 
 If that error ends the attempt, the block begins anew under a new lease. Its finished steps run again, since they may
 have read what has changed. But one of them may have been the write, so that takes a ``retry``.
+For the same reason, a block that another error ends keeps its lock for the next attempt.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ import asyncio
 import sys
 from collections import defaultdict
 from collections.abc import Coroutine
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
@@ -26,21 +29,26 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from msgspec.structs import replace
 
 from mesh.base.blocks import open_blocks
-from mesh.consensus.base.errors import LeaseLost
-from mesh.consensus.recipes.lease import GAP, Claim
+from mesh.consensus.base.backend import Outcome
+from mesh.consensus.base.errors import LeaseLost, LockTimeout, VersionMismatch
+from mesh.consensus.recipes.lease import GAP, Claim, Write
 from mesh.transport.tasks import OBSERVER, start_later
+from mesh.work.tasks.execution.attempt import STEP, Attempt
+from mesh.work.tasks.execution.lock_misses import LockMisses
 from mesh.work.tasks.execution.replay import Operation
 from mesh.work.tasks.execution.scheduler import Scope
 from mesh.work.tasks.journal import failures
-from mesh.work.tasks.journal.entries import TIMER, AttemptFailed, Ended, Leased, LeaseEnded
-from mesh.work.tasks.journal.lease_records import LOST_LEASE, LeaseRecord
+from mesh.work.tasks.journal.entries import TIMER, AttemptFailed, Ended, Leased, LeaseEnded, WriteResult
+from mesh.work.tasks.journal.lease_records import FAILED_BLOCK, LOST_LEASE, LeaseRecord
 
 if TYPE_CHECKING:
     from mesh.consensus.recipes.lock import Lock
-    from mesh.work.tasks.execution.attempt import Attempt
 
 WITH_SLOT_S = 1.0  # a longer wait for a lock needs no slot, since its holder may be a task that waits for one
 RECORD_END_S = 5.0  # a release waits this long for the keepers
+UNWIND_S = 0.5  # an error that has not ended its attempt or try by then was caught
+REPLAY_S = 10.0  # for the next attempt to come to the block, after its pause
+WRITES_MAX = 1000  # recorded results in one block; a replay gives the last one to all later writes
 
 T = TypeVar("T")
 
@@ -70,6 +78,9 @@ class Hold:
     takeover: asyncio.Task[None] | None = None
     is_recorded: bool = False  # as held
     has_checkpoint: bool = False
+    writes: list[WriteResult] = field(default_factory=list)
+    keeping: asyncio.Task[None] | None = None  # releases it after an error
+    decided: asyncio.Event = field(default_factory=asyncio.Event)  # ends the wait of ``keeping``
 
     def encloses_caller(self) -> bool:
         # If a helper has acquired it, as for ``wait_for`` or a thread, any branch may be the one that uses it.
@@ -86,6 +97,9 @@ class Leases:
         self._open: list[Hold] = []
         self._lost: list[Hold] = []  # since the last checkpoint
         self._cut_short: list[Hold] = []  # by a cancel since the last loss, as in the other branches of a group
+        self._kept: list[Hold] = []  # an error has ended their blocks, and may still end the attempt
+        self._failed: dict[str, Hold] = {}  # by lock, the last block that an error has ended
+        self._misses = LockMisses(attempt)
         self._numbers: defaultdict[object, set[int]] = defaultdict(set)  # in use, by lock and try of a step
 
     # -- the beginning of a block ------------------------------------------------------------------------------------
@@ -93,19 +107,25 @@ class Leases:
     async def acquire(self, lock: Lock, step: Operation | None) -> Claim:
         """Return the recorded lease of this call, or else a new one. Raises what ``Lock.acquire`` raises."""
         request = Request(self._numbers_of(lock, step), _branch_number())
+        step_name = step.name if step else ""
         try:
             await self._give_number(request)
+            await self._release_kept()
+            self._misses.replay(lock, step_name, request.number)
             record = self._record_of(lock, step, request.number)
             if record is not None:
                 claim = lock._replayed_claim(record.key, record.token)
             else:
                 claim = await self._new_claim(lock)
-        except BaseException:
-            # How often a loop has asked in vain differs between runs, so those calls do not count.
+        except BaseException as error:
+            if isinstance(error, LockTimeout):
+                self._misses.add(lock, step_name, request.number, error.holder)
+            # Only blocks have numbers, since a loop may ask in vain any number of times.
             request.numbers.discard(request.number)
             raise
         hold = Hold(lock, claim, step, request.number, asyncio.current_task(), record)
         claim.before_release = partial(self._end, hold)
+        claim.around_write = partial(self._write, hold)
         self._open.append(hold)
         if record is not None:
             try:
@@ -172,7 +192,6 @@ class Leases:
         hold.has_checkpoint = record.has_checkpoint
         direct = (operation for operation, is_direct in record.operations.items() if is_direct)
         hold.unreplayed = {operation for operation in direct if self._has_outcome(operation)}
-        hold.claim.before_write = partial(self._require, hold)
         # Branches that share a lock may rely on it for their variables too. All need a turn to ask for it.
         await asyncio.sleep(0)
         await self._attempt.own.wait(is_first)
@@ -199,6 +218,8 @@ class Leases:
 
     async def guard(self, operation: Operation) -> None:
         """Record the leases under which a new operation runs. Raises ``LeaseLost``."""
+        await self._release_kept()
+        self._misses.record_before(operation)
         holds = self._enclosing()
         for hold in holds:
             # The clean-up of a canceled task has no second chance, and can look at ``lease.lost``.
@@ -208,6 +229,26 @@ class Leases:
                 await self._require(hold)
         for hold in holds:
             self._record(hold, operation)
+
+    async def _write(self, hold: Hold, write: Write) -> Outcome:
+        """Make a write with ``if_held``, unless the block has ended in an earlier run and made it then."""
+        is_direct = STEP.get() is hold.step
+        is_replayed = hold.claim.is_replayed and hold.claim.remaining() > 0
+        recorded = hold.record.writes if hold.record and is_replayed and is_direct else ()
+        index = min(len(hold.writes), WRITES_MAX - 1)
+        if index < len(recorded):
+            result = recorded[index]
+        else:
+            if is_replayed:
+                await self._require(hold)
+            result = await _result_of(write)
+        if is_direct:
+            hold.writes.append(result)
+            del hold.writes[WRITES_MAX - 1 : -1]
+        revision, deleted, mismatch = result
+        if mismatch is not None:
+            raise VersionMismatch(*mismatch)
+        return Outcome(True, revision, deleted=deleted)
 
     def _enclosing(self) -> list[Hold]:
         return [hold for hold in self._open if hold.encloses_caller()]
@@ -258,12 +299,15 @@ class Leases:
     def on_checkpoint(self) -> None:
         """Count blocks from the beginning, as a run will that is restored from this checkpoint."""
         self._numbers.clear()
+        self._failed.clear()
+        self._misses = LockMisses(self._attempt)
         self._lost.clear()
         self._cut_short.clear()
         for hold in self._open:
             hold.number = 1
             hold.has_checkpoint = True
             hold.operations.clear()
+            hold.writes.clear()
             self._numbers_of(hold.lock, hold.step).add(1)
 
     # -- the end of a block ------------------------------------------------------------------------------------------
@@ -290,10 +334,55 @@ class Leases:
         elif self._lost and isinstance(sys.exception(), asyncio.CancelledError):
             self._cut_short.append(hold)
         is_new_loss = is_lost and hold.record is not None and hold.record.state != "lost"
-        if (hold.is_recorded or is_new_loss) and not attempt.is_closed:
-            # If a crash lost this entry, the replay would take the next holder for a gap in this block.
-            written = attempt.journal.write(LeaseEnded(hold.claim.token, is_lost))
-            await _start(asyncio.wait([written], timeout=RECORD_END_S))
+        if not hold.claim.is_in_with:
+            hold.claim.error = sys.exception()
+        has_failed = not is_lost and (isinstance(hold.claim.error, Exception) or attempt.why == "timeout")
+        if has_failed:
+            self._failed[hold.lock._id] = hold
+        if attempt.is_closed:
+            return
+        if has_failed and hold.is_recorded:
+            self._keep(hold)
+        elif hold.is_recorded or is_new_loss:
+            await _start(asyncio.wait([self._record_end(hold)], timeout=RECORD_END_S))
+
+    def _record_end(self, hold: Hold) -> asyncio.Future[int]:
+        # If a crash lost this entry, the replay would take the next holder for a gap in this block.
+        return self._attempt.journal.write(LeaseEnded(hold.claim.token, hold.claim.lost.is_set(), tuple(hold.writes)))
+
+    def _keep(self, hold: Hold) -> None:
+        """Put the release off until it is known whether another attempt, or try of its step, continues the block."""
+        attempt = self._attempt
+        claim = hold.claim
+        step = hold.step.name if hold.step else ""
+        earlier_tries = attempt.status.failed_tries.get(step)
+
+        async def release() -> None:
+            with suppress(TimeoutError):
+                await asyncio.wait_for(hold.decided.wait(), UNWIND_S)
+            tries = attempt.status.failed_tries.get(step)
+            try:
+                if tries is not None and tries != earlier_tries:
+                    claim.release_after(tries.last.pause_ms / 1000 + REPLAY_S)
+                elif not attempt.is_closed:
+                    await asyncio.wait([self._record_end(hold)], timeout=RECORD_END_S)
+            finally:
+                claim.is_kept = False
+                await claim.release()
+                self._kept.remove(hold)
+
+        claim.is_kept = True
+        claim.end()
+        self._kept.append(hold)
+        hold.keeping = _start(release())
+
+    async def _release_kept(self) -> None:
+        """The function goes on, so it has caught the errors."""
+        for hold in self._kept:
+            hold.decided.set()
+        releases = [hold.keeping for hold in self._kept if hold.keeping is not None]
+        if releases:
+            await asyncio.wait(releases)
 
     def _remove(self, hold: Hold) -> None:
         self._open.remove(hold)
@@ -313,26 +402,76 @@ class Leases:
         if self._attempt.why in ("moved", "fenced"):
             for hold in [*self._open]:
                 self._pass_on(hold)
+            for hold in self._kept:
+                hold.claim.leave_to_successor()
+        elif self._attempt.error is None and self._attempt.why != "timeout":
+            for hold in self._kept:
+                hold.decided.set()
+
+    # -- after a failure ---------------------------------------------------------------------------------------------
 
     def judge(self, error: BaseException, verdict: AttemptFailed | Ended) -> AttemptFailed | Ended:
-        """Return ``verdict``, changed so that a block begins anew if the loss of its lease has led to ``error``."""
+        """Return ``verdict`` with what ``error`` means for the blocks, and settle the locks that are kept."""
+        self._misses.on_failure(error)
+        verdict = self._judge_losses(error, verdict)
+        for hold in self._kept:
+            if isinstance(verdict, Ended):
+                self._record_end(hold)
+            else:
+                hold.claim.release_after((verdict.next_ms - verdict.at_ms) / 1000 + REPLAY_S)
+            hold.decided.set()
+        return self._announce_repeats(error, verdict) if isinstance(verdict, Ended) else verdict
+
+    def _announce_repeats(self, error: BaseException, end: Ended) -> Ended:
+        """A failed task keeps no lock. So its error tells what a retry may repeat, and one retry is enough."""
+        chain = {id(link) for link in failures.chain(error)}
+        tokens = {
+            hold.claim.token
+            for hold in self._failed.values()
+            if hold in self._kept or id(hold.claim.error) in chain or (hold.step and hold.step.name in end.clears)
+        }
+        repeated = self._repeatable(self._finished(tokens))
+        note = f". If another caller gets its lock first, a retry repeats {repeated}" if repeated else ""
+        clears = (*end.clears, *(f"{FAILED_BLOCK}{token}" for token in sorted(tokens)))
+        return replace(end, error=end.error + note, clears=clears)
+
+    def _finished(self, tokens: set[int]) -> list[str]:
         status = self._attempt.status
+        inside = dict.fromkeys(name for (_, name), token in status.leases.tokens.items() if token in tokens)
+        return [name for name in inside if not status.has_failed(name)]
+
+    def _repeatable(self, operations: list[str]) -> str:
+        names = ", ".join(repr(name) for name in operations if self._attempt.status.is_repeatable(name))
+        return f"{names:.1000}"
+
+    def _judge_losses(self, error: BaseException, verdict: AttemptFailed | Ended) -> AttemptFailed | Ended:
+        """Let a block begin anew if the loss of its lease has led to ``error``."""
         names = {link.name for link in failures.chain(error) if isinstance(link, LeaseLost)}
         # The function has dealt with earlier losses of the same lock.
         last_lost = {hold.lock._id: hold for hold in (*self._lost, *self._open) if hold.claim.lost.is_set()}
         causes = [hold for hold in last_lost.values() if hold.lock.name in names]
+        is_announced = bool(causes) and all(hold.record and hold.record.is_retried for hold in causes)
         # Two branches with one lock would otherwise break each other's lease in each retry.
         locks = {hold.lock._id for hold in causes}
         causes += [hold for hold in (*self._cut_short, *self._open) if hold.lock._id in locks]
         tokens = {token for hold in causes for token in (hold.claim.token, *hold.stale_tokens)}
         clears = (*verdict.clears, *(f"{LOST_LEASE}{token}" for token in sorted(tokens)))
-        inside = dict.fromkeys(name for (_, name), token in status.leases.tokens.items() if token in tokens)
-        finished = [name for name in inside if not status.has_failed(name)]
+        if is_announced:
+            return AttemptFailed(verdict.error, verdict.at_ms, verdict.at_ms, clears, verdict.step, verdict.traceback)
+        finished = self._finished(tokens)
         if not finished and not any(hold.has_checkpoint for hold in causes):
             return replace(verdict, clears=clears)
-        repeated = ", ".join(repr(name) for name in finished if status.is_repeatable(name)) or "no finished step"
-        text = f"{verdict.error}. A retry takes a new lease, and repeats {repeated:.1000}"
+        repeated = self._repeatable(finished) or "no finished step"
+        text = f"{verdict.error}. A retry takes a new lease, and repeats {repeated}"
         return Ended("failed", verdict.at_ms, error=text, clears=clears, step=verdict.step, traceback=verdict.traceback)
+
+
+async def _result_of(write: Write) -> WriteResult:
+    try:
+        outcome = await write()
+    except VersionMismatch as error:
+        return 0, 0, (error.key, error.expected, error.actual)
+    return outcome.revision, outcome.deleted, None
 
 
 def _branch_number() -> int:

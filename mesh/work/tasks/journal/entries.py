@@ -34,6 +34,8 @@ Priority: TypeAlias = Literal["high", "normal", "low"]
 # - "unchecked": it is read as "strict" if it fits, and otherwise as "loose".
 Reading: TypeAlias = Literal["strict", "loose", "plain", "unchecked"]
 CallKind: TypeAlias = Literal["once", "question", "child"]
+# The revision of a write and the number of keys that it has deleted, or else the arguments of its ``VersionMismatch``.
+WriteResult: TypeAlias = tuple[int, int, tuple[str, int, int] | None]
 
 INLINE_BYTES_MAX = 96 << 10  # a larger value is stored apart from its entry, and read only when it is needed
 FIRED_TIMERS_MAX = 10_000  # of one function; older ones run in real time on replay
@@ -532,6 +534,20 @@ class LeaseEnded(Entry, frozen=True, tag="lease ended"):
 
     token: int
     is_lost: bool
+    writes: tuple[WriteResult, ...] = ()  # of its writes with ``if_held`` outside of steps
+
+
+class LockMissed(Entry, frozen=True, tag="lock missed"):
+    """``count`` calls have raised ``LockTimeout`` before a block. The first fields are as in ``Leased``."""
+
+    lock: str
+    step: str
+    number: int
+    tries: int  # the failed ones of ``step``
+    count: int  # 0 clears the record
+    name: str
+    holder: str
+    effects: int  # how many children and calls of ``once`` the task had begun
 
 
 class Checkpoint(Entry, frozen=True, tag="checkpoint"):
@@ -702,6 +718,7 @@ AnyEntry: TypeAlias = (
     | Cleared
     | Leased
     | LeaseEnded
+    | LockMissed
     | Checkpoint
     | StateChanged
     | Paced

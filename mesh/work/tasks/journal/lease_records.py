@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Literal
+from typing import Literal, TypeAlias
 
-from mesh.work.tasks.journal.entries import TIMER, Leased, LeaseEnded
+from mesh.work.tasks.journal.entries import TIMER, Leased, LeaseEnded, LockMissed, WriteResult
 
 LOST_LEASE = f"{TIMER}lease/"  # with a token, in ``clears``: the block of that lease begins anew
+FAILED_BLOCK = f"{TIMER}failed block/"  # the same, but only if another caller has had the lock since
+
+LockCall: TypeAlias = tuple[str, str, int]  # a lock, a step and a number, as in ``Leased``
 
 
 @dataclass(slots=True)
@@ -23,6 +26,8 @@ class LeaseRecord:
     state: Literal["held", "released", "lost"] = "held"
     has_checkpoint: bool = False  # the last checkpoint is inside its block
     has_silent_owner: bool = False  # a former owner of the task may still believe that it holds the lock
+    is_retried: bool = False  # the task has failed in its block, and has done no new work there since the retry
+    writes: tuple[WriteResult, ...] = ()
 
 
 @dataclass(slots=True)
@@ -30,7 +35,8 @@ class LeaseRecords:
     """The holds since the last checkpoint."""
 
     by_token: dict[int, LeaseRecord] = field(default_factory=dict)
-    by_call: dict[tuple[str, str, int], LeaseRecord] = field(default_factory=dict)  # by lock, step and number
+    by_call: dict[LockCall, LeaseRecord] = field(default_factory=dict)
+    misses: dict[LockCall, LockMissed] = field(default_factory=dict)
     tokens: dict[tuple[str, str], int] = field(default_factory=dict)  # by lock, and an operation that has a value
 
     @property
@@ -45,6 +51,8 @@ class LeaseRecords:
             self._insert(record)
         if record.state == "released":
             record.state = "held"
+            record.is_retried = False
+            record.writes = ()
         if entry.operation:
             record.operations[entry.operation] = entry.is_direct
             if not entry.operation.startswith(TIMER):
@@ -54,6 +62,25 @@ class LeaseRecords:
         record = self.by_token.get(entry.token)
         if record is not None:
             record.state = "lost" if entry.is_lost else "released"
+            record.writes = entry.writes
+
+    def miss(self, entry: LockMissed) -> None:
+        call = (entry.lock, entry.step, entry.number)
+        self.misses[call] = entry
+        if not entry.count:
+            del self.misses[call]
+
+    def on_retry(self, token: int) -> None:
+        record = self.by_token.get(token)
+        if record is not None:
+            record.is_retried = True
+            record.writes = ()
+
+    def on_older_owner(self) -> None:
+        """An owner of 0.3 continues open blocks under leases that it does not record, which would look like rivals."""
+        for record in list(self.by_token.values()):
+            if record.state == "held" or record.is_retried:
+                self.forget(record.token)
 
     def on_silent_owner(self) -> None:
         for record in self.by_token.values():
@@ -64,6 +91,7 @@ class LeaseRecords:
         held = [record for record in self.by_call.values() if record.state == "held"]
         self.by_token.clear()
         self.by_call.clear()
+        self.misses.clear()
         for record in held:
             record.number = 1
             record.has_checkpoint = True

@@ -57,6 +57,7 @@ from mesh.work.tasks.journal.entries import (
     LateResult,
     Leased,
     LeaseEnded,
+    LockMissed,
     Migrated,
     OnceStarted,
     Overdue,
@@ -88,7 +89,7 @@ from mesh.work.tasks.journal.entries import (
 from mesh.work.tasks.journal.errors import AlreadyAnswered, NotAsked, NotUncertain, SignalsFull, TaskOver
 from mesh.work.tasks.journal.head import WAITING, Head, State
 from mesh.work.tasks.journal.inbox import Inbox, Signal
-from mesh.work.tasks.journal.lease_records import LOST_LEASE, LeaseRecords
+from mesh.work.tasks.journal.lease_records import FAILED_BLOCK, LOST_LEASE, LeaseRecords
 from mesh.work.tasks.journal.timeline import CAUSES, ENTRIES_MAX, TIMED, TimelineEntry, command_text, timeline
 
 KEEP_MS = 7 * 86_400_000  # how long a task stays after its end, unless it has ``keep=``
@@ -746,6 +747,8 @@ class Status:
                 self.leases.add(entry)
             case LeaseEnded():
                 self.leases.end(entry)
+            case LockMissed():
+                self.leases.miss(entry)
             case Checkpoint():
                 self.leases.on_checkpoint()
                 self._on_checkpoint(entry)
@@ -955,6 +958,8 @@ class Status:
                 self.silent = (*self.silent, former_owner)
         if self.released is None and entry.cause not in ("closed", "lost"):
             self.leases.on_silent_owner()
+        if not entry.code:
+            self.leases.on_older_owner()
         if self.waits and not self.is_busy and not self.is_backing_off and not self.call_records.last_waits:
             self.call_records.last_waits = frozenset(self.waits)
             self.call_records.waiting_code = self.call_records.code
@@ -1194,6 +1199,8 @@ class Status:
         for operation in operations:
             if operation.startswith(LOST_LEASE):
                 self._forget_block(int(operation.removeprefix(LOST_LEASE)))
+            elif operation.startswith(FAILED_BLOCK):
+                self.leases.on_retry(int(operation.removeprefix(FAILED_BLOCK)))
             self._forget_cancel(operation)
             if operation in self.late_results:
                 self.outcomes[operation] = Outcome(self.count, self.late_results.pop(operation))
