@@ -151,7 +151,7 @@ class World(Course, Trouble, Generic[P]):
         self.on_boot.append(self._lost_apps.on_boot)
         REPLACEMENTS.system_calls = SYSTEM_CALLS
         REPLACEMENTS.stand_ins = STAND_INS
-        REPLACEMENTS.acquire(self._ambient, self.seed.value)
+        REPLACEMENTS.acquire(self._ambient, self.seed.value, repeats_failure=self.plan.broke is not None)
 
     @property
     def skip_idle(self) -> bool | None:

@@ -22,13 +22,13 @@ class Patience:
         self._before: int | None = None
         self._set: bool = False
 
-    def begin(self) -> None:
+    def begin(self, *, repeats_failure: bool) -> None:
         """Look at the steps from now on, if this thread may: a system's timer tells the main one."""
         is_free = hasattr(signal, "setitimer") and threading.current_thread() is threading.main_thread()
         if is_free and signal.getsignal(signal.SIGVTALRM) is signal.SIG_DFL:
             self._set = True
             signal.signal(signal.SIGVTALRM, self._look)
-            every = STEP_CPU_S / SOONER if self._had_enough else STEP_CPU_S
+            every = STEP_CPU_S / SOONER if self._had_enough and repeats_failure else STEP_CPU_S
             signal.setitimer(signal.ITIMER_VIRTUAL, every, every)
 
     def end(self) -> None:

@@ -190,14 +190,14 @@ class _Replacements:
     def _users(self) -> int:
         return len(self._open)
 
-    def acquire(self, world: Ambient, seed: int) -> None:
+    def acquire(self, world: Ambient, seed: int, *, repeats_failure: bool) -> None:
         """A world of ``seed`` begins."""
         self._open.append(world)
         if self._users == 1:
             # These draw once in a process, which would make its first run differ from later ones.
             tempfile.gettempdir()
             next(tempfile._get_candidate_names())  # type: ignore[attr-defined]
-            self._patience.begin()
+            self._patience.begin(repeats_failure=repeats_failure)
             self._chances = [(random.setstate, random.getstate())]
             if numpy := sys.modules.get("numpy"):
                 self._chances.append((numpy.random.set_state, numpy.random.get_state()))
@@ -246,7 +246,7 @@ class _Replacements:
         self._set(module, name, answer)
 
     def _install(self) -> None:
-        for name, answer in {
+        clocks: dict[str, Callable[..., float]] = {
             "time": lambda world: world.wall() / 1e9,
             "time_ns": Ambient.wall,
             "monotonic": lambda world: world.mono() / 1e9,
@@ -255,7 +255,8 @@ class _Replacements:
             "perf_counter_ns": Ambient.mono,
             "clock_gettime": lambda world, clock: world.read(clock) / 1e9,
             "clock_gettime_ns": Ambient.read,
-        }.items():
+        }
+        for name, answer in clocks.items():
             self._replace(time, name, self._asking(answer))
         self._spare_stopwatches()
         for name, last in {"localtime": 0, "gmtime": 0, "ctime": 0, "asctime": 0, "strftime": 1}.items():

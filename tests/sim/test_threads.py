@@ -14,7 +14,6 @@ from hypothesis import strategies as st
 from gossamer import AnotherThread
 from gossamer.sim import NodeFailed, World
 from sim.loop import step_timeout
-from sim.machine.ambient import REPLACEMENTS
 
 MACHINES = {"host": lambda world: world.host("a"), "spawned": lambda world: world.spawn(1)[0]}
 on_both = pytest.mark.parametrize("machine", MACHINES.values(), ids=MACHINES)
@@ -190,7 +189,6 @@ def test_the_test_wakes_a_thread_between_two_runs():
 
 def test_a_thread_that_never_blocks_fails_the_run(monkeypatch):
     monkeypatch.setattr(step_timeout, "STEP_CPU_S", 0.2)
-    monkeypatch.setattr(REPLACEMENTS._patience, "_had_enough", False)  # later worlds get their whole time again
 
     def spin():
         while True:

@@ -132,7 +132,8 @@ def test_a_replay_has_the_ids_of_a_child_and_of_a_step_whose_type_is_new(world: 
             return {"n": 1}
         child = await ctx.submit("job", {"is_child": True}, returns=Order)
         seen.append((await child, await ctx.step("fetch", fetch)))
-        return await ctx.sleep(60.0)
+        for _ in range(12):  # a task that only waits is replayed when it wakes
+            await ctx.sleep(5.0)
 
     one = OneNode(world, job)
     for _ in range(2):
