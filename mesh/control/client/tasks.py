@@ -14,6 +14,7 @@ from msgspec import Raw
 from msgspec.structs import replace
 
 from mesh.base.durations import to_seconds
+from mesh.base.errors import UsageError
 from mesh.control.client.connection import Attempt, Connection
 from mesh.storage.records.errors import NoQuorum, NotWritten
 from mesh.transport.base import MILLISECOND
@@ -146,7 +147,6 @@ class RemoteTasks(Reasons):
     async def submit(self, name: str | Callable[..., Any], arguments: Any, **options: Any) -> TaskHandle:
         """One member decides where the task is stored, and any member may then store it there."""
         submission, returns = prepare(name, arguments, **options, by=self.name, id=self.new_id())
-        submission = self.with_rivals(submission)
         connection, plan, outline = self._connection(), None, replace(submission, stored=b"")
         for number in range(1, PLANS_MAX + 1):
             plan = msgspec.msgpack.decode(await connection.ask(PlanTask(outline, plan)), type=Plan | None)
@@ -178,7 +178,16 @@ class RemoteTasks(Reasons):
         return source
 
     async def command(self, source: Source, status: Status, command: Command, what: str) -> None:
-        await self._connection().ask(Steer(status.id, "", encode(command), what))
+        request = Steer(status.id, "", encode(command), what)
+        try:
+            await self._connection().ask(request)
+        except TypeError as error:
+            if "does not know that command" not in str(error):  # 0.3 has no class for it
+                raise
+            raise UsageError(
+                f"the member that this client uses runs an earlier release, which lacks this command. The task "
+                f"{status.id} is unchanged. Upgrade that member, or open a client whose `join=` names an upgraded one"
+            ) from None
 
     async def list(self, **filters: Any) -> TaskList:
         connection, since = self._connection(), filters.get("since")

@@ -203,6 +203,6 @@ def arguments_for(offer: Offer, params: Any, context: Any, context_id: str) -> d
         return arguments
     try:
         given = offer.arguments_from(parts_of(message), message_id=message.message_id, context_id=context_id)
-        return dict(with_integers(given, offer.arguments, doubtful_in(message.parts), has_base64=not offer.is_imported))
+        return dict(with_integers(given, offer.arguments, doubtful_in(message.parts)))
     except (NoParameter, Rounded) as wrong:
         raise InvalidParamsError(str(wrong)) from None

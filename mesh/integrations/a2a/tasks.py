@@ -180,7 +180,7 @@ async def _answer(task: TaskHandle, params: Any, context: Any, by: str) -> Begin
         raise NotAsked(task.id, "the question that you have seen is closed. Get the task to see what it asks now")
     else:
         given = to_answer(parts_of(params.message), asked.returns)
-        value = with_integers(given, asked.returns, doubtful_in(params.message.parts), has_base64=True)
+        value = with_integers(given, asked.returns, doubtful_in(params.message.parts))
     await task.answer(value, by=by, question=asked.name, strict=True)
     return lambda view: view.seq > before and not (view.takes_answer and view.question == asked.name)
 

@@ -147,7 +147,7 @@ class TaskCall:
                     late = "The answer was not used, since the question that it was for is no longer open"
                     return self._through_model(questions, late)
             schema = next((each.schema for each in questions if each.name == question), None)
-            await self.access.answer(self._id, with_integers(given.answer, schema, has_base64=True), question)
+            await self.access.answer(self._id, with_integers(given.answer, schema), question)
         return await self._wait(result)
 
     async def _is_late_for(self, question: str) -> bool:

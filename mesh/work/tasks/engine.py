@@ -159,7 +159,7 @@ class Engine(Reasons):
     async def submit(self, name: str | Callable[..., Any], arguments: Any, **options: Any) -> TaskHandle:
         """Create a task on a majority of its keepers. ``options`` are those of ``submission.prepare``."""
         submission, returns = prepare(name, arguments, **options)
-        return await self.create(self.with_rivals(submission), returns)
+        return await self.create(submission, returns)
 
     @property
     def is_for_reader(self) -> bool:

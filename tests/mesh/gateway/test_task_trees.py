@@ -20,7 +20,7 @@ from gossamer.a2a import A2AGateway
 from gossamer.mcp import MCPGateway
 from tests.mesh.gateway.agents import two_nodes
 from tests.mesh.gateway.test_a2a import CARD
-from tests.mesh.gateway.test_a2a_requests import INVALID, Shop
+from tests.mesh.gateway.test_a2a_requests import INVALID, Shop, said
 
 
 class File(BaseModel):
@@ -85,3 +85,15 @@ async def test_the_bytes_of_a_model_are_read_as_they_are_written() -> None:
         for sent, returned in (("/wD+", "/wD+"), ("no base64", "bm8gYmFzZTY0")):
             result = await client.call_tool("copy", {"files": [{"content": sent}]})
             assert result.structured_content == {"content": returned}
+
+
+async def test_a2a_announces_no_base64_for_the_bytes_of_a_model_and_reads_them_as_text() -> None:
+    shop = Shop()
+    async with (
+        two_nodes(store()) as (_, door),
+        A2AGateway(door) as gateway,
+        httpx.AsyncClient(timeout=None) as shop.http,
+    ):
+        shop.url = gateway.url
+        message = said("", "copy", "") | {"parts": [{"data": {"files": [{"content": "test"}]}}]}
+        assert '"dGVzdA=="' in json.dumps(await shop.ask("SendMessage", message=message))

@@ -82,7 +82,7 @@ def cache(name: str) -> tuple[Agent, Any]:
     return agent, clear_cache
 
 
-def test_a_function_runs_at_its_agent_or_at_one_with_the_same_function(world: World) -> None:
+def test_a_function_prefers_its_agent_and_then_one_with_the_same_function(world: World) -> None:
     own, clear_cache = cache("cache")
     rival = Agent("accounts")
     rival.task("cleanup")(lambda seconds=0: "deleted")
@@ -96,11 +96,23 @@ def test_a_function_runs_at_its_agent_or_at_one_with_the_same_function(world: Wo
 
     task = world.run(c.node.submit(clear_cache, {"seconds": 5}))
     world.run_for(1.0)
-    a.stop()
-    world.run_for(20.0)
-    assert not world.run(task.refresh()).is_over and "no agent named 'cache'" in task.reason
     c.node.add(cache("cache-2")[0])
+    world.run_for(1.0)
+    a.stop()
     assert world.run(task.result()) == "cache-2"
+
+
+def test_a_deploy_that_renames_the_agent_and_moves_the_function_strands_no_task(world: World) -> None:
+    old, clear_cache = cache("cache")
+    new = Agent("renamed")
+    new.task("cleanup")(lambda seconds=0: "moved")
+    a, b, c = world.spawn(3)
+    a.node.add(old)
+    b.node.add(new)
+    world.run_for(2.0)
+    task = world.run(c.node.submit(clear_cache, delay=5))
+    a.stop()
+    assert world.run(task.result()) == "moved"
 
 
 def test_the_only_agent_runs_a_function_that_was_declared_for_another(world: World) -> None:

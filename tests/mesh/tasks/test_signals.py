@@ -9,7 +9,18 @@ from typing import Any
 
 import pytest
 
-from gossamer import AccessDenied, Agent, Client, Fatal, Node, SignalsFull, TaskContext, TaskOver, UnfitValue
+from gossamer import (
+    AccessDenied,
+    Agent,
+    Client,
+    Fatal,
+    Node,
+    SignalsFull,
+    TaskContext,
+    TaskOver,
+    UnfitValue,
+    UsageError,
+)
 from gossamer.sim import World, survives
 from tests.mesh.tasks.support import SECRET, result_of, start, submit
 from tests.mesh.tasks.test_second_runs import Program, same
@@ -197,6 +208,10 @@ def test_a_client_sends_signals(world: World, monkeypatch: pytest.MonkeyPatch) -
     addresses = program.node.node.addresses
     (client,) = world.spawn(1, program=lambda name, env, data: Client(addresses, secret=SECRET, name=name, env=env))
     task = client.node.task(program.id)
+    with monkeypatch.context() as older:
+        older.setattr("mesh.work.tasks.client_requests.decode", lambda _: None)  # as for an entry that it does not know
+        with pytest.raises(UsageError, match=r"earlier release.*Upgrade that member"):
+            world.run_in(client, task.signal("shipped", 6))
     world.run_in(client, task.signal("shipped", 7))
     with pytest.raises(SignalsFull):
         world.run_in(client, task.signal("shipped", 8))

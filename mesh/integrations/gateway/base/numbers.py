@@ -53,7 +53,7 @@ def with_integers(
 
     A ``Written`` becomes its text where a ``Decimal`` is wanted.
     A number in ``doubtful`` raises ``Rounded`` where an integer is wanted, and is logged where no type is.
-    With ``has_base64``, the bytes of a pydantic model are decoded as results encode them. The model would not do that.
+    ``has_base64``: the client's schema asks for the bytes of a pydantic model in base64, so they are decoded.
     """
     root = schema or {}
 

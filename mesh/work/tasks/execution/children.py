@@ -139,7 +139,7 @@ class Children:
         earlier = None if child is None or child.is_created else child.started
         # An earlier try may have succeeded unnoticed. With a new id there would be two children.
         id = self.engine.new_id() if earlier is None else earlier.id
-        submission = replace(self.engine.with_rivals(submission), id=id, parent=self._status.id)
+        submission = replace(submission, id=id, parent=self._status.id)
         backoff = Backoff(AGAIN_S, AGAIN_MAX_S, self._rng)
         while True:
             if self._may_create(submission, id, earlier):

@@ -100,11 +100,6 @@ class Preference(msgspec.Struct, frozen=True, array_like=True):
 
     agent: str
     function: str  # see ``Capability.function``
-    is_contested: bool = False  # its submitter knew this agent, and another one with a task of the same name
-
-    def accepts(self, function: str) -> bool:
-        """Return whether another agent may run the task with ``function``. An agent of 0.3 names none."""
-        return not self.is_contested or function in (self.function, "")
 
 
 class QuestionId(msgspec.Struct, frozen=True, array_like=True):

@@ -29,10 +29,8 @@ class Candidates(Mapping[Kind, list[A]]):
         if preferred:
             return preferred
         others = self._by_kind[Kind(kind.namespace, kind.name, kind.version, None)]
-        substitutes = [agent for agent in others if any(map(preference.accepts, self._functions[agent]))]
-        if not substitutes:
-            raise KeyError(kind)
-        return substitutes
+        # A deploy may have renamed the agent, or moved the function too. Neither must strand the task.
+        return [agent for agent in others if preference.function in self._functions[agent]] or others
 
     def __iter__(self) -> Iterator[Kind]:
         return iter(self._by_kind)

@@ -6,13 +6,10 @@ from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
 from typing import NamedTuple
 
-from msgspec.structs import replace
-
 from mesh.transport.identity import NodeId
 from mesh.work.agents.records import AgentRecord
 from mesh.work.tasks.journal.head import ENDED, State
 from mesh.work.tasks.journal.status import Status
-from mesh.work.tasks.journal.submission import Submission
 from mesh.work.tasks.scheduling.assigner import node_id
 from mesh.work.tasks.scheduling.queue import Kind
 
@@ -42,17 +39,6 @@ class Reasons:
         self._member_state = member_state
         self._agents = agents
         self._wall_ms = wall_ms
-
-    def with_rivals(self, submission: Submission) -> Submission:
-        """Note in its ``Preference`` whether the name of a submitted function is known to be ambiguous."""
-        preference = submission.preference
-        if preference is None:
-            return submission
-        offering = self._offering(Kind(submission.namespace, submission.name, None, None))
-        names = {agent.name for agent in offering.agents}
-        if preference.agent not in names or len(names) == 1:
-            return submission
-        return replace(submission, preference=replace(preference, is_contested=True))
 
     def state_of(self, status: Status) -> State:
         """Return the state of a task, corrected by what this node knows of its owner."""
@@ -152,15 +138,6 @@ class Reasons:
         if not offers:
             subject = "no agent" if kind.agent is None else f"no agent named {kind.agent!r}"
             return Offering([], f"{subject} offers the task {kind.name!r} in the namespace {kind.namespace!r}")
-        wanted = kind.preference
-        if wanted is not None:
-            offers = [
-                (agent, offer)
-                for agent, offer in offers
-                if agent.name == wanted.agent or wanted.accepts(offer.function)
-            ]
-            if not offers:
-                return Offering([], f"no agent named {wanted.agent!r} offers the task {kind.name!r}")
         agents = [agent for agent, offer in offers if kind.version in (None, offer.version)]
         if agents:
             return Offering(agents)
@@ -172,9 +149,9 @@ class Reasons:
         task = status.task
         began_without_version = status.version is None and status.starts > 0
         version = "" if began_without_version else status.version
-        agents, lack = self._offering(Kind(task.namespace, task.name, version, task.agent, task.preference))
+        agents, lack = self._offering(Kind(task.namespace, task.name, version, task.agent))
         if lack:
-            any_version = Kind(task.namespace, task.name, None, task.agent, task.preference)
+            any_version = Kind(task.namespace, task.name, None, task.agent)
             if began_without_version and self._offering(any_version).agents:
                 return f"it began without a version, and no agent offers the task {task.name!r} without one"
             return lack
