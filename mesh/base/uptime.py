@@ -2,13 +2,24 @@
 
 from __future__ import annotations
 
+from functools import cache
+from types import ModuleType
+
 from mesh.transport.base import MILLISECOND, Env
 
 
 def uptime_ms(env: Env) -> int:
     """Return that time. Only on a real machine does it differ from ``env.mono``."""
-    from mesh.transport.system import SystemEnv, uptime_s
-
-    if isinstance(env, SystemEnv):
-        return round(uptime_s() * 1000)
+    system = _system()
+    if isinstance(env, system.SystemEnv):
+        seconds: float = system.uptime_s()
+        return round(seconds * 1000)
     return env.mono() // MILLISECOND
+
+
+@cache
+def _system() -> ModuleType:
+    """Import it at first use, and only once: the statement takes longer than reading the clock."""
+    from mesh.transport import system
+
+    return system

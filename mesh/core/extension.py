@@ -29,7 +29,7 @@ from mesh.core.table import Table
 from mesh.messaging.calls.hooks import OWN
 from mesh.messaging.content.guard import Who
 from mesh.messaging.content.handler import RequestHandler
-from mesh.messaging.content.spans import Spans, outside_spans
+from mesh.messaging.content.spans import Spans, is_in_span, outside_spans
 from mesh.protocol.effects import Announce
 from mesh.protocol.facts import Fact
 from mesh.protocol.joining import CATCH_UP_S as CATCH_UP_S
@@ -195,7 +195,7 @@ class Context:
         declare_metrics(self.metrics, runtime)
         declare_queues(self.metrics, runtime, config)
         self.id, self.identity = runtime.identity.id, runtime.identity
-        self.spawn: Spawn = outside_spans()(runtime.env.spawn)
+        self.spawn: Spawn = self._spawn
         self.guard = runtime.guard  # None without invitations: every member then has every right
         self.began = self.clock()
         self.joins = joins
@@ -212,6 +212,13 @@ class Context:
         self._last_peers: dict[NodeId, Peer] = {}  # only the members that have changed are made anew
         self._last_refusing: set[NodeId] = set()
         runtime.on_members.add(self._forget_peers)
+
+    def _spawn(self, work: Coroutine[Any, Any, None], name: str) -> Timer:
+        # Leaving a span takes as long as starting the task.
+        if not is_in_span():
+            return self._env.spawn(work, name)
+        with outside_spans():
+            return self._env.spawn(work, name)
 
     def clock(self) -> float:
         """Monotonic time in seconds."""

@@ -273,6 +273,11 @@ def outside_spans() -> Iterator[None]:
             ACTIVE.reset(token)
 
 
+def is_in_span() -> bool:
+    """Whether there is a current span, of the node or of the application."""
+    return ACTIVE.get() is not None or _application_span() is not None
+
+
 def parent_text() -> str:
     """``current_parent`` as text to store or send, or "".
 

@@ -55,7 +55,7 @@ class BulkAnswers:
                 continue
             tail = await self._tail(row, mark)
             results.append(OUT_OF_STEP if tail is None else tails.setdefault(tail, len(tails)))
-        return Answer(Code.DONE, results=results, tails=list(tails))
+        return Answer(Code.DONE, results=tuple(results), tails=tuple(tails))
 
     async def _tail(self, row: Row, mark: Mark) -> Tail | None:
         """Return what this copy has beyond the marked one, if that is no more than changes of keepers."""
@@ -89,7 +89,7 @@ class BulkAnswers:
             else:
                 answer = await ask(_question_for(row.header, many))
                 results.append(answer.code)
-        return Answer(Code.DONE, results=results)
+        return Answer(Code.DONE, results=tuple(results))
 
 
 def _question_for(header: Header, many: Many) -> Question:

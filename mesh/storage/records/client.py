@@ -69,8 +69,9 @@ class Client:
                 asked.append((member, node))
                 poll.pending.append(member)
         # A send can fail at once. That would end the poll if the other members were not pending yet.
+        on_answer = poll.on_answer
         for member, node in asked:
-            self._batcher.send(node, question, raw, partial(poll.on_answer, member), is_deferred=member == reserve)
+            self._batcher.send(node, question, raw, partial(on_answer, member), is_deferred=member == reserve)
         if asked:
             await poll.done
         if self.is_closed:

@@ -38,7 +38,7 @@ class SharedClock:
         self._is_disputed = False  # the last time was not that of this node
         self._asked_at: int | None = None
         self._peers_when_asked: object = None
-        self._asking = asyncio.Lock()
+        self._asking: asyncio.Event | None = None  # while the others are asked; it is set when that ends
         self._steps = StoredSteps(context, "mesh.clock")
 
     def check(self) -> None:
@@ -73,7 +73,7 @@ class SharedClock:
     @property
     def is_fresh(self) -> bool:
         """Whether ``now_ms`` returns at once, without asking other members."""
-        return not self._asking.locked() and not self._is_stale()
+        return self._asking is None and not self._is_stale()
 
     def _is_stale(self) -> bool:
         is_old = self._asked_at is None or self._context.uptime_ms() - self._asked_at > FRESH_MS
@@ -86,9 +86,7 @@ class SharedClock:
         then as if the clock had not been set since. It also helps to choose between clocks that disagree.
         """
         if not self.is_fresh:
-            async with self._asking:
-                if self._is_stale():
-                    await self._ask()
+            await self._refresh()
         own_ms = self._context.now_ms()
         uptime_ms = self._context.uptime_ms()
         earliest_offset = None if began_ms is None else began_ms - AGREED_MS - uptime_ms
@@ -126,6 +124,19 @@ class SharedClock:
         if earliest is not None and high_median >= earliest:
             return low_median if low_median >= earliest else high_median
         return nearest_to_own
+
+    async def _refresh(self) -> None:
+        # A lock would let one caller continue in each turn of the loop, and their writes would share no batch.
+        while self._asking is not None:
+            await self._asking.wait()
+        if not self._is_stale():
+            return
+        ended = self._asking = asyncio.Event()
+        try:
+            await self._ask()
+        finally:
+            self._asking = None
+            ended.set()
 
     async def _ask(self) -> None:
         members = self._client.members

@@ -264,7 +264,7 @@ class Keeper:
             # The lines before a damaged one are still sent, since they may be the damaged ones on other keepers.
             if not lines:
                 return Answer(Code.DAMAGED, header)
-        return Answer(code, header, term, lines, keep_ms)
+        return Answer(code, header, term, tuple(lines), keep_ms)
 
     def keep_ms(self, sealed: Header) -> int:
         """Return for how long this node still keeps a sealed record. Nodes exchange durations, since clocks differ."""
@@ -291,7 +291,7 @@ class Keeper:
         # If a damaged record passed for none, its task could be submitted again.
         is_damaged = not found and any(key.startswith(f"{id}/") for key in self.store.unreadable)
         code = Code.DAMAGED if is_damaged else Code.DONE
-        return Answer(code, found=found[-FOUND_MAX:], has_old=self._has_old(), successors=self.successors())
+        return Answer(code, found=tuple(found[-FOUND_MAX:]), has_old=self._has_old(), successors=self.successors())
 
     def successors(self) -> tuple[bytes, ...] | None:
         """Return the members that may have the only copies of what this node handed over when it stopped."""
@@ -462,7 +462,7 @@ class Keeper:
                 oldest_name, _ = oldest[0]
                 names = [name for name in names if name <= oldest_name]
         lacking = await index.lacking(names) if names else []
-        return Answer(Code.DONE, lacking=lacking)
+        return Answer(Code.DONE, lacking=tuple(lacking))
 
     async def _on_offer(self, offer: Offer, asker: NodeId) -> Answer:
         offered = offer.row.header

@@ -214,7 +214,7 @@ class Reader:
             term = row.lines[self.seq - 1].term if self.seq else CREATED
             self.header = row.header
             self._sources = list(row.header.config.keepers)
-            self._page = Answer(Code.DONE, row.header, term, row.lines[self.seq :]) if self.is_behind else None
+            self._page = Answer(Code.DONE, row.header, term, tuple(row.lines[self.seq :])) if self.is_behind else None
 
     def _is_left_to_repair(self) -> bool:
         """Whether this node's copy is compared with the others in bulk, which saves a poll for each reader."""

@@ -333,7 +333,7 @@ class SealedRecords:
                     self._store.put(row, replace(row.header, config=config))
 
 
-def _select(names: list[str], positions: list[int]) -> list[str]:
+def _select(names: list[str], positions: tuple[int, ...]) -> list[str]:
     """Return the names at ``positions``. Those come from another node, so any that are out of range are ignored."""
     wanted = set(positions)
     return [name for position, name in enumerate(names) if position in wanted]

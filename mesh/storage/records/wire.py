@@ -363,19 +363,22 @@ class Code(IntEnum):
 
 
 class Answer(Struct, array_like=True, frozen=True, gc=False):
-    """The answer to any question. Each kind of question uses only some of the fields."""
+    """The answer to any question. Each kind of question uses only some of the fields.
+
+    They are tuples, since an empty one costs no allocation.
+    """
 
     code: Code
     header: Header | None = None
     term: Term | None = None  # for ``Read``: that of the line ``after``; None if the copy has no such line
-    lines: list[Line] = []
+    lines: tuple[Line, ...] = ()
     ms: int = 0  # for ``Read``: how long a sealed record is still kept; for ``Time``: the time
-    found: list[Header] = []  # for ``Find``
+    found: tuple[Header, ...] = ()  # for ``Find``
     has_old: bool = False  # for ``Find``: whether this node stores records of format 2
     successors: Members | None = None  # for ``Find``: see ``Keeper.successors``
-    lacking: list[Number] = []  # for ``Lacks``: positions in its names
-    results: list[int] = []  # for ``Survey`` and ``Many``: one for each mark
-    tails: list[Tail] = []
+    lacking: tuple[Number, ...] = ()  # for ``Lacks``: positions in its names
+    results: tuple[int, ...] = ()  # for ``Survey`` and ``Many``: one for each mark
+    tails: tuple[Tail, ...] = ()
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -38,6 +38,10 @@ class _Default(msgspec.Struct, frozen=True, array_like=True):
 def read_arguments(function: TaskFunction, given: bytes, stored_defaults: bytes | None) -> Arguments:
     """Return the arguments for ``function``. Raises ``ArgumentsRefused`` and ``ValueUnfit``."""
     parameters = function.parameters
+    if not (parameters.defaults or parameters.has_structures or stored_defaults):
+        # There is nothing to record, so the arguments are only checked.
+        parameters.read(values.decode(given), None)
+        return Arguments(given, is_filled=False, defaults=None)
     recorded = msgspec.msgpack.decode(stored_defaults, type=list[_Default]) if stored_defaults else []
     if recorded:
         given = _with_former_defaults(function, given, recorded)

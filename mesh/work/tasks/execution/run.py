@@ -552,6 +552,11 @@ class Run:
         """``leave``, since this node stops. A task that only waits is left parked instead."""
         if self.attempt is not None and not self.own.is_leaving:
             self._parked = self._parking.entry_for(self.attempt)
+            if self._parked is not None:
+                # It is at a safe point already.
+                self.own.is_leaving = True
+                self.attempt.interrupt("moved")
+                return
         self.leave()
 
     def abort(self) -> None:
