@@ -9,11 +9,11 @@ from __future__ import annotations
 import dis
 from collections import defaultdict, deque
 from functools import lru_cache
+from hashlib import blake2b
 from types import CodeType, FrameType
 from typing import NamedTuple
 
-from mesh.work.agents.digests import digest
-
+DIGEST_BYTES = 8
 FRAMES_MAX = 16
 ENGINE_PACKAGES = ("mesh", "sim", "asyncio", "concurrent", "threading")
 
@@ -55,7 +55,8 @@ def _line_digests(function: CodeType) -> dict[int | None, bytes]:
         elif instruction.opcode in dis.haslocal and isinstance(instruction.argval, tuple):
             # Since Python 3.13, one instruction can name two variables.
             words[line].update(instruction.argval)
-    return {line: digest(found) for line, found in words.items()}
+    encoded = {line: ascii(sorted(found)).encode() for line, found in words.items()}
+    return {line: blake2b(text, digest_size=DIGEST_BYTES).digest() for line, text in encoded.items()}
 
 
 class RecordedSamples:
