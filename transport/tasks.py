@@ -16,7 +16,8 @@ OBSERVER: ContextVar[Any] = ContextVar("gossamer.observer", default=None)
 def unobserved_context() -> Context:
     """Return a copy of the current context without its observer."""
     context = copy_context()
-    context.run(OBSERVER.set, None)
+    if OBSERVER.get() is not None:
+        context.run(OBSERVER.set, None)
     return context
 
 

@@ -119,7 +119,7 @@ class Batcher(Generic[Q, A]):
                 self._lingering[member] = asyncio.get_running_loop().call_later(LINGER_S, self.flush, member)
             else:
                 self._start(member)
-        elif not is_deferred:
+        elif not is_deferred and member in self._lingering:
             self.flush(member)
         raw = raw or _encode(question)
         if queue.size + len(raw) <= WAITING_BYTES_MAX:
@@ -184,11 +184,10 @@ class Batcher(Generic[Q, A]):
                     queue.in_flight = []
                     continue
                 outcomes = await self._outcomes(member, questions, raws)
-                if not isinstance(outcomes[0], MeshError):
-                    self._answered = max(self._answered, queue.since)
                 if isinstance(outcomes[0], MeshError):
                     self._round_trips_s.pop(member, None)
                 else:
+                    self._answered = max(self._answered, queue.since)
                     self._note_round_trip(member, loop.time() - queue.since)
                 later = [len(batch) > 1 and not isinstance(it, MeshError) and it.code == LATER for it in outcomes]
                 is_stalled, queue.in_flight = all(later), []

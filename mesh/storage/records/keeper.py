@@ -182,6 +182,9 @@ class Keeper:
         return answers
 
     async def _answer(self, question: Question, asker: NodeId) -> Answer:
+        # These are most of all questions, so they skip the cases below.
+        if isinstance(question, (Append, Commit)) and self.fault is None:
+            return await self._answer_for_copy(question)
         match question:
             case Changed():
                 self._watches.wake(question.key, row=question.row)
@@ -206,7 +209,10 @@ class Keeper:
             case Offer():
                 return await self._on_offer(question, asker)
         assert not isinstance(question, Read)
-        row = await self.store.row(question.key)
+        return await self._answer_for_copy(question)
+
+    async def _answer_for_copy(self, question: Append | Commit | Claim | Note | Withdraw | Fetch) -> Answer:
+        row = self.store.open.get(question.key) or await self.store.row(question.key)
         if isinstance(question, Fetch):
             return self._on_fetch(row, question)
         if row is None:

@@ -282,7 +282,8 @@ class Run:
             self._watch_after(SLOW_WRITE_S)
             await self._wait_for_keepers(self._journal.write(started))
             self._watch_after(WATCH_AFTER_S)
-            await self._wait_for_keepers(self.own.preload())
+            if self.status.outcomes:
+                await self._wait_for_keepers(self.own.preload())
         else:
             self._journal.add(started)
             self._watch_after(WATCH_AFTER_S)

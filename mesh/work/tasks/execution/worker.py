@@ -64,6 +64,7 @@ class Worker:
         self._engine = engine
         self._store = engine.store
         self._me = str(node.id)
+        self._is_simulated = context.is_simulated
         self._functions: dict[_TaskName, dict[str | None, _Version]] = {}
         self.runs: dict[str, Run] = {}  # by the key of the record
         self._spawned: dict[str, Any] = {}  # the background work of each run, by the same key
@@ -151,7 +152,7 @@ class Worker:
         slots.take()
         key = KeySettlement(self._context, self._store.records, journal, self._store.journal)
         own = Ownership(journal, key, slots, self._store.records.clock, self._context.now_ms, self._context.entropy)
-        own.is_simulated = self._context.is_simulated
+        own.is_simulated = self._is_simulated
         run = Run(self._node, self._context, self._engine, own, functions, offer, self._me)
         self.runs[offer.id] = run
         work = self._run(run, row.header, is_granted=is_granted, is_own=is_own)
