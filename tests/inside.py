@@ -236,3 +236,8 @@ def write_rights(runtime: Any) -> Any:
 def close_log(space: Any, actor: str) -> None:
     """Close the log of ``actor`` without retiring its node."""
     space._doc.retire(actor)
+
+
+async def unrecorded_claim(lock: Any) -> Any:
+    """Acquire ``lock`` as a task of 0.3 does, without its journal."""
+    return await lock._claim()

@@ -14,6 +14,7 @@ from gossamer import Agent, Fatal, LockTimeout, TaskContext, TaskFailed, Version
 from gossamer.sim import World
 from mesh.work.tasks.execution import run
 from mesh.work.tasks.journal.entries import Started
+from tests import inside
 from tests.mesh.consensus.test_task_leases import TTL_S, Bank, deposit_one
 
 
@@ -164,7 +165,7 @@ def test_the_lease_of_an_owner_of_0_3_is_no_rival(bank: Branch, monkeypatch: pyt
     bank.world.run_for(2)
     with monkeypatch.context() as older:
         older.setattr(run, "Started", lambda **fields: replace(Started(**fields), code=b""))
-        older.setattr(run.Attempt, "acquire_lock", lambda _, lock: lock._claim())
+        older.setattr(run.Attempt, "acquire_lock", lambda _, lock: inside.unrecorded_claim(lock))
         bank.replay()
         bank.world.run_for(TTL_S + 2)
     bank.replay()

@@ -377,7 +377,7 @@ class Leases:
         hold.keeping = _start(release())
 
     async def _release_kept(self) -> None:
-        """The function goes on, so it has caught the errors."""
+        """The function continues, so it has caught the errors."""
         for hold in self._kept:
             hold.decided.set()
         releases = [hold.keeping for hold in self._kept if hold.keeping is not None]
@@ -423,7 +423,7 @@ class Leases:
         return self._announce_repeats(error, verdict) if isinstance(verdict, Ended) else verdict
 
     def _announce_repeats(self, error: BaseException, end: Ended) -> Ended:
-        """A failed task keeps no lock. So its error tells what a retry may repeat, and one retry is enough."""
+        """A failed task keeps no lock. So its error reports what a retry may repeat, and one retry is enough."""
         chain = {id(link) for link in failures.chain(error)}
         tokens = {
             hold.claim.token
