@@ -125,10 +125,10 @@ nav:
   - Reference:
       - Python API:
           - All names: reference/api.md  # docs/hooks/reference.py adds the other pages
-      - The simulator: reference/simulator.md
       - Settings: reference/settings.md
       - Errors: reference/errors.md
       - Metrics: reference/metrics.md
+      - The simulator: reference/simulator.md
       - Command line: command-line.md
       - Values:
           - All types: values.md

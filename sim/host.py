@@ -54,7 +54,7 @@ class Host(SimNode["Node"]):
         """The ``Node`` that the program has started. Raises ``AttributeError`` if it has none."""
         self._world.start_hosts()
         if self._node is None:
-            raise AttributeError(f"the program of {self.name} has not started a Node")
+            raise AttributeError(f"the program of {self.name} has not started a Node so far")
         node: Node = self._node
         return node
 
@@ -170,6 +170,8 @@ class Host(SimNode["Node"]):
 
         Raises ``NotReached`` if that takes more than 90 s.
         """
+        if self._world.loop.is_running():
+            raise RuntimeError(f"inside `async def`, write `await {self.name}.begin_stop()`")
         self._world.run(self._stop())
 
     def begin_stop(self) -> asyncio.Task[None]:

@@ -128,7 +128,7 @@ class Course:
         return self._result(task)
 
     def run_in(self, node: SimNode[Any], coroutine: Coroutine[Any, Any, T], within: float | None = None) -> T:
-        """Run a coroutine as part of ``node``'s program, and return its result. A crash of the node ends it."""
+        """Run a coroutine as part of ``node``'s program, and return its result. A crash raises ``NotReached``."""
         __tracebackhide__ = True
         self._before(coroutine)
         owner = node.owner
@@ -173,19 +173,25 @@ class Course:
         began, most = self.loop.now, self.loop.steps + RUN_STEPS
         skipped_before = self.loop.skipped
 
+        owner = getattr(task, "owner", None)
+
+        def is_over() -> bool:
+            return task.done() or (owner is not None and not owner.alive)
+
         def is_overdue() -> bool:
             skipped = self.loop.skipped - skipped_before
             simulated_s = (self.loop.now - began - skipped) / SECOND
             return (self.loop.steps > most and simulated_s >= RUN_WITHIN_S) or skipped > RUN_SKIPPED_NS
 
-        if self._drive(began + round((RUN_WITHIN_S if within is None else within) * 1e9), task.done):
-            return
-        if within is None:
+        self._drive(began + round((RUN_WITHIN_S if within is None else within) * 1e9), is_over)
+        if within is None and not is_over():
             try:
-                self._drive(None, lambda: task.done() or is_overdue())
+                self._drive(None, lambda: is_over() or is_overdue())
             except Deadlock as deadlock:
                 deadlock.add_note(_waits_at(task))
                 raise
+        if not task.done() and owner is not None and not owner.alive:
+            raise NotReached(f"{task.get_name()} did not end, because the process {owner.name} has crashed or exited")
         if not task.done():
             task.cancel()
             late = NotReached(f"{task.get_name()} did not end within {(self.loop.now - began) / 1e9:g} s")

@@ -54,7 +54,7 @@ CORES = (
     *(f"mesh/integrations/archive/{each}.py" for each in ("errors", "interface", "items", "columns", "sql")),
     "mesh/base/urls/errors.py", "mesh/base/archive_config.py", "mesh/base/audit_config.py",
     "mesh/base/score_weights.py",
-    "mesh/work/tasks/journal/lease_records.py",
+    "mesh/work/tasks/journal/lease_records.py", "mesh/work/tasks/execution/detour.py",
     *(f"mesh/audit/{each}.py" for each in ("chain", "witness", "flood")),
     "mesh/trust/principal.py", "mesh/trust/statements.py",
     "mesh/work/agents/cron.py", "mesh/integrations/yjs/wire.py", "mesh/integrations/yjs/presence.py",

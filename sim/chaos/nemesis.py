@@ -62,6 +62,8 @@ class Nemesis:
 
         This takes longer if a drawn fault has had no effect yet, or a pause at an ``await`` is not over.
         """
+        if self._world.loop.is_running():
+            raise RuntimeError("a Nemesis lets time pass: make the scenario a plain `def`, and use world.start(…)")
         world = self._world
         world.start_hosts()
         began = self._began = world.loop.now

@@ -61,6 +61,8 @@ def _open(scheduler: Scheduler, original: Function, file: Any, mode: str = "r", 
     is_written = bool(set(mode) & set("wax+"))
     if is_written and scheduler.is_closed:
         raise ThreadEnded  # a ``finally`` block of a process that has ended
+    if is_written:  # reads also fill the caches of libraries, once in a Python process
+        scheduler.let_others_run()
     opened = original(file, mode, *args, **options)
     if is_written and (process := _host(scheduler)) is not None:
         OpenFiles.of(process).written[opened] = None

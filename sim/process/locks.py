@@ -16,7 +16,7 @@ from typing import Any
 from sim.base.errors import Deadlock
 from sim.base.place import is_of_library
 from sim.machine.machine import Process
-from sim.process.scheduler import OsThread, Scheduler, SimThread
+from sim.process.scheduler import Scheduler, SimThread
 from sim.process.stand_ins import STAND_INS, Function, stand_in
 
 OUTSIDE_S = 5.0  # real seconds that a world without threads waits for a lock, which a real thread must then hold
@@ -91,9 +91,8 @@ def _acquire(scheduler: Scheduler, _: Function, lock: Any, blocking: bool = True
     # Another thread may come between two critical sections of the app. Those of libraries are no such places: they
     # guard caches, so the first run in a Python process would have more of them than the second.
     is_of_app = _is_of_app(sys._getframe(2).f_code.co_filename)
-    if is_of_app and isinstance(thread := scheduler.current, OsThread):
-        thread.wake()
-        thread.block()
+    if is_of_app:
+        scheduler.let_others_run()
     is_taken: bool = acquire(False)
     if not is_taken and blocking and timeout:
         if timeout < 0 and not scheduler.threads:

@@ -98,6 +98,12 @@ class Scheduler:
             self.current = BlockedCallback(self, self.process)
         return self.current
 
+    def let_others_run(self) -> None:
+        """A place where a real thread often loses the processor, although it does not have to wait."""
+        if isinstance(thread := self.current, OsThread):
+            thread.wake()
+            thread.block()
+
     @contextmanager
     def outside(self) -> Iterator[None]:
         """Run the block in the real world."""

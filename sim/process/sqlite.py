@@ -33,6 +33,8 @@ class _Connection(sqlite3.Connection):
     def _call(self, method: Function, *args: Any) -> Any:
         if self._thread not in (None, threading.get_ident()):
             raise sqlite3.ProgrammingError("SQLite objects created in a thread can only be used in that same thread")
+        if (scheduler := Scheduler.here()) is not None:
+            scheduler.let_others_run()
         changes, waited_s, pause_s = self.total_changes, 0.0, PAUSE_S[0]
         while True:
             try:

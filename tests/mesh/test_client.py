@@ -152,18 +152,22 @@ def test_a_client_sees_what_a_node_sees(world: World, members, monkeypatch, read
 @pytest.mark.parametrize("key", [None, "k"])
 @pytest.mark.parametrize("size", [1, 300_000])
 def test_a_submit_succeeds_although_its_task_is_forgotten_before_the_answer(world: World, monkeypatch, key, size):
-    runs, create = [], Records.create
+    runs = []
 
     def define_brief(agent: Agent) -> None:
         @agent.task("brief", keep=0.01)
         async def brief(ctx: TaskContext, text: str) -> None:
             runs.append(len(text))
 
-    async def create_slowly(*given, **named):
-        return await asyncio.sleep(3.0, await create(*given, **named))
+    def slowly(create):
+        async def create_slowly(*given, **named):
+            return await asyncio.sleep(3.0, await create(*given, **named))
+
+        return create_slowly
 
     user = connect(world, start(world, 3, define_brief)[0])
-    monkeypatch.setattr(Records, "create", create_slowly)
+    for name in ("create", "create_unsearched"):
+        monkeypatch.setattr(Records, name, slowly(getattr(Records, name)))
     task = world.run_in(user, user.node.submit("brief", {"text": "x" * size}, key=key))
     assert (runs, world.run_in(user, caught(task.result()))) == ([size], "UnknownTask")
 

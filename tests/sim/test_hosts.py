@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from gossamer import Agent, Client, Node, TaskContext
-from gossamer.sim import NodeFailed, NotReached, World, converged
+from gossamer.sim import Nemesis, NodeFailed, NotReached, World, converged, draw_plan
 
 SECRET = "the secret of this test"
 
@@ -261,3 +261,21 @@ def test_a_host_joins_with_an_invitation_of_the_world():
         world.spawn(1)
         shop = world.host("shop", main, environ={"INVITE": world.invite("shop")})
         world.run_until(lambda: shop.exit_code == 0, within=30)
+
+
+def test_run_in_ends_when_its_machine_crashes():
+    with World() as world:
+        shop = world.host("shop")
+        world.loop.call_later(3, shop.crash)
+        with pytest.raises(NotReached, match="shop/1 has crashed"):
+            world.run_in(shop, forever())
+        assert world.now == 3
+
+
+def test_a_nemesis_in_a_coroutine_names_the_remedy():
+    async def story():
+        Nemesis(world, draw_plan(world, 5)).run(5)
+
+    with World() as world, pytest.raises(RuntimeError, match="make the scenario a plain `def`"):
+        world.host("shop")
+        world.run(story())

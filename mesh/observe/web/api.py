@@ -19,7 +19,7 @@ READS = frozenset((
     "status", "topology", "findings", "metrics-history", "task-list", "task-show", "questions", "trace", "traces",
     "agents", "pools", "agent-metrics", "spaces", "space-content", "space-value", "voters.status", "history",
 ))  # fmt: skip
-WITH_CALLER = frozenset(("task-answer", "task-signal", "task-wish", "task-resolve"))  # the task records who did it
+WITH_CALLER = frozenset(("task-answer", "task-wish", "task-resolve"))  # the task records who did it
 WRITES = WITH_CALLER | {"task-submit", "call", "call-stream"}  # a call may have any effect
 
 

@@ -134,6 +134,7 @@ def test_a_replay_has_the_ids_of_a_child_and_of_a_step_whose_type_is_new(world: 
         seen.append((await child, await ctx.step("fetch", fetch)))
         for _ in range(12):  # a task that only waits is replayed when it wakes
             await ctx.sleep(5.0)
+        return None
 
     one = OneNode(world, job)
     for _ in range(2):
