@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from mesh.transport.base import SECOND
 from sim.base.faults import Fault
+from sim.base.place import from_the_app
 from sim.machine.machine import Machine, Process
 from sim.machine.storage import Fate
 from sim.node import SimNode
@@ -142,7 +143,7 @@ class Host(SimNode["Node"]):
         except BaseException as error:  # noqa: BLE001 - part of the verdict
             if not process.alive:
                 return
-            self._world.loop.failures.append((process, f"in {self._entry.name}", error))
+            self._world.loop.failures.append((process, f"in {self._entry.name}", from_the_app(error)))
             status = error.code if isinstance(error, SystemExit) and isinstance(error.code, int) else 1
         self._exit(process, status)
 

@@ -41,7 +41,6 @@ from sim.process.stand_ins import STAND_INS
 from sim.program import Factory, P, Program, Q, detach_agents
 from sim.remarks import RECENT, LostApps, logged_lines
 from sim.running import Course, NodeFailed, NotReached
-from sim.sockets.system_calls import SYSTEM_CALLS
 from sim.trouble import NeverFired, Trouble
 
 if TYPE_CHECKING:
@@ -149,7 +148,6 @@ class World(Course, Trouble, Generic[P]):
         self._collects = False  # garbage, as it was before this world was entered
         self._lost_apps = LostApps()
         self.on_boot.append(self._lost_apps.on_boot)
-        REPLACEMENTS.system_calls = SYSTEM_CALLS
         REPLACEMENTS.stand_ins = STAND_INS
         REPLACEMENTS.acquire(self._ambient, self.seed.value, repeats_failure=self.plan.broke is not None)
 

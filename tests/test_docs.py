@@ -51,7 +51,7 @@ def told(command: str, cwd: Path) -> tuple[int, str]:
     return done.returncode, done.stdout + done.stderr
 
 
-def runs(console: str, cwd: Path) -> None:
+def runs(console: str, cwd: Path) -> str:
     """Each ``$`` line is run; the lines below it are among what it prints, whatever the numbers; ``[exit N]`` is so."""
     for each in re.split(r"^\$ ", console, flags=re.M)[1:]:
         command, *expected = each.strip().split("\n")
@@ -64,6 +64,7 @@ def runs(console: str, cwd: Path) -> None:
         masked = without_numbers(said)
         for line in expected:
             assert without_numbers(line) in masked, f"{command} did not print {line!r}, but: {said}"
+    return said
 
 
 def without_numbers(text: str) -> str:
@@ -153,9 +154,12 @@ def workshop(tmp_path: Path) -> Path:
 def test_the_course(workshop: Path) -> None:
     found = blocks("docs/simulator.md") + blocks("docs/reference/simulator.md")
     assert len(found) >= 9
+    said = ""
     for kind, text in found:
         if kind == "console":
-            runs(text, workshop)
+            if failed := re.search(r"^seed: (\d+)", said, re.M):
+                text = re.sub(r"--seed \d+", f"--seed {failed[1]}", text)
+            said = runs(text, workshop)
         elif named := re.match(r"# (\S+\.py)\n", text):
             (workshop / named[1]).write_text(text)
         else:

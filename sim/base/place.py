@@ -55,6 +55,14 @@ def line_of(error: BaseException) -> str:
     return f"{Path(code.co_filename).name}:{line} in {code.co_name}"
 
 
+def from_the_app(error: BaseException) -> BaseException:
+    """Let its traceback begin at the app's first line, if it has one."""
+    entry = error.__traceback__
+    while entry is not None and not _is_theirs(entry.tb_frame.f_code.co_filename):
+        entry = entry.tb_next
+    return error.with_traceback(entry or error.__traceback__)
+
+
 def _is_theirs(file: str) -> bool:
     return file.startswith(_STORIES) or not is_of_library(file)
 

@@ -183,8 +183,7 @@ class _Replacements:
         self._chances: list[tuple[Callable[[Any], object], Any]] = []  # how to set a generator back, and to what
         self._patience = Patience(lambda: self.running.steps if self.running and self.running.thread else None)
         self.running: Ambient | None = None
-        self.system_calls: Iterable[tuple[Any, str, Callable[..., Any]]] = ()  # of ``sim.sockets``, which lies above
-        self.stand_ins: Iterable[tuple[Any, str, Callable[..., Any]]] = ()  # the same of ``sim.process``
+        self.stand_ins: Iterable[tuple[Any, str, Callable[..., Any]]] = ()  # of ``sim.process``, which lies above
 
     @property
     def _users(self) -> int:
@@ -263,8 +262,6 @@ class _Replacements:
             self._replace(time, name, self._dating(last))
         for owner, name, why in WAYS_OUT:
             self._replace(owner, name, self._refusing(why))
-        for owner, name, call in self.system_calls:
-            self._replace(owner, name, partial(self._simulating, call))
         for owner, name, make in self.stand_ins:
             self._replace(owner, name, make)
         self._replace(os, "urandom", self._asking(Ambient.entropy))
@@ -351,13 +348,6 @@ class _Replacements:
             original(generator, a, version)
 
         return seed
-
-    def _simulating(self, call: Callable[..., Any], original: Callable[..., Any]) -> Callable[..., Any]:
-        def simulate(*args: Any, **options: Any) -> Any:
-            world = self._here()
-            return original(*args, **options) if world is None else call(world._loop, *args, **options)
-
-        return simulate
 
     def _refusing(self, why: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
         def make(original: Callable[..., Any]) -> Callable[..., Any]:
