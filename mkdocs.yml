@@ -67,53 +67,47 @@ plugins:
 
 nav:
   - Home: README.md
-  - Tutorial:
+  - Tutorials:
       - Quick start: quick-start.md
-      - A task that survives its node: first-task.md
-      - The simulator: simulator.md
-  - How-to:
-      - Modelling an app's data: modelling.md
-      - Agents: agents.md
-      - Crews: crews.md
-      - Tasks: tasks.md
-      - Typed values: task-values.md
-      - Schedules: schedules.md
-      - Finished tasks: retention.md
-      - Clients: clients.md
-      - Web apps: web-apps.md
-      - Yjs rooms: yjs.md
-      - Deploying a change: deploying.md
-      - Upgrading gossamer: upgrading.md
-      - From Celery and Temporal: from-celery-and-temporal.md
-      - Locks, leaders and keys: consensus.md
-      - Voters: voters.md
-      - Consensus on etcd: etcd.md
-      - Choosing a level of consistency: consistency.md
-      - Messages: messages.md
-      - Blobs: blobs.md
-      - Export and import: export.md
-      - Spaces on some members: partial-spaces.md
-      - Clean-up: clean-up.md
-      - Private records: store.md
-      - The live page: web.md
-      - Metrics and alerts: metrics.md
-      - Traces: traces.md
-      - Logs: logs.md
-      - Events and hooks: observing.md
-      - Extensions: extensions.md
       - A cluster on a LAN: lan-cluster.md
-      - Joining a mesh: joining.md
-      - Invitations: invitations.md
-      - Roles and grants: rights.md
-      - Private namespaces: private-namespaces.md
-      - The audit log: audit.md
-      - Containers and Kubernetes: containers.md
-      - Registries: registries.md
-      - Sites, NAT and proxies: sites.md
-      - Bridges: bridges.md
-      - RabbitMQ, Kafka and Redis: brokers.md
-      - The archive: archive.md
-      - What all adapters share: adapters.md
+      - The simulator: simulator.md
+      - A task that survives its node: first-task.md
+      - Examples: examples.md
+  - Guides:
+      - Build:
+          - Modelling an app's data: modelling.md
+          - Messages: messages.md
+          - Agents: agents.md
+          - Crews: crews.md
+          - Tasks: tasks.md
+          - Typed values: task-values.md
+          - Schedules: schedules.md
+          - Locks, leaders and keys: consensus.md
+          - Blobs: blobs.md
+          - Spaces on some members: partial-spaces.md
+          - Private records: store.md
+          - Clients: clients.md
+          - Web apps: web-apps.md
+          - Events and hooks: observing.md
+          - Extensions: extensions.md
+          - From Celery and Temporal: from-celery-and-temporal.md
+      - Operate:
+          - Deploying a change: deploying.md
+          - Upgrading gossamer: upgrading.md
+          - Export and import: export.md
+          - Containers and Kubernetes: containers.md
+          - Sites, NAT and proxies: sites.md
+          - Invitations: invitations.md
+          - Roles and grants: rights.md
+          - Private namespaces: private-namespaces.md
+          - The audit log: audit.md
+          - Voters: voters.md
+          - Finished tasks: retention.md
+          - The live page: web.md
+          - Metrics and alerts: metrics.md
+          - Traces: traces.md
+          - Logs: logs.md
+  - Integrations:
       - A2A: a2a.md
       - MCP: mcp.md
       - Running a gateway: gateways.md
@@ -121,7 +115,18 @@ nav:
       - pydantic-ai: pydantic-ai.md
       - OpenAI Agents SDK: openai-agents.md
       - LangGraph: langgraph.md
-      - Examples: examples.md
+      - Yjs rooms: yjs.md
+      - Bridges: bridges.md
+      - RabbitMQ, Kafka and Redis: brokers.md
+      - The archive: archive.md
+      - Registries: registries.md
+      - Consensus on etcd: etcd.md
+      - What all adapters share: adapters.md
+  - Concepts:
+      - Joining a mesh: joining.md
+      - Choosing a level of consistency: consistency.md
+      - Clean-up: clean-up.md
+      - Security: security.md
   - Reference:
       - Python API:
           - All names: reference/api.md  # docs/hooks/reference.py adds the other pages
@@ -142,16 +147,15 @@ nav:
           - values/list.md
           - values/text.md
       - Guarantees: guarantees.md
-      - Security: security.md
       - Performance: performance.md
-      - Wire format: wire.md
       - Glossary: glossary.md
       - Renamed: renamed.md
-  - Design:
+  - Contributing:
+      - Contributing: contributing.md
       - Architecture: architecture.md
       - Design decisions: design.md
+      - Wire format: wire.md
+      - Checkers: checkers.md
+      - Dependencies: dependencies.md
       - Other meshes: comparison-mesh.md
       - Other CRDT libraries: comparison-values.md
-      - Dependencies: dependencies.md
-      - Contributing: contributing.md
-      - Checkers: checkers.md

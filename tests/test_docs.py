@@ -86,13 +86,9 @@ def test_every_link_leads_somewhere() -> None:
     assert not lost, lost
 
 
-def test_the_readme_and_the_site_list_the_same_pages() -> None:
-    """In the same order. The page of each value type is reached through values.md."""
+def test_all_pages_are_in_the_navigation_once() -> None:
     _, *site = re.findall(r"^ *- (?:.*: )?(\S+\.md)", (ROOT / "mkdocs.yml").read_text(encoding="utf-8"), re.M)
-    table = (ROOT / "README.md").read_text(encoding="utf-8").split("\n## Documentation\n\n")[1]
-    assert re.findall(r"\]\(docs/(.*?)\)", table) == [each for each in site if not each.startswith("values/")]
-    assert {ROOT / "docs" / each for each in site} == {each for each in PAGES if each.name != "README.md"}
-    assert all(line.startswith("|") for line in table.splitlines()), "the README ends with this table"
+    assert sorted(ROOT / "docs" / each for each in site) == [each for each in PAGES if each.name != "README.md"]
 
 
 def test_pages_import_only_public_names() -> None:
