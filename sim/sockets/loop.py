@@ -35,6 +35,12 @@ class SocketLoop(BaseSelectorEventLoop):
 
         def _enqueue(self, handle: asyncio.Handle) -> None: ...
 
+    # These of asyncio's methods work here, although ``Border`` comes before their class.
+    start_tls = asyncio.BaseEventLoop.start_tls
+    sendfile = asyncio.BaseEventLoop.sendfile
+    set_default_executor = asyncio.BaseEventLoop.set_default_executor
+    shutdown_default_executor = asyncio.BaseEventLoop.shutdown_default_executor
+
     def __init__(self, *args: Any) -> None:
         super(BaseSelectorEventLoop, self).__init__(*args)  # skips the real selector and its pair of sockets
 
