@@ -96,7 +96,7 @@ class OpenTask:
     assignee: NodeId | None = None  # the node to which it was offered, until that refuses or writes its start
     is_granted: bool = False  # the assignee got the first ballot, so it may begin before its start is written
     assignee_fate: Owner = "none"  # what became of such an assignee, if it never wrote its start
-    lost_epoch: int = -1  # of an owner that has answered that it does not run the task
+    is_owner_lost: bool = False  # the owner has answered that it does not run the task
     cause: str = ""  # what became of its last owner, for the next offer
     is_writing: bool = False  # this node is writing to its record
     released_at: float = 0.0  # when it was seen to be released or parked
@@ -286,6 +286,9 @@ class Assigner:
         if has_started or has_stopped:
             task.assignee = None
             task.assignee_fate = "none"
+        # The start of a minority may be replaced, and the next owner then gets the same epoch.
+        if (head.epoch, head.owner) != (task.head.epoch, task.head.owner):
+            task.is_owner_lost = False
         if head.next_ms != task.head.next_ms or head.parked is not None:
             task.released_at = self._context.clock()
         task.head = head
@@ -430,7 +433,7 @@ class Assigner:
             self.queue.discard(key)
             return
         owner = self._fate_of(node_id(head.owner)) if head.owner else task.assignee_fate
-        if owner == "alive" and task.lost_epoch == head.epoch:
+        if owner == "alive" and task.is_owner_lost:
             owner = "lost"
         is_running = owner == "alive" and head.state not in ENDED and not head.left
         if is_running:
@@ -808,7 +811,7 @@ class Assigner:
             if self._assignment(key) != assignment:
                 continue
             if task.assignee is None:
-                task.lost_epoch = task.head.epoch
+                task.is_owner_lost = True
             else:
                 task.lose_assignee("lost")
             self._evaluate(key, task)
