@@ -21,7 +21,7 @@ theme:
   features: [content.code.copy, navigation.footer, navigation.sections, navigation.tabs, search.highlight, toc.follow]
 extra_css: [theme/extra.css]
 
-hooks: [docs/hooks/repository.py, docs/hooks/reference.py]
+hooks: [docs/hooks/repository.py, docs/hooks/reference.py, docs/hooks/commands.py]
 exclude_docs: /hooks/
 not_in_nav: /examples/
 watch: [README.md]
@@ -135,6 +135,7 @@ nav:
       - Metrics: reference/metrics.md
       - The simulator: reference/simulator.md
       - Command line: command-line.md
+      - All commands: reference/commands.md
       - Values:
           - All types: values.md
           - values/counter.md

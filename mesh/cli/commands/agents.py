@@ -32,6 +32,12 @@ def run(file: Path, is_reloaded: bool, **options: Any) -> int:
 
     For a crew, --data is the folder that has the data directories of all its nodes. They listen at the port of
     --listen and the following ones, and the same holds for a port in --advertise.
+
+    A file in a package is imported as a module of that package. Modules beside the file and in the current folder can
+    be imported too, but installed ones come first.
+
+    Reloading watches up to 20,000 files in the current folder, or in the file's package if that is elsewhere. After a
+    syntax error or a crash it waits for the next change.
     """
     import asyncio
 

@@ -38,6 +38,8 @@ def blob(
 
     `put FILE` prints the reference that `get REF` takes; FILE may be - for standard input. What is kept already is not
     sent again. Without -o the data goes to standard output. `delete REF` removes it from all members.
+
+    The JSON of put has the keys ref, bytes and copies, and that of delete has ref and deleted.
     """
     with client_of(data, mesh) as client:
         if action == "get":

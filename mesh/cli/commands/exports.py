@@ -73,6 +73,8 @@ def import_(file: Path, dry_run: bool, **done: Unpack[Done]) -> None:
     """Make a space equal to the export in FILE, on all members.
 
     Keys that FILE lacks are deleted. A damaged file changes nothing. FILE may be - for standard input.
+
+    The JSON has the keys space, added, changed, deleted, conflicts, durable and confirmed.
     """
     from mesh.control.session import PART_BYTES
 

@@ -63,7 +63,10 @@ def get(key: str, stale: bool, as_json: bool, **where: Any) -> None:
 @click.argument("value")
 @_version_option
 def put(key: str, value: str, if_version: int | None, as_json: bool, **where: Any) -> None:
-    """Set KEY to VALUE, and print its new version."""
+    """Set KEY to VALUE, and print its new version.
+
+    VALUE is read as JSON if possible, so quote a hash or a version: '"1.10"'.
+    """
     parsed = parse(value)
     with _keys(**where) as keys:
         version = keys.put(key, parsed, if_version=if_version)
@@ -95,7 +98,11 @@ def list_keys(prefix: str, stale: bool, as_json: bool, **where: Any) -> None:
 @click.argument("prefix", default="")
 @click.option("--after", type=click.IntRange(0, (1 << 63) - 1), default=None, help="Begin after this version.")
 def watch(prefix: str, after: int | None, as_json: bool, **where: Any) -> None:
-    """Print each change of keys with PREFIX, until Ctrl-C."""
+    """Print each change of keys with PREFIX, until Ctrl-C.
+
+    Each JSON object has the keys key, value, version and deleted. The changes of a transaction share a version. To
+    continue without a gap, begin after the last printed version minus 1.
+    """
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # ends like Ctrl-C: exit 0
     out = Output(json=as_json)
     with suppress(KeyboardInterrupt), _keys(**where) as keys:

@@ -113,6 +113,8 @@ def subscribe(pattern: str, data: Path | None, mesh: str | None, as_json: bool) 
 
     * matches one level between dots, ** any number (orders.*.new). Quote the pattern, or the shell expands it. Lost
     messages are reported on a line of their own: {"dropped": N} with --json.
+
+    In JSON a message has the keys topic, body, sender and id.
     """
     from mesh.cli.output.member_names import Names
     from mesh.cli.output.values import show
@@ -136,6 +138,8 @@ def tap(data: Path | None, mesh: str | None, as_json: bool) -> None:
     """Print the messages that the node's handlers receive, until Ctrl-C.
 
     Each has its time, sender, priority and ttl. For topics, use `gossamer subscribe`.
+
+    Each JSON object has the keys id, sender, to, time, ttl, priority and body.
     """
     from mesh.cli.output.member_names import Names
     from mesh.cli.output.values import show

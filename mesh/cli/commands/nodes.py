@@ -109,6 +109,11 @@ def up(
 
     When it stops, running steps of tasks may finish, and other members take over its tasks. A second Ctrl-C or SIGTERM
     stops it at once.
+
+    In JSON, the key "event" names each line: ready (id, name, mesh, addresses, data), member (id, name, state, cause),
+    refused (address, reason, peer), message (from, body), stopping (grace_s, hand_over_s), or another event of the
+    node. A slow reader never blocks the node: beyond 1 MiB of waiting output, lines are left out and reported as
+    dropped (count).
     """
     if secret_file is not None and is_open:
         raise click.UsageError("--secret-file and --open cannot be combined")
@@ -189,7 +194,11 @@ def show_id(name: str | None, data: Path | None, mesh: str | None, as_json: bool
 @command()
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def secret(as_json: bool) -> None:
-    """Print a new secret of 128 bits: gossamer secret > mesh.secret"""
+    """Print a new secret of 128 bits: gossamer secret > mesh.secret
+
+    Such a secret also works in capitals, without its dashes, or in quotes. A phrase of your own must match exactly,
+    except for surrounding whitespace.
+    """
     from mesh.cli.commands.identity import new_secret
 
     protect_stdout()
@@ -199,7 +208,10 @@ def secret(as_json: bool) -> None:
 @command()
 @node_options
 def members(data: Path | None, mesh: str | None, as_json: bool) -> None:
-    """List who is in the mesh, this node included."""
+    """List who is in the mesh, this node included.
+
+    Each JSON object has the keys id, name, state, addresses, incarnation and rtt_ms.
+    """
     with client_of(data, mesh) as client:
         rows = client.ask("members")
     shown = [
@@ -219,7 +231,10 @@ def _brief(rtt_ms: float | None) -> str | None:
 @command()
 @node_options
 def status(data: Path | None, mesh: str | None, as_json: bool) -> None:
-    """Show the name, addresses and state of the running node."""
+    """Show the name, addresses and state of the running node.
+
+    It also shows the leader and lag of the voters, and the holders of each partial space.
+    """
     with client_of(data, mesh) as client:
         fields, (groups, etcd) = client.ask("status"), consensus_of(client)
     out = Output(json=as_json)

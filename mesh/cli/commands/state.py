@@ -114,7 +114,10 @@ def delete(key: str, **done: Unpack[Done]) -> None:
 @space_option
 @node_options
 def dump(space: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
-    """Print the value, clock and digest of a space."""
+    """Print the value, clock and digest of a space.
+
+    The JSON has the keys space, clock, digest and value.
+    """
     with client_of(data, mesh) as client:
         whole = client.ask("dump", wait=120.0, space=space)
     rows = [{"key": key, "value": value} for key, value in whole["value"].items()]
@@ -135,7 +138,10 @@ def digest(space: str, data: Path | None, mesh: str | None, as_json: bool) -> No
 @space_option
 @node_options
 def watch(key: str | None, space: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
-    """Print changes of KEY or of the whole space as they arrive, until Ctrl-C."""
+    """Print changes of KEY or of the whole space as they arrive, until Ctrl-C.
+
+    Each JSON object has the keys space, key, path, type, value, origin and local.
+    """
     from mesh.cli.output.member_names import Names
     from mesh.cli.output.values import show
 

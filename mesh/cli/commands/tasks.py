@@ -154,6 +154,11 @@ def show(id: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
     """Show all that is known of a task.
 
     This is why it waits, its result or its last traceback, its timeline, and the tree of its children.
+
+    It prints at most 60 lines of the timeline and of the tree, and 2,000 characters of a value. The JSON has values of
+    up to 16 MiB, and {"$large": BYTES} for larger ones. Its "timeline" lists kind, name, at_ms, duration_ms, outcome,
+    node, text, traceback and task. Its "children" lists name, id, task, detached, state and children, which is null
+    beyond 200 descendants. "unresolved" names an uncertain `once`.
     """
     from mesh.cli.output.task_details import print_details
 
@@ -178,7 +183,11 @@ def _node_arguments(data: Path | None, mesh: str | None) -> list[str]:
 @click.option("--after", type=click.IntRange(min=0), default=0, help="Only events after this number.")
 @node_options
 def watch(id: str, after: int, data: Path | None, mesh: str | None, as_json: bool) -> int:
-    """Show what happens to a task, from its first event until it ends. Exit 0 if it completed, else 1."""
+    """Show what happens to a task, from its first event until it ends. Exit 0 if it completed, else 1.
+
+    It prints results and questions whole, up to 256 MiB. Each JSON object has the keys id, seq, state, progress, text,
+    epoch, node, value, is_parts and provisional.
+    """
     with client_of(data, mesh) as client:
         return _watch(client, Output(json=as_json), id, after)
 
@@ -210,6 +219,9 @@ def answer(
     """Answer what a task asks: gossamer task answer ID true. The first answer counts.
 
     An answer with fields can be given as approved=yes note="looks good".
+
+    Without a majority of the task's keepers it fails after 10 s. When you repeat it, name the question, so that you
+    cannot answer the next one.
     """
     from mesh.base.escaping import escape
     from mesh.cli.input.schemas import Expected

@@ -27,6 +27,8 @@ def top(every: float, once: bool, data: Path | None, mesh: str | None, as_json: 
     """Show nodes, agents, and tasks that run and wait, until Ctrl-C.
 
     Tasks that have ended are counted only if they were submitted within the last hour.
+
+    The JSON has the keys nodes, tasks and ended_per_s.
     """
     out = Output(json=as_json)
     with client_of(data, mesh) as client, suppress(KeyboardInterrupt):

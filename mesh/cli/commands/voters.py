@@ -59,7 +59,10 @@ def found(names: tuple[str, ...], **options: Any) -> None:
 @voters.command("list")
 @node_options
 def list_voters(**options: Any) -> None:
-    """List the voters, with their roles, terms and lag. This needs no majority."""
+    """List the voters, with their roles, terms and lag. This needs no majority.
+
+    Each JSON object has the keys name, id, leader, role, term, lag and problem.
+    """
     _ask("list", **options)
 
 

@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import runpy
 import subprocess
 import sys
 from collections.abc import AsyncIterator
 from pathlib import Path
+from types import SimpleNamespace
 
 import click
 import pytest
@@ -336,10 +338,13 @@ def test_no_help_is_cut_or_wider_than_a_terminal() -> None:
 def test_every_command_is_on_its_page() -> None:
     from mesh.cli.commands.root import gossamer as root
 
-    page = (ROOT / "docs" / "command-line.md").read_text(encoding="utf-8")
+    generate = runpy.run_path(str(ROOT / "docs/hooks/commands.py"))["on_page_markdown"]
+    file = SimpleNamespace(src_uri="reference/commands.md")
+    page = generate((ROOT / "docs" / file.src_uri).read_text(encoding="utf-8"), SimpleNamespace(file=file))
     names = root.list_commands(click.Context(root))
     assert "up" in names and "demo" in names
-    assert [name for name in names if f"`{name}" not in page] == []
+    assert [name for name in names if f"\n## {name}\n" not in page] == []
+    assert "Usage: gossamer task submit" in page and "`GOSSAMER_GRACE` for `--grace`" in page
 
 
 def test_a_bench_that_is_none_is_used_wrongly_and_those_that_are_are_told() -> None:
