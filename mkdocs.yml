@@ -150,6 +150,7 @@ nav:
       - Guarantees: guarantees.md
       - Performance: performance.md
       - Glossary: glossary.md
+      - Changes in behaviour: reference/changes.md
       - Renamed: renamed.md
   - Contributing:
       - Contributing: contributing.md
