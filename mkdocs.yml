@@ -134,6 +134,7 @@ nav:
       - Errors: reference/errors.md
       - Metrics: reference/metrics.md
       - The simulator: reference/simulator.md
+      - A2A and MCP in detail: reference/gateways.md
       - Command line: command-line.md
       - All commands: reference/commands.md
       - Values:

@@ -5,7 +5,7 @@
     python run_tck.py --sut-host http://127.0.0.1:9999
 
 The kit says with the prefix of a message's id what the agent has to do. Its test CARD-STRUCT-001 passes only with
-``legacy_cards=False``; docs/a2a.md explains why.
+``legacy_cards=False``; docs/reference/gateways.md explains why.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@
     npx @modelcontextprotocol/conformance@0.1.16 server --url http://127.0.0.1:9998/mcp --suite all
 
 Tools for logging, sampling and forms with multiple choice are left out, since the gateway offers none of them.
-docs/mcp.md has the result.
+docs/reference/gateways.md has the result.
 """
 
 from __future__ import annotations
