@@ -384,6 +384,10 @@ class Node(CoreNode, Work):
         - ``tools``: import only the skills with these ids.
 
         The node follows changes of the skills, and reconnects after a failure. Raises ``NoEndpoint``.
+
+        A call sends a text, parts, or ``{"text": …, "parts": […]}``; any other value is sent as data. The agent's task
+        is cancelled with the call, or if it asks a question outside of a conversation. ``AUTH_REQUIRED`` raises
+        ``HandlerFailed``. Text beside a result goes to the log ``gossamer.gateway``.
         """
         agent = await self._use(GatewayExtension, "node.import_a2a()").import_a2a(
             url, name=name, namespace=namespace, keys=keys, allow=allow, token=token, tls=tls, tools=tools
@@ -405,6 +409,10 @@ class Node(CoreNode, Work):
 
         The node follows changes of the tools, and reconnects after a failure. Raises ``NoEndpoint``, and
         ``ValueError`` if there are too many tools.
+
+        An import has at most 256 tools. In their names ``/`` becomes ``.``, and names above 64 characters are cut.
+        Bytes are sent as base64. A result whose schema has only the field ``result`` is unwrapped. A command is started
+        twice, the first time to list its tools.
         """
         agent = await self._use(GatewayExtension, "node.import_mcp()").import_mcp(
             server, name=name, namespace=namespace, prefix=prefix, token=token, allow=allow, tls=tls, tools=tools,

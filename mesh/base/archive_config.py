@@ -7,7 +7,11 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ArchiveConfig:
-    """Limits of the file ``archive.db`` in a node's data directory. They do not apply to a database server."""
+    """Limits of the file ``archive.db`` in a node's data directory. They do not apply to a database server.
+
+    A node without a data directory has an archive only with a URL or ``archive=True``, of 64 MiB in memory. A simulated
+    node has one only with ``archive=True`` or a ``MemoryArchive``.
+    """
 
     # Seconds that a task or call stays after its end.
     keep_s: float = 30 * 86_400.0

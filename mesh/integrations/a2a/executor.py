@@ -52,6 +52,15 @@ class A2AExecutorAgent(Agent):
 
     Each skill of the card becomes a task. The executor runs as it did in its own server, and its events reach clients
     unchanged. If its node fails, another node with the same agent restarts the turn.
+
+    These things differ from the SDK's server:
+
+    - A restart removes the artifacts of the interrupted turn, and does not call ``cancel``.
+    - Headers are stored with the task, so ``Authorization``, ``Proxy-Authorization`` and ``Cookie`` are left out. The
+      caller's name is in ``call_context.user``.
+    - If ``execute`` raises, the task fails. If it returns without a final state or a question, the task is completed.
+    - If ``cancel`` raises or takes more than 4 s, this is logged, and the task is canceled all the same.
+    - Members and MCP clients get the executor's message, else its artifacts, else its last status message.
     """
 
     def __init__(self, executor: AgentExecutor, card: Any, *, namespace: str = "default") -> None:

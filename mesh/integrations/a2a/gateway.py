@@ -56,6 +56,19 @@ class A2AGateway(Endpoint):
     All agents together are at ``url``, one agent is at ``url/agents/NAME``, and one skill is at
     ``url/agents/NAME/skills/SKILL``. Any gateway serves any agent, wherever it runs. ``Endpoint`` describes the
     options.
+
+    A request without ``A2A-Version`` is served as one of A2A 0.3. Cards are signed with the node's key, whose ``kid``
+    is the node's id, and the signature covers only the fields of 1.0. If callers need a token, only those that send one
+    see the skills. gRPC needs the extra ``a2a-grpc``, and its tenant names the agent, as in ``agents/planner``.
+
+    - A message that is sent again begins no second task, until the client has used the id of the first.
+    - ``InternalError`` with the cause ``NO_AGENT`` means that nothing was sent, so the client may try again.
+    - A capability that streams appears as a task that ends with its connection and is not listed. ``GetTask`` has up to
+      128 KiB of its output, for the last 100 streams of a node.
+    - When a task runs again after a failure, an update without ``append`` replaces its artifact ``output``.
+    - An answer is read by the ``returns=`` of its question. Late answers are refused for the first 500 questions.
+    - ``ListTasks`` searches the newest 20,000 tasks and 20,000 open ones, and lacks those that only unreachable members
+      have. If these are at least three and half of all, it fails with the cause ``LIST_INCOMPLETE``.
     """
 
     def __init__(

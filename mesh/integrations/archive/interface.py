@@ -30,6 +30,13 @@ class ArchiveRow(Struct, array_like=True, frozen=True):
     - ``name``: of the task, the called function or the space.
     - ``state``: of the task. A call is "completed" or "failed", and a key "present" or "deleted".
     - ``value``: a dict with the details; for a key, its value.
+
+    A value above 96 KiB is archived as ``{"$large": SIZE}``, except in a mirror. Events beyond 4 MiB of a task's
+    journal are left out.
+
+    In a database, the column ``packed`` has the exact row as MessagePack. The other columns are a copy for queries, in
+    which NUL becomes ``␀`` and levels beyond 64 become ``…``. SQL has bytes as ``{"$bytes": BASE64}`` and infinity as
+    ``{"$float": "inf"}``. MongoDB has full-width forms of ``.`` and ``$`` in keys, and decimals for integers from 2^63.
     """
 
     kind: Kind
@@ -95,6 +102,9 @@ class Archive(Protocol):
 
     A driver is also an async context manager, which connects. A method that raises may have had a part of its effect.
     The node then connects again, and repeats the call.
+
+    A driver may add ``async def now_ms(self)`` with the server's time, so that a node whose clock is ahead removes no
+    rows too early.
     """
 
     async def put(self, rows: Sequence[ArchiveRow]) -> None:

@@ -32,6 +32,22 @@ class Route:
     ``async with node.bridge(…) as route:`` stops it at the end of the block. Awaiting it returns the route itself.
     ``name`` is "SOURCE -> TARGET", without passwords.
 
+    A route reads bodies by these rules:
+
+    - A ``content-type`` header decides the format and the charset. Nothing is decompressed.
+    - A function that takes only ``str`` or ``bytes`` gets each body as it is.
+    - An only parameter that is a ``dict`` or a model gets a whole JSON object, unless its name is the only field.
+    - ``null`` or an empty body is ``None`` for an only parameter that accepts it. An empty body keeps a default.
+    - The fields of a Redis entry are converted to the types of their parameters.
+    - A JSON number with a fraction is a ``float``, so send a long ``Decimal`` as a string.
+    - A body may have 256 KiB for a topic, and 4 MiB for a call.
+
+    In outgoing JSON, bytes become Base64 and infinity ``null``. During an outage, up to 8 MiB of a topic's messages
+    wait, and new calls to the route fail at once.
+
+    A batch that fails is halved until the message at fault is found. The header ``gossamer-rejections`` counts the
+    rejections of a message. At every 100th the route stops, because its dead letters return to it.
+
     Internal: ``abandon``.
     """
 

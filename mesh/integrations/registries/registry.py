@@ -42,6 +42,8 @@ class Registry:
 
     The node enters it with ``async with`` before use. If a method raises or hangs, the node leaves it, and enters it
     again after a pause. A list that the node cannot write needs only ``entries``. No method may block the event loop.
+
+    A node reads at most 4,096 entries, and ignores those of other meshes. Its own entry names at most 256 agents.
     """
 
     async def __aenter__(self) -> Self:

@@ -44,6 +44,12 @@ class Endpoint(ABC):
     - ``outbound``: the addresses that the gateway may connect to on behalf of a client.
 
     Raises ``ValueError`` for an address that needs tokens, and ``OSError`` if it cannot listen.
+
+    ``Agent(callers=[…])`` treats a client like the gateway's node, and does not limit tasks. A gateway on a node
+    without agents reaches all agents.
+
+    When the gateway stops, open requests get 2 s to finish. Calls are then cancelled. Tasks continue, and their clients
+    get an error with the task's id.
     """
 
     public: tuple[str, ...] = ()  # paths that are read without a token

@@ -24,6 +24,10 @@ class Oidc(IssuedTokens):
     A token must be issued by ``issuer`` for ``audience``. ``claim`` is the claim that names the caller. ``namespaces``
     maps callers to namespaces; all others use ``default``. The log has the reason why a token is refused.
 
+    Clocks may differ by 30 s. The provider's keys are fetched again when they are a minute old, or when a token has an
+    unknown key. While the provider is down they stay valid for an hour, and then callers get status 503. Clients find
+    the provider at ``/.well-known/oauth-protected-resource`` (RFC 9728).
+
     Internal: ``is_available``, ``issuer``.
     """
 
