@@ -75,7 +75,7 @@ nav:
       - Examples: examples.md
   - Guides:
       - Build:
-          - Modelling an app's data: modelling.md
+          - Shared state: modelling.md
           - Messages: messages.md
           - Agents: agents.md
           - Crews: crews.md
@@ -149,6 +149,7 @@ nav:
           - values/list.md
           - values/text.md
       - Guarantees: guarantees.md
+      - Limits of messages: reference/messages.md
       - Performance: performance.md
       - Glossary: glossary.md
       - Changes in behaviour: reference/changes.md

@@ -269,6 +269,9 @@ class Writer(Tree):
         Their writers must continue under new actors. Nothing is written for a log that is already closed at that point.
 
         Raises ``InvalidValue`` for this document's own actor, and for an actor of which no operation was seen.
+
+        Two groups of replicas that each retire all writers of the other stay apart. To unite them, let one group
+        ``load`` a snapshot of the other under new names.
         """
         self._settled()
         if self.actor in actors:

@@ -86,7 +86,10 @@ class Table(Mapping[str, Record], Generic[Record]):
         return self.where().items()
 
     def where(self, /, **fields: Any) -> dict[str, Record]:
-        """Return the records whose fields have these values, by id. Without an index, it reads all records."""
+        """Return the records whose fields have these values, by id. Without an index, it reads all records.
+
+        An index is local and in memory. The first query after a start or a snapshot builds it from all records.
+        """
         wanted = {name: self._model.field_value(name, value) for name, value in fields.items()}
         found = {}
         for id in sorted(self._index().candidates(wanted)):
@@ -116,11 +119,17 @@ class Table(Mapping[str, Record], Generic[Record]):
 
         Changes that arrive in the meantime stay. An exception in the block writes nothing. Raises ``KeyError`` if there
         is no such record, or if it is deleted before the block ends.
+
+        In a list of models, an item that you assign is matched by its field ``id``, or else by its first field. Without
+        asyncio, the node waits during the block, so keep it short.
         """
         return _Edit(self, id)
 
     def update(self, records: Mapping[str, Record] | Iterable[tuple[str, Record]]) -> None:
-        """Store any number of records, each as one change. All are checked before the first is written."""
+        """Store any number of records, each as one change. All are checked before the first is written.
+
+        A node does nothing else until this returns. On a server, store a few thousand records in each call.
+        """
         checked = {id: self._checked(id, record) for id, record in dict(records).items()}
         with self._doc.bulk():
             for id, plain in checked.items():

@@ -86,6 +86,9 @@ class Messenger:
         If there are several handlers, each receives every message that fits its annotation, one after the other. The
         message counts as handled when all have succeeded. ``off`` removes a handler. Running the same definition again
         replaces the handler.
+
+        If one handler fails, the others still run. A durable message is then repeated only for those that have not
+        succeeded, or for all of them after a restart of this node.
         """
 
         def register(handler: MessageHandlerT) -> MessageHandlerT:

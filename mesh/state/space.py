@@ -307,6 +307,9 @@ class Space(Objects):
 
         A space without ``replicas`` is only flushed, and stays open. A node that has just started first learns from
         the mesh which kind it is. Repeated calls are safe.
+
+        Once its copy is removed, this node writes under a new ``actor``, so transfer its rights in bounded counters
+        first. Each such opening with a write adds a log, of which a space has at most 65,536.
         """
         await self._replication.release(self, self._replica, to_seconds(timeout))
 

@@ -43,7 +43,12 @@ PRESENCE_S = 0.2  # between two states of a client on the mesh; a caret costs mo
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RoomLimits:
-    """The limits of ``Rooms`` on one node. The defaults are estimates."""
+    """The limits of ``Rooms`` on one node. The defaults are estimates.
+
+    These limits are fixed: a room's name has at most 256 bytes, and a room shows the presence of 1,024 clients, with 64
+    KiB each. At most 10,000 edits from Python wait for a failing disk. An ASGI server has its own limit for the size of
+    a message.
+    """
 
     room_bytes_max: int = 16 << 20  # of one encoded document; a client's edit beyond that is refused
     queue_bytes_max: int = 32 << 20  # that wait for one client; beyond that it has to reconnect
@@ -70,6 +75,10 @@ class Rooms:
     - ``space``: the name of the space that stores all these rooms.
 
     It may be created before the node starts. Use it and its documents on the node's event loop only.
+
+    Some values change on their way through a room. Python reads numbers as floats, a small ``BigInt`` becomes a number,
+    and a float in a format attribute may change its last digit. The keys of a plain object may change their order, a
+    subdocument loses its ``meta``, and an emoji that a client splits is deleted.
     """
 
     def __init__(
@@ -139,7 +148,10 @@ class Rooms:
         return sorted(key.removeprefix(PREFIX) for key in self._space.live_keys() if key.startswith(PREFIX))
 
     def authors(self, name: str) -> dict[int, str]:
-        """Return the ``user`` of the ``Permit`` with which each Yjs client id first inserted something in a room."""
+        """Return the ``user`` of the ``Permit`` with which each Yjs client id first inserted something in a room.
+
+        Use this to attribute edits, since a client can show any name at its caret.
+        """
         return {int(client): user for client, user in self._space.get(AUTHORS + name, {}).items()}
 
     async def flush(self) -> None:

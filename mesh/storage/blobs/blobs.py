@@ -88,6 +88,10 @@ class Blobs:
 
         A node that has just started waits for the mesh first. Raises ``BlobsFull``, ``KeepersUnreachable``, and
         ``OSError`` for a file that cannot be read.
+
+        Putting the same data again can extend ``keep``, but never shortens it. File objects and plain iterators are
+        read in threads, so they may block. They are read only once: if the member of a client fails meanwhile, this
+        raises ``MeshUnreachable``.
         """
         if not isinstance(copies, int) or not 0 < copies <= COPIES_MAX:
             raise ValueError(f"copies is a number from 1 to {COPIES_MAX}, not {copies!r}")
@@ -129,6 +133,9 @@ class Blobs:
 
         A keeper that is offline removes its copy when it returns. The same data can be put again. Raises
         ``KeepersUnreachable`` and ``BlobNotDeleted``.
+
+        Until an offline keeper learns of the delete, the nodes that reach it can still read the blob. A put on the
+        other side of a network partition wins over the delete.
         """
         id = name_of(ref)
         self._context.require(WRITE_BLOBS)
@@ -173,6 +180,8 @@ class Blobs:
 
         The file appears only when it is complete. If several calls write to one path, the last to finish wins. An
         existing file keeps its mode, a symbolic link is followed, and a pipe or a device is written directly.
+
+        Other hard links of a replaced file keep the old data, and its ACLs are not copied.
         """
         size = 0
         with closing(await _open_output(path)) as file:
