@@ -236,6 +236,9 @@ def revoke(
 
     MEMBER hands nothing over: tasks, blobs and partial spaces that no other member holds are lost. If you still trust
     it, stop it first.
+
+    An invitation counts as unused if the node has not heard of its use, so avoid --unused on a node that is cut off.
+    Do not restart a member with an invitation that has been ended: that can revoke its key.
     """
     from mesh.base.escaping import escape
     from mesh.cli.input.key_files import read_key

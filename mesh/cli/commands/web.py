@@ -54,7 +54,10 @@ def web(data: Path | None, mesh: str | None, as_json: bool, **options: Any) -> N
     """Serve a live page of the mesh beside a running node, until Ctrl-C.
 
     It also serves that node's /metrics and /readyz. It continues when the node restarts. An address that other machines
-    reach needs --tokens or --client-ca.
+    reach needs --tokens or --client-ca. Give the page its own file of tokens, not that of a gateway.
+
+    A call from the page may take 30 s, and shows the first 200 items of a stream. Each caller may send 100 requests a
+    second and have 64 open; further ones get status 429. These requests are internal: in scripts, use the commands.
     """
     import asyncio
 

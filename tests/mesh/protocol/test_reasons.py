@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import json
 import re
-from pathlib import Path
 
 import pytest
 
 from mesh.protocol.facts import Dropped
 from mesh.protocol.reasons import DropCounts, DropReason
-
-PAGE = Path(__file__).parents[3] / "docs" / "observing.md"
 
 
 def test_identifiers_are_plain_and_each_has_a_sentence() -> None:
@@ -19,11 +16,6 @@ def test_identifiers_are_plain_and_each_has_a_sentence() -> None:
         assert re.fullmatch("[a-z_]+", each) and each.text and each.name == each.upper()
     formers = [name for each in DropReason for name in each.former]
     assert len({*formers, *DropReason}) == len(formers) + len(DropReason), "two reasons share a name"
-
-
-def test_the_page_shows_the_table() -> None:
-    rows = dict(re.findall(r"^\| `(\w+)` \| (.+) \|$", PAGE.read_text(encoding="utf-8"), re.M))
-    assert rows == {each.value: each.text for each in DropReason}
 
 
 def test_programs_of_the_first_release_find_their_words() -> None:

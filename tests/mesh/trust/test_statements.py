@@ -122,8 +122,8 @@ def test_a_key_file_is_private_and_never_overwritten(tmp_path: Path) -> None:
     assert (read_key(path).id, path.stat().st_mode & 0o777) == (ADMIN.id, 0o600)
 
 
-def test_the_page_on_security_names_tests_that_exist() -> None:
-    named = set(re.findall(r"`(test_\w+)`", (ROOT / "docs/security.md").read_text()))
+def test_the_list_of_security_promises_names_tests_that_exist() -> None:
+    named = set(re.findall(r"`(test_\w+)`", (ROOT / "tests/mesh/trust/README.md").read_text()))
     source = "".join(each.read_text() for each in (ROOT / "tests").rglob("test_*.py"))
     assert named and not named - set(re.findall(r"def (test_\w+)", source))
 
