@@ -16,7 +16,15 @@ _HELP = """{first}
 COMMAND gets the fencing token in GOSSAMER_TOKEN, and the signals of this process. It and its children are ended before
 another one can get NAME. Without COMMAND, this lists who holds NAME and who waits.
 
-Exits with the code of COMMAND; 1 if NAME was not acquired, and 75 if it was lost while COMMAND ran.
+If the lease is not renewed, they get SIGTERM, and a fifth of the ttl later SIGKILL. So do processes that COMMAND leaves
+in the background. Those of another user (sudo) cannot be ended, nor can orphans outside Linux, and a paused machine may
+outlast its lease. So let the resource check the token.
+
+COMMAND keeps the terminal, and finds NAME in GOSSAMER_LOCK. Signal only this process: a signal to its whole group
+reaches COMMAND twice. In JSON, each holder and waiter has the keys name, state and token.
+
+Exits with the code of COMMAND; 1 if NAME was not acquired, and 75 if it was lost while COMMAND ran. As in a shell, the
+code is 128 + N after signal N, and 126 or 127 if COMMAND cannot be started.
 """
 
 
