@@ -149,6 +149,7 @@ nav:
           - values/list.md
           - values/text.md
       - Guarantees: guarantees.md
+      - Data loss and repeated effects: data-loss.md
       - Limits of messages: reference/messages.md
       - Performance: performance.md
       - Glossary: glossary.md
