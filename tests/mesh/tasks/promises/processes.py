@@ -32,6 +32,7 @@ from tests.mesh.tasks.promises.program import Ask, Once, walk
 KEEP_S, MAX_CONCURRENCY = DAY, 8
 FIRST_SEED = 316  # of the programs; the first twelve, which the quick test runs, take about 2 s at most
 GATE = "q0"  # a question that stays open until all faults are over
+NO_RUN = ""  # of a question whose task may be parked, so that no run asks it again
 CALLS_MAX = 16  # of the driver, at once
 POLL_S, AGAIN_S = 0.05, 0.5
 
@@ -155,8 +156,12 @@ class Driver:
                 self._questions.add((*key, entry.run))
             elif entry.kind == "answer" and entry.reply in ("ok", "AlreadyAnswered"):
                 self._answered.add(key)
-            elif entry.kind in ("outcome", "interrupt"):
-                self._questions.discard((*key, entry.run))
+            elif entry.kind == "answer" and entry.reply in ("NotAsked", "TaskOver"):
+                self._questions.discard((*key, NO_RUN))
+            elif entry.kind in ("outcome", "interrupt") and (*key, entry.run) in self._questions:
+                self._questions.remove((*key, entry.run))
+                if entry.kind == "interrupt":
+                    self._questions.add((*key, NO_RUN))
             if (entry.kind, *key) not in self._seen:
                 self._seen.add((entry.kind, *key))
                 has_progress = True
