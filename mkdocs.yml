@@ -125,6 +125,7 @@ nav:
   - Concepts:
       - Joining a mesh: joining.md
       - Choosing a level of consistency: consistency.md
+      - Replay: replay.md
       - Clean-up: clean-up.md
       - Security: security.md
   - Reference:
@@ -148,6 +149,7 @@ nav:
           - values/map.md
           - values/list.md
           - values/text.md
+      - Task states and limits: reference/task-limits.md
       - Guarantees: guarantees.md
       - Data loss and repeated effects: data-loss.md
       - Limits of messages: reference/messages.md
