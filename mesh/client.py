@@ -134,7 +134,10 @@ class Client(Work):
         return cast("BlockingClient", Blocking(self, Background(self.start)))
 
     async def start(self) -> None:
-        """Connect now, and not at the first call. Raises ``MeshUnreachable``."""
+        """Connect now, and not at the first call. Raises ``MeshUnreachable``.
+
+        ``agents`` and ``members`` do not wait for a connection, so call this first, or use ``async with``.
+        """
         await self._connection().session()
 
     async def stop(self) -> None:

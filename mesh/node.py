@@ -249,6 +249,9 @@ class Node(CoreNode, Work):
 
         If the node is not running yet, the agent starts with it. Raises ``ValueError`` for an agent that exceeds a
         limit of the directory, such as 256 capabilities. The node's other agents are not affected.
+
+        An agent may also have 256 tasks, 64 tags and 64 callers. A node runs at most 1,024 agents, whose schemas and
+        descriptions may take 256 KiB together.
         """
         if self._runtime is not None:
             self._running("node.add()")
@@ -319,7 +322,11 @@ class Node(CoreNode, Work):
         self, capability: str, *, version: str | None = None, tags: Sequence[str] = (), namespace: str = "default"
     ) -> builtins.list[dict[str, Any]]:
         """Return the providers that ``call`` would try, the best first. Each row has the parts of the provider's score,
-        or the reason why it would be skipped."""
+        or the reason why it would be skipped.
+
+        A score adds performance, match and free capacity, weighted by ``NodeConfig.score_weights``. A call picks two of
+        the best providers at random, and uses the better one.
+        """
         return self._use(AgentsExtension, "node.explain_call()").explain(
             capability, version=version, tags=tags, namespace=namespace
         )

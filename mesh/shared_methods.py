@@ -117,6 +117,8 @@ class Work:
 
         Raises ``NoProvider``, ``ProvidersBusy``, ``BodyInvalid`` (which names the field), ``HandlerFailed``,
         ``RequestTimeout``, ``AnswerLost`` and ``UnexpectedResult``.
+
+        At most eight providers are tried. With ``key``, the result may have only 256 KiB.
         """
         return self._agents("call").call(
             capability, arguments, timeout=to_seconds(timeout), retries=retries, stream=stream, version=version,
@@ -178,6 +180,8 @@ class Work:
         - ``returns``: the type of the result. The default is plain values.
 
         Raises ``KeyTaken``, ``TasksFull``, ``UnfitValue`` and ``KeepersUnreachable``.
+
+        ``priority`` is "high", "normal" or "low", and decides which waiting task starts next.
         """
         return await self._tasks("submit").submit(
             name, arguments, key=key, namespace=namespace, priority=priority, ttl=ttl, version=version, about=about,

@@ -164,6 +164,9 @@ class Voters:
 
         ``force``: also if a majority answers. That is needed if it has a voter from a backup, which has forgotten
         versions and tokens.
+
+        If this member has missed earlier recoveries or choices, tokens grow only if the members that ran them had
+        correct clocks, and 5 minutes have passed for each.
         """
         until, survey = self._deadline(timeout), await self._survey(self._group())
         recovery = self._recovery

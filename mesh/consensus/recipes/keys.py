@@ -63,7 +63,10 @@ class KeyValues:
     # -- reading -----------------------------------------------------------------------------------------------------
 
     async def get(self, key: str, default: Any = None, *, stale: bool = False) -> Any:
-        """The value of ``key``, or ``default``. With ``stale`` one voter is enough, and the value may be old."""
+        """The value of ``key``, or ``default``. With ``stale`` one voter is enough, and the value may be old.
+
+        A voter that has restarted without a majority may return older stale values than before, or miss a key.
+        """
         entry = await self.entry(key, stale=stale)
         return default if entry is None else entry.value
 
@@ -76,7 +79,10 @@ class KeyValues:
         self, prefix: str = "", *, stale: bool = False, limit: int | None = None, start_after: str | None = None
     ) -> KeyList:
         """The keys that begin with ``prefix``, as a dict. To read them in parts, give a ``limit``, and then the last
-        key of each part as ``start_after``."""
+        key of each part as ``start_after``.
+
+        Each part is read at its own moment, so the parts together are not one snapshot.
+        """
         keys = Range.of_prefix(self._key(prefix))
         if limit is not None and (type(limit) is not int or limit < 1):
             raise ValueError(f"limit is an int above 0, or None, not {limit!r:.80}")
@@ -90,7 +96,11 @@ class KeyValues:
         return found
 
     def watch(self, prefix: str = "", after: int | None = None) -> KeyWatch:
-        """The changes of the keys that begin with ``prefix``, from now on, or after that version."""
+        """The changes of the keys that begin with ``prefix``, from now on, or after that version.
+
+        ``async with kv.watch() as watch`` waits until the watch has begun. To continue in a later run, store
+        ``watch.version``. A transaction that you have read only in part is then delivered again.
+        """
         keys, after = Range.of_prefix(self._key(prefix)), None if after is None else _version("after", after)
         return KeyWatch(Feed(self._service(), keys, after, self._timeout_s), self._prefix, self._values)
 

@@ -122,6 +122,12 @@ class Lock:
 
         Raises ``LockTimeout``, ``NoQuorum``, and ``Closed`` if the node or client stops. After an error or a
         cancellation the caller has left the queue. ``LeaseLost``: ``ttl`` is too short for the way to the voters.
+
+        The lease is renewed every third of ``ttl``, and is lost after nine tenths without a renewal. A restart of the
+        voters can keep a dead holder's lock for up to a minute longer.
+
+        A durable task gives up its slot after waiting for a second. It keeps the lock between attempts, within ``ttl``,
+        and frees it when it fails.
         """
         return await self._acquire(enter_block())
 

@@ -209,7 +209,11 @@ class Agent:
         return register
 
     def on_start(self, work: F) -> F:
-        """Decorator: run a function once, when a node has started the agent."""
+        """Decorator: run a function once, when a node has started the agent.
+
+        Use ``on_start``, ``warmup``, ``every`` and ``ready`` before ``node.add``. A plain function runs in a thread, so
+        write ``async def`` if it needs the event loop. The first calls wait up to 5 s for a plain ``on_start``.
+        """
         self.starts.append(work)
         return work
 

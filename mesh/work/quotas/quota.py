@@ -88,7 +88,11 @@ class Quota:
         return self._usage.free(self.ledger.usable, self._now())
 
     def grant(self, units: int) -> None:
-        """Raise the limit by ``units``. This node holds them at first, and other nodes request what they need."""
+        """Raise the limit by ``units``. This node holds them at first, and other nodes request what they need.
+
+        To lower a limit, ``take`` units. A rate limit cannot be lowered: use a quota with a new name. A node that
+        restarts waits one period before it uses its share of a rate limit.
+        """
         self._require_current()
         self.ledger.grant(self._amount(units))
 
@@ -97,6 +101,8 @@ class Quota:
 
         If there are too few, wait for them for at most ``wait`` seconds; a task holds no slot meanwhile. Then raises
         ``QuotaExceeded``, which lists the nodes that hold the rest. No unit is used in that case.
+
+        Callers wait in no fixed order. Once one has waited for 10 s, new calls with ``wait`` leave free units to it.
         """
         await self._wait_for(units, wait)
         if self.per is None:
@@ -136,6 +142,9 @@ class Quota:
 
         Units of a rate limit also count as taken when the block begins: they are free ``per`` seconds later, or at its
         end if it runs longer.
+
+        ``ttl`` frees nothing while a member of 0.3 remains. A stopping node waits 2 s for running blocks, and then
+        keeps their units, so drain it first.
         """
         ttl_s = None if ttl is None else positive_seconds("ttl", ttl)
         await self._wait_for(units, wait)

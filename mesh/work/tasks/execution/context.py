@@ -148,6 +148,12 @@ class TaskContext(BaseTaskContext):
         - ``fatal``: classes of errors after which the step is not tried again.
         - ``process``: run each try in a new process, which is killed at the ``timeout``, at a cancel, and with the
           node. The function and its arguments are pickled, and can use neither ``ctx`` nor the node.
+
+        The ``timeout`` includes waits and pauses, and begins anew after a restart. A ``once`` that exceeds it is
+        ``Uncertain``. A thread cannot be interrupted, so without ``process`` the next try waits until it has returned.
+
+        A process first imports the function's module, which does not count for ``timeout``. It prints to the node's
+        standard error. In the simulator, the function shares the program's memory.
         """
         return StepOptions(self._step, policy_of(retries, timeout, backoff, fatal, process))
 
@@ -260,6 +266,9 @@ class TaskContext(BaseTaskContext):
         - ``namespace``, ``priority``: by default those of this task; for a function, the namespace of its agent.
 
         The other options are those of ``node.submit``.
+
+        A child's status is not recorded, so read it in a step. Answer its questions in a step too. The parent cannot
+        ``retry`` or ``resolve`` a child: submit another one with a new ``name``.
         """
         attempt = self._attempt
         parent = attempt.status.task
@@ -498,6 +507,9 @@ class TaskContext(BaseTaskContext):
         which they were sent. One that does not have the type ``returns`` is dropped with a warning.
 
         Raises ``TimeoutError`` after ``timeout`` seconds. A later signal stays for the next call.
+
+        A replay counts the calls with each name, so use different names in parallel branches. Received signals stay in
+        the task's record, so use a topic for a stream of events.
         """
         attempt = self._attempt
         submission.check_signal_name(name)
