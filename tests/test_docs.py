@@ -238,7 +238,7 @@ def test_the_readme_runs_as_typed_and_in_order(tmp_path: Path) -> None:
     assert targets and all(each in (ROOT / ".ci/run").read_text(encoding="utf-8") for each in targets)
     with contextlib.ExitStack() as cleanup:
         Reader(tmp_path, cleanup).follow(rest)
-    assert "chaos" in (tmp_path / "chaos.html").read_text(encoding="utf-8")
+    assert "visits.py" in (tmp_path / "visits.html").read_text(encoding="utf-8")
 
 
 @pytest.mark.slow
