@@ -355,6 +355,8 @@ def retry(id: str, from_step: str | None, by: str, data: Path | None, mesh: str 
             found = _ask(client, "task-wish", id=id, want="retry", by=by)
         else:
             found = _ask(client, "task-retry-from", id=id, step=from_step, by=by)
+    if warning := found.pop("warning", ""):
+        complain(warning)
     Output(json=as_json).value(found, "it is sent again")
 
 

@@ -160,7 +160,7 @@ class TaskCommand(TaskChange, frozen=True, tag="task-wish"):
     async def apply(self, tasks: Tasks, node: Members) -> Any:
         task = await _find_task(tasks, self.id)
         await getattr(task, self.want)(self.by)
-        return task_fields(node, task)
+        return _retried_fields(node, task) if self.want == "retry" else task_fields(node, task)
 
 
 class TaskAnswer(TaskChange, frozen=True, tag="task-answer"):
@@ -246,7 +246,7 @@ class TaskRetryFrom(TaskChange, frozen=True, tag="task-retry-from"):
     async def apply(self, tasks: Tasks, node: Members) -> Any:
         task = await _find_task(tasks, self.id)
         await task.retry(self.by, from_step=self.step)
-        return task_fields(node, task)
+        return _retried_fields(node, task)
 
 
 class TaskWatch(ControlQuery, ControlStream, frozen=True, tag="task-watch"):
@@ -369,6 +369,10 @@ async def task_need(node: CoreNode, id: str, access: Access, *, is_prefix: bool 
     else:
         status = await tasks.engine.task(id).refresh()
     return Need("task", status.task.name, status.task.namespace, access)
+
+
+def _retried_fields(node: Members, task: TaskHandle) -> dict[str, Any]:
+    return {**task_fields(node, task), "warning": task.known.call_records.retry_warning()}
 
 
 def task_fields(node: Members, task: TaskHandle) -> dict[str, Any]:

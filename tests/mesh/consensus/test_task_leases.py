@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Iterator
 from contextlib import suppress
 from random import Random
@@ -163,9 +164,9 @@ def test_after_another_holder_the_block_begins_anew(one: Bank, name: str) -> Non
         one.workers[0].stop()  # the replay has to catch the error again
         one.restart(one.workers[0])
     else:
-        with pytest.raises(TaskFailed, match=r"LeaseLost.*repeats 'read"):
+        with pytest.raises(TaskFailed, match=r"LeaseLost.*--accept.*--from-step read") as failure:
             one.do(task.result())
-        one.do(task.retry())
+        one.do(task.retry(from_step=re.findall(r"--from-step (\w+)", str(failure.value))[0]))
     one.do(task.result())
     assert one.balance() == 101 + 10 * DEPOSITS[name]
 
@@ -243,7 +244,10 @@ async def move_twice(first: Any, second: Any, third: Any) -> None:
     third.add(bank(third, tokens))
     with pytest.raises(TaskFailed, match="LeaseLost"):
         await task
-    await task.retry()
+    await task.retry(from_step="read")
+    while (await task.refresh()).state != "waiting_input":
+        pass
+    await task.answer(True, question="go?")
     await task
     assert await third.kv("accounts").get("ann") == 111
 

@@ -111,25 +111,83 @@ def test_an_error_that_is_caught_frees_the_lock(bank: Branch) -> None:
     assert bank.do(bank.office.node.lock("ann").holder()) is None
 
 
-def test_one_retry_repeats_a_failed_block_after_another_holder(bank: Branch) -> None:
-    bugs = [Fatal("bug")]
+def fail_in_block(bank: Branch, step: str, *, times: int = 1, has_rival: bool = True) -> Any:
+    """Return a deposit of 10 that has failed before ``step``. The rival then deposits 1."""
+    bugs = [Fatal("bug") for _ in range(times)]
 
-    async def write(value: int) -> None:
-        if bugs:
+    async def reach(name: str) -> None:
+        if name == step and bugs:
             raise bugs.pop()
-        await bank.write(value)
 
     async def job(ctx: TaskContext) -> None:
-        async with bank.lock():
-            await ctx.step("write", write, await ctx.step("read", bank.read) + 10)
+        try:
+            async with bank.lock() as lease:
+                await ctx.sleep(1)
+                await reach("read")
+                balance = await ctx.step("read", bank.read)
+                await reach("write")
+                await ctx.step("write", bank.write, balance + 10, if_held=lease)
+                await reach("end")
+            await ctx.sleep(20)
+        except asyncio.CancelledError:
+            await ctx.step("close", bank.write, 0)
+            raise
 
     task = bank.start(job, retries=0)
-    bank.do(deposit_one(bank.office.node))
-    with pytest.raises(TaskFailed, match=r"bug.*repeats 'read'"):
+    with pytest.raises(TaskFailed, match="bug"):
         bank.do(task.result())
-    bank.do(task.retry())
-    bank.do(task.result())
+    if has_rival:
+        bank.do(deposit_one(bank.office.node))
+    return task
+
+
+def retry_until_held(bank: Branch, task: Any, **options: Any) -> None:
+    bank.do(task.retry(**options))
+    bank.world.run_for(50)  # with a second replay
+    assert bank.do(task.refresh()).state == "pending"
+    assert f"resolve {task.id} --accept" in task.reason and f"retry {task.id} --from-step read`" in task.reason
+    assert bank.do(bank.office.node.lock("ann").holder()) is None
+
+
+@pytest.mark.parametrize("is_held", [False, True])
+@pytest.mark.parametrize("step", ["write", "end"])
+def test_after_another_holder_a_person_decides_how_a_block_continues(bank: Branch, step: str, is_held: bool) -> None:
+    task = fail_in_block(bank, step)
+    assert "--accept" in task.known.error and "--from-step read`" in task.known.error
+    if is_held:
+        retry_until_held(bank, task)
+    bank.do(task.retry(from_step="read") if step == "write" else task.resolve(accept=True))
+    bank.do(task.result(timeout=30))
     assert bank.balance() == 111
+
+
+@pytest.mark.parametrize(("step", "has_rival"), [("read", True), ("write", False), ("end", False)])
+def test_a_retry_needs_no_decision_without_results_or_another_holder(bank: Branch, step: str, has_rival: bool) -> None:
+    task = fail_in_block(bank, step, has_rival=has_rival)
+    bank.do(task.retry())
+    bank.world.run_for(6)
+    bank.do(deposit_one(bank.office.node))
+    bank.replay()
+    bank.do(task.result())
+    assert bank.balance() == 111 + has_rival
+
+
+def test_accepted_results_need_another_decision_after_the_next_holder(bank: Branch) -> None:
+    task = fail_in_block(bank, "end", times=2)
+    bank.do(task.resolve(accept=True))
+    with pytest.raises(TaskFailed, match="bug"):
+        bank.do(task.result())
+    bank.do(deposit_one(bank.office.node))
+    retry_until_held(bank, task)
+
+
+def test_a_retry_from_the_middle_of_a_block_is_held_and_can_be_canceled(bank: Branch) -> None:
+    task = fail_in_block(bank, "end")
+    retry_until_held(bank, task, from_step="write")
+    assert bank.balance() == 111
+    bank.do(task.cancel())
+    bank.world.run_for(10)
+    assert (bank.do(task.refresh()).state, bank.balance()) == ("canceled", 0)
 
 
 @pytest.mark.parametrize(("is_caught", "expected"), [(True, ["busy"]), (False, ["busy", "work"])])

@@ -19,7 +19,7 @@ from mesh.cli.input.arguments import Input
 from mesh.cli.input.schemas import Expected
 from mesh.work.agents.digests import OPAQUE, code_fingerprint, digest
 from mesh.work.tasks.api.handle import signal_untyped
-from mesh.work.tasks.execution.call_digests import digests_of
+from mesh.work.tasks.execution.call_digests import digests_of, once_call
 from mesh.work.tasks.journal import values
 from mesh.work.tasks.journal.call_records import differing
 from tests.mesh.tasks.support import SECRET
@@ -161,11 +161,14 @@ def test_accepted_calls_are_the_measure_for_the_next_deploy(shop: Shop, third: i
 
 
 @pytest.mark.parametrize(("amount", "effects"), [(100, [100, -100]), (120, [100])])
-def test_a_clean_up_after_a_deploy_refunds_no_other_amount(shop: Shop, amount: int, effects: list[int]) -> None:
+@pytest.mark.parametrize("has_timer", [False, True])
+def test_a_clean_up_after_a_deploy_refunds_no_other_amount(
+    shop: Shop, has_timer: bool, amount: int, effects: list[int]
+) -> None:
     async def order(amount: int, build: int, ctx: TaskContext) -> None:
         await ctx.once("charge", shop.do, amount, time.time())
         try:
-            await ctx.ask("go")
+            await asyncio.wait_for(ctx.ask("go"), 3600 if has_timer else None)
         finally:
             await ctx.once("refund", shop.do, -amount)
 
@@ -175,6 +178,47 @@ def test_a_clean_up_after_a_deploy_refunds_no_other_amount(shop: Shop, amount: i
     with pytest.raises(TaskCanceled):
         shop.result()
     assert shop.effects == effects
+
+
+@pytest.mark.parametrize("is_held", [False, True])
+def test_a_cancel_refunds_although_the_open_question_was_reworded(shop: Shop, is_held: bool) -> None:
+    async def order(text: str, ctx: TaskContext) -> None:
+        try:
+            # With a timer, the task is replayed right after the deploy.
+            await asyncio.wait_for(ctx.ask(text, name="go"), 3600 if is_held else None)
+        finally:
+            await ctx.once("refund", shop.do, -100)
+
+    shop.start(partial(order, "Aprove?"))
+    shop.deploy(partial(order, "Approve?"))
+    assert ("it is held" in shop.task.reason) == is_held
+    shop.world.run(shop.task.cancel())
+    shop.settle()
+    assert (shop.task.state, shop.effects) == ("canceled", [-100])
+
+
+def test_the_reason_leads_to_the_fix_of_a_failed_once(shop: Shop) -> None:
+    async def order(text: str, ctx: TaskContext) -> int:
+        return await ctx.once("parse", int, text)
+
+    shop.start(partial(order, "typo"))
+    shop.deploy(partial(order, "7"))
+    shop.world.run(shop.task.retry())
+    shop.settle()
+    assert f"resolve {shop.task.id} parse --run-again" in shop.task.reason
+    shop.world.run(shop.task.resolve(accept=True))
+    shop.settle()
+    shop.world.run(shop.task.resolve("parse", run_again=True))
+    assert shop.result() == 7
+
+
+def test_an_argument_has_the_same_digest_by_position_and_by_keyword() -> None:
+    def pay(person: str, amount: int) -> None: ...
+
+    recorded = once_call(pay, ["ann", 5], {})
+    assert once_call(pay, [], {"amount": 5, "person": "ann"}) == recorded
+    assert once_call(partial(pay, amount=5), ["ann"], {}) == recorded
+    assert once_call(pay, ["ann"], {"amount": 6}) != recorded
 
 
 def test_a_loop_in_another_order_pays_no_person_twice(shop: Shop) -> None:

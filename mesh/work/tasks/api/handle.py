@@ -458,6 +458,7 @@ class TaskHandle(Generic[Result]):
 
         With ``from_step``, that step runs again too, and so do the steps, questions and sleeps that ended after it.
         Each ``once`` and child keeps its outcome. Raises ``UsageError`` if the task cannot go back to that step.
+        ``from_step`` also continues a task that is held because another caller has had its lock.
         """
         if from_step is None:
             await self._request("retry", by)
@@ -491,7 +492,8 @@ class TaskHandle(Generic[Result]):
         the step again if ``run_again`` is true.
 
         With ``accept``, a task that is held after a deploy continues with the new code, and needs no ``step``. Its
-        recorded calls keep their outcomes, and new ones run, also a ``once`` that was only renamed.
+        recorded calls keep their outcomes, and new ones run, also a ``once`` that was only renamed. A task that has
+        failed in the block of a lock, or is held there, continues with the recorded results under a new lease.
 
         Raises ``NotUncertain``, ``TaskOver`` or ``NoQuorum``, and ``ValueError`` for more than one choice.
         """

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import inspect
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
@@ -26,9 +27,24 @@ def once_call(function: Callable[..., Any], arguments: Sequence[Any], named: Map
         arguments = (*function.args, *arguments)
         named = {**function.keywords, **named}
         function = function.func
-    labeled = {f"argument {label}": value for label, value in (*enumerate(arguments, 1), *named.items())}
+    positions = _positions_of(function) if named else {}
+    labeled = {f"argument {position}": value for position, value in enumerate(arguments, 1)}
+    labeled |= {f"argument {positions.get(name, name)}": value for name, value in named.items()}
     target = str(getattr(function, "__name__", ""))[:STEP_CHARS_MAX]
     return CallDigested("", "once", digests_of(labeled), target)
+
+
+def _positions_of(function: Callable[..., Any]) -> dict[str, int]:
+    """Return the position of each parameter that a call may pass either way."""
+    try:
+        parameters = inspect.signature(function).parameters.values()
+    except (TypeError, ValueError):
+        return {}  # some built-in functions have no signature
+    return {
+        parameter.name: position
+        for position, parameter in enumerate(parameters, 1)
+        if parameter.kind is parameter.POSITIONAL_OR_KEYWORD
+    }
 
 
 def question_call(text: str, data: Any) -> CallDigested:

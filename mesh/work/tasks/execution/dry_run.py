@@ -132,7 +132,7 @@ class _DryAttempt(Attempt):
         check = self.replay_check
         if self._node.used:
             return Verdict("unknown", f"it uses `agent.node.{self._node.used}` outside of steps, which needs a node")
-        for operation in filter(check.applies_to, self._standing):
+        for operation in filter(check.is_new, self._standing):
             check.judge(operation)
         if check.differences or self.unfit:
             return Verdict("held", check.summary or self.unfit)

@@ -9,9 +9,9 @@ ordinary code. When a replay comes to a recorded block, it gets the same token:
 - If another caller may have had the lock since, the lease is lost after the last recorded outcome, and each new
   operation in the block raises ``LeaseLost``.
 
-If that error ends the attempt, the block begins anew under a new lease. Its finished steps run again, since they may
-have read what has changed. But one of them may have been the write, so that takes a ``retry``.
-For the same reason, a block that another error ends keeps its lock for the next attempt.
+A block that another error ends keeps its lock for the next attempt, but a failed task frees it. If the block has
+results and another caller has had the lock, a retry holds the task. Only a person may waive the law, or repeat a
+finished step: see ``failed_blocks``. A block without results begins anew under a new lease.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from mesh.work.tasks.execution.attempt import STEP, Attempt
 from mesh.work.tasks.execution.lock_misses import LockMisses
 from mesh.work.tasks.execution.replay import Operation
 from mesh.work.tasks.execution.scheduler import Scope
-from mesh.work.tasks.journal import failures
+from mesh.work.tasks.journal import failed_blocks, failures
 from mesh.work.tasks.journal.entries import TIMER, AttemptFailed, Ended, Leased, LeaseEnded, WriteResult
 from mesh.work.tasks.journal.lease_records import FAILED_BLOCK, LOST_LEASE, LeaseRecord
 
@@ -153,7 +153,7 @@ class Leases:
     def _record_of(self, lock: Lock, step: Operation | None, number: int) -> LeaseRecord | None:
         status = self._attempt.status
         record = status.leases.by_call.get((lock._id, step.name if step else "", number))
-        if record is None or record.state != "released":
+        if record is None or record.state != "released" or record.is_retried:
             return record
         # If an error has ended the block before any outcome, nothing depends on that lease.
         has_outcome = any(self._has_outcome(operation) for operation in record.operations)
@@ -199,7 +199,25 @@ class Leases:
             hold.stale_tokens.add(record.token)
         elif record.state == "held":
             await self._take_over(hold)
+        # The replay of a canceled task has to reach its clean-up.
+        if record.is_retried and self._attempt.status.request.do != "cancel":
+            await self._continue_failed(hold)
         self._show_loss(hold)
+
+    async def _continue_failed(self, hold: Hold) -> None:
+        """Take the lease of a retried block again, or else hold the task."""
+        attempt = self._attempt
+        await self._take_over(hold)
+        # To stop inside a ``once`` would make it uncertain, so that gets ``LeaseLost``.
+        if not hold.stale_tokens or (hold.step is not None and hold.step.is_in_once):
+            return
+        attempt.add(LeaseEnded(hold.claim.token, True))
+        choices = failed_blocks.choices(attempt.status, [record.token for record in attempt.status.leases.retried])
+        attempt.replay_check.hold_for_lock(
+            f"another caller may have had the lock {hold.lock.name!r:.200} since its block was left. {choices}"
+        )
+        with attempt.operation("", is_cleanup=False) as operation:
+            await attempt.safe_point(operation)
 
     async def _take_over(self, hold: Hold) -> None:
         """Make a replayed lease a real one, or find that it is lost. All branches of the block share one try."""
@@ -285,9 +303,13 @@ class Leases:
         for hold in self._enclosing():
             hold.operations.append(name)
             hold.unreplayed.discard(name)
-            # A deploy or a timeout can change the numbers of blocks. The law does not depend on them.
-            token = tokens.get((hold.lock._id, name), hold.claim.token)
-            if token != hold.claim.token and not self._attempt.status.has_failed(name):
+            token = tokens.get((hold.lock._id, name))
+            has_result = not name.startswith(TIMER) and not self._attempt.status.has_failed(name)
+            if has_result and token is None and hold.record is None and self._attempt.why is None:
+                # An accepted result belongs to the new lease, which may be lost in its turn.
+                self._record(hold, operation)
+            elif has_result and token is not None and token != hold.claim.token:
+                # A deploy or a timeout can change the numbers of blocks. The law does not depend on them.
                 hold.stale_tokens.add(token)
             self._show_loss(hold)
 
@@ -341,9 +363,10 @@ class Leases:
             self._failed[hold.lock._id] = hold
         if attempt.is_closed:
             return
+        ends_retry = not has_failed and hold.record is not None and hold.record.is_retried
         if has_failed and hold.is_recorded:
             self._keep(hold)
-        elif hold.is_recorded or is_new_loss:
+        elif hold.is_recorded or is_new_loss or ends_retry:
             await _start(asyncio.wait([self._record_end(hold)], timeout=RECORD_END_S))
 
     def _record_end(self, hold: Hold) -> asyncio.Future[int]:
@@ -413,57 +436,45 @@ class Leases:
     def judge(self, error: BaseException, verdict: AttemptFailed | Ended) -> AttemptFailed | Ended:
         """Return ``verdict`` with what ``error`` means for the blocks, and settle the locks that are kept."""
         self._misses.on_failure(error)
-        verdict = self._judge_losses(error, verdict)
+        lost = self._lost_tokens(error)
+        if not failed_blocks.has_results(self._attempt.status, lost):
+            verdict = replace(verdict, clears=(*verdict.clears, *(f"{LOST_LEASE}{token}" for token in sorted(lost))))
+        elif isinstance(verdict, AttemptFailed):
+            end = Ended("failed", verdict.at_ms, error=verdict.error, clears=verdict.clears)
+            verdict = replace(end, step=verdict.step, traceback=verdict.traceback)
         for hold in self._kept:
             if isinstance(verdict, Ended):
                 self._record_end(hold)
             else:
                 hold.claim.release_after((verdict.next_ms - verdict.at_ms) / 1000 + REPLAY_S)
             hold.decided.set()
-        return self._announce_repeats(error, verdict) if isinstance(verdict, Ended) else verdict
+        return self._with_choices(error, verdict, lost) if isinstance(verdict, Ended) else verdict
 
-    def _announce_repeats(self, error: BaseException, end: Ended) -> Ended:
-        """A failed task keeps no lock. So its error reports what a retry may repeat, and one retry is enough."""
+    def _with_choices(self, error: BaseException, end: Ended, lost: set[int]) -> Ended:
+        """A failed task keeps no lock. So its error reports how it continues after another holder."""
+        status = self._attempt.status
         chain = {id(link) for link in failures.chain(error)}
-        tokens = {
+        tokens = lost | {
             hold.claim.token
             for hold in self._failed.values()
             if hold in self._kept or id(hold.claim.error) in chain or (hold.step and hold.step.name in end.clears)
         }
-        repeated = self._repeatable(self._finished(tokens))
-        note = f". If another caller gets its lock first, a retry repeats {repeated}" if repeated else ""
+        note = ""
+        if failed_blocks.has_results(status, tokens):
+            note = f". Once another caller has had its lock, a retry is held: {failed_blocks.choices(status, tokens)}"
         clears = (*end.clears, *(f"{FAILED_BLOCK}{token}" for token in sorted(tokens)))
         return replace(end, error=end.error + note, clears=clears)
 
-    def _finished(self, tokens: set[int]) -> list[str]:
-        status = self._attempt.status
-        inside = dict.fromkeys(name for (_, name), token in status.leases.tokens.items() if token in tokens)
-        return [name for name in inside if not status.has_failed(name)]
-
-    def _repeatable(self, operations: list[str]) -> str:
-        names = ", ".join(repr(name) for name in operations if self._attempt.status.is_repeatable(name))
-        return f"{names:.1000}"
-
-    def _judge_losses(self, error: BaseException, verdict: AttemptFailed | Ended) -> AttemptFailed | Ended:
-        """Let a block begin anew if the loss of its lease has led to ``error``."""
+    def _lost_tokens(self, error: BaseException) -> set[int]:
+        """Return the leases whose loss has led to ``error``."""
         names = {link.name for link in failures.chain(error) if isinstance(link, LeaseLost)}
         # The function has dealt with earlier losses of the same lock.
         last_lost = {hold.lock._id: hold for hold in (*self._lost, *self._open) if hold.claim.lost.is_set()}
         causes = [hold for hold in last_lost.values() if hold.lock.name in names]
-        is_announced = bool(causes) and all(hold.record and hold.record.is_retried for hold in causes)
         # Two branches with one lock would otherwise break each other's lease in each retry.
         locks = {hold.lock._id for hold in causes}
         causes += [hold for hold in (*self._cut_short, *self._open) if hold.lock._id in locks]
-        tokens = {token for hold in causes for token in (hold.claim.token, *hold.stale_tokens)}
-        clears = (*verdict.clears, *(f"{LOST_LEASE}{token}" for token in sorted(tokens)))
-        if is_announced:
-            return AttemptFailed(verdict.error, verdict.at_ms, verdict.at_ms, clears, verdict.step, verdict.traceback)
-        finished = self._finished(tokens)
-        if not finished and not any(hold.has_checkpoint for hold in causes):
-            return replace(verdict, clears=clears)
-        repeated = self._repeatable(finished) or "no finished step"
-        text = f"{verdict.error}. A retry takes a new lease, and repeats {repeated}"
-        return Ended("failed", verdict.at_ms, error=text, clears=clears, step=verdict.step, traceback=verdict.traceback)
+        return {token for hold in causes for token in (hold.claim.token, *hold.stale_tokens)}
 
 
 async def _result_of(write: Write) -> WriteResult:

@@ -19,7 +19,7 @@ BRANCH_S = 300.0  # a guess: the longest wait for a branch that is not known to 
 async def admit_call(attempt: Attempt, operation: Operation) -> None:
     """Record the arguments of ``operation`` if it is new. If the task is held, this ends the attempt."""
     check = attempt.replay_check
-    if not check.applies_to(operation):
+    if not check.is_new(operation):
         return
     try:
         if check.skipped_by(operation):

@@ -7,7 +7,7 @@ A task is held in five cases:
 2. A new ``once`` would begin, while one that other code has recorded was not called. It may have been renamed.
 3. A new ``once`` would get the arguments of a recorded one that got others in this replay, as in a loop over a set.
 4. A new question without a name would take the place of an answered one of other code. It may have been reworded.
-5. After a retry, new work would begin before a ``once`` that has handled an error. That may have been a refund.
+5. A retry comes to the block of a lock that has results, and another caller has had the lock. ``leases`` finds that.
 
 A child counts as a ``once``. After a difference the replay continues up to its first new work, so that two replays are
 enough for any number of calls.
@@ -43,6 +43,8 @@ class ReplayCheck:
         self._code = code
         self.differences: list[str] = []  # with one of these, no new work may begin
         self.is_certain = False  # a second replay cannot remove all of them
+        self.lock_reason = ""  # why it is held, if other code would not help
+        self.failed_once = ""  # one that differs and has no result, so the deploy may be its fix
         self._has_reported = False
         self._called: set[str] = set()
         # The calls of other code that this replay has not made yet.
@@ -51,8 +53,6 @@ class ReplayCheck:
             for name, record in journal.status.call_records.expected.items()
             if record.code != code and self._has_begun(name)
         }
-        self._compensations = list(filter(self._has_begun, journal.status.call_records.compensations))
-        self._missing.update((name, journal.status.call_records.compensations[name]) for name in self._compensations)
         self._position = 0  # of the latest outcome that this replay has come to
         # The recorded calls that got other arguments, with the paths of those; by each such path and its old digest.
         self._displaced: dict[tuple[str, bytes], list[tuple[CallDigested, set[str]]]] = {}
@@ -63,6 +63,12 @@ class ReplayCheck:
         text = "; ".join(self.differences[:SHOWN_MAX])
         more = len(self.differences) - SHOWN_MAX
         return f"{text}; and {more} more" if more > 0 else text
+
+    def hold_for_lock(self, reason: str) -> None:
+        """Let no new work begin until a person has decided about the block of a lock."""
+        self.lock_reason = reason
+        self.differences.append(reason)
+        self.is_certain = True
 
     def _has_begun(self, name: str) -> bool:
         status = self._journal.status
@@ -81,7 +87,12 @@ class ReplayCheck:
         call = operation.call
         if call is None or not self._has_begun(name):
             return
-        records = self._journal.status.call_records
+        status = self._journal.status
+        is_open = name not in status.outcomes or status.is_withheld(name)
+        if call.kind == "question" and is_open and status.request.do == "cancel":
+            # The function will get no answer, so nothing can follow from what was asked.
+            return
+        records = status.call_records
         if name in records.accepted:
             self.record(operation)
         record = records.by_name.get(name)
@@ -103,6 +114,8 @@ class ReplayCheck:
         if changed:
             self.differences.append(text)
             self.is_certain |= is_second_run
+            if call.kind == "once" and status.has_failed(name):
+                self.failed_once = name
         elif not self._has_reported:
             self._has_reported = True
             log.warning(
@@ -141,29 +154,17 @@ class ReplayCheck:
         """Return whether ``operation`` is a ``once``, a question or a child that has not begun before."""
         return operation.call is not None and not self._has_begun(operation.name)
 
-    def applies_to(self, operation: Operation) -> bool:
-        """Return whether ``operation``, which has no outcome, must be judged before it is performed."""
-        return self.is_new(operation) or bool(self._compensations_after(operation))
-
     def skipped_by(self, operation: Operation) -> list[CallDigested]:
         """Return the recorded calls that the replay has to make before the new ``operation`` may begin."""
         # A clean-up leaves the recorded path on purpose, and a running ``once`` has to finish.
         if operation.is_cleanup or operation.is_in_once:
             return []
-        if compensations := self._compensations_after(operation):
-            return compensations
         if operation.call is None or not self.is_new(operation):
             return []
         if operation.call.kind != "question":
             return self._missing_effects()
         has_name = operation.call.digests["text"] != digest(operation.name)
         return [] if has_name else list(filter(self._may_be_reworded, self.missing()))
-
-    def _compensations_after(self, operation: Operation) -> list[CallDigested]:
-        if not self._compensations:
-            return []
-        calls = (call for call in self.missing() if call.name in self._compensations)
-        return [call for call in calls if operation.name not in call.steps]
 
     def _may_be_reworded(self, call: CallDigested) -> bool:
         """Return whether ``call`` is an answered question without a name, at whose place the replay may be."""
@@ -175,18 +176,13 @@ class ReplayCheck:
         return outcome.position > self._position or any(call.name in calls for calls in status.calls.values())
 
     def judge(self, operation: Operation) -> None:
-        """Add a difference if the new ``operation`` may repeat a recorded call, or rely on an undone one."""
+        """Add a difference if the new ``operation`` may repeat a recorded call."""
         if difference := self._objection_to(operation):
             self.differences.append(difference)
             self.is_certain = True
 
     def _objection_to(self, operation: Operation) -> str:
         skipped = self.skipped_by(operation)
-        if skipped and skipped[0].name in self._compensations:
-            return (
-                f"before its retry, its clean-up has run {title_of(skipped[0])}, which may have undone its work. If "
-                "it has, submit a new task"
-            )
         if operation.call is None or not self.is_new(operation):
             return ""
         call = replace(operation.call, name=operation.name)

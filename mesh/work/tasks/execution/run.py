@@ -10,6 +10,7 @@ import asyncio
 import traceback
 from collections.abc import Awaitable, Sequence
 from functools import lru_cache
+from shlex import quote
 from typing import Any, TypeVar
 
 from msgspec import Raw
@@ -265,6 +266,8 @@ class Run:
             # The task may have killed its last owner, and may kill this process too. If both are keepers, no majority
             # would be left to record that the task has failed.
             await self._journal.replace_dead_keepers()
+        if self.status.is_retried and (warning := self.status.call_records.retry_warning()):
+            log.warning("the task %s (%s) is retried: %s", self.status.id, function.name, warning)
         last_epoch, _ = self.status.epoch
         self.own.epoch = last_epoch + 1
         started = Started(
@@ -394,6 +397,8 @@ class Run:
     async def _release_for_differences(self, attempt: Attempt) -> Released:
         """Hold a task whose replay differs from its recorded calls, or have it replayed a second time."""
         check = attempt.replay_check
+        if check.lock_reason:
+            return replace(self._release_until("a decision", f"it is held: {check.lock_reason}"), is_held=True)
         if not check.is_certain:
             self.own.give_slot()
             await self.own.wait(lambda: self.own.is_leaving, SECOND_REPLAY_S)
@@ -403,6 +408,11 @@ class Run:
             f"cancel the task. `gossamer task resolve {self.status.id} --accept` continues it with this code: recorded "
             "calls keep their outcomes, and new ones run"
         )
+        if check.failed_once:
+            command = f"gossamer task resolve {self.status.id} {quote(check.failed_once):.200} --run-again"
+            reason += (
+                f". A `once` without a result then fails it again, and `{command}` runs that with the new arguments"
+            )
         return replace(self._release_for_other_code(reason), is_held=True)
 
     async def _back_off(self, failed: AttemptFailed) -> None:
@@ -509,13 +519,16 @@ class Run:
         return Ended("failed", now_ms, error=error, keep_ms=keep_ms)
 
     def _release_for_other_code(self, reason: str) -> Released:
+        return self._release_until("a node with other code", reason)
+
+    def _release_until(self, awaited: str, reason: str) -> Released:
         # All nodes may have this code. Without a delay they would pass the task around, and fill its journal.
         rng = self._context.rng(BACKOFF_STREAM)
         delay_s = pause_after(self.status.releases + 1, OTHER_CODE_S, OTHER_CODE_MAX_S, rng)
         delay_ms = round(delay_s * 1000)
         # A lone surrogate in the application's text could not be stored.
         reason = reason.encode(errors="replace").decode()[:REASON_CHARS_MAX]
-        log.warning("the task %s waits for a node with other code: %s", self.status.id, reason)
+        log.warning("the task %s waits for %s: %s", self.status.id, awaited, reason)
         return Released(reason, next_ms=self._context.now_ms() + delay_ms, delay_ms=delay_ms)
 
     def _failed(self, error: Exception) -> Ended:

@@ -40,7 +40,7 @@ class CallRecords:
     accepted: set[str] = field(default_factory=set)  # calls that the next replay records anew
     hold: str = ""  # why the task is held; it stays while the same code tries again
     was_accepted: bool = False  # since the last start
-    compensations: dict[str, CallDigested] = field(default_factory=dict)  # see ``on_retry``
+    compensations: list[str] = field(default_factory=list)  # see ``on_retry``
     last_waits: frozenset[str] = frozenset()  # in which an earlier owner has left the task, until it advances
     waiting_code: bytes = b""  # the fingerprint of that owner's code
 
@@ -67,8 +67,6 @@ class CallRecords:
         self.accepted.update(self.by_name)
         self.by_name.clear()
         self.expect_nothing()
-        self.hold = ""
-        self.was_accepted = True
 
     def expect_nothing(self) -> None:
         """Let a replay skip all calls so far."""
@@ -83,8 +81,16 @@ class CallRecords:
                 continue
             if not record.entry.handles_error:
                 has_effect = True
-            elif has_effect and name in self.expected:
-                self.compensations[name] = record.entry
+            elif has_effect and name in self.expected and name not in self.compensations:
+                self.compensations.append(name)
+
+    def retry_warning(self) -> str:
+        """Return what a person has to know about the last retry, or ""."""
+        names = ", ".join(map(repr, self.compensations))
+        return names and (
+            f"it has run the `once` or child {names:.500} to handle an error, and continues as if it had not. "
+            "Check whether that has undone earlier work, as a refund does"
+        )
 
     def on_rewind(self) -> None:
         """Compare the next replay like one of other code, since the steps that run again may have other results."""

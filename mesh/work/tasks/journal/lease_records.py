@@ -7,8 +7,8 @@ from typing import Literal, TypeAlias
 
 from mesh.work.tasks.journal.entries import TIMER, Leased, LeaseEnded, LockMissed, WriteResult
 
-LOST_LEASE = f"{TIMER}lease/"  # with a token, in ``clears``: the block of that lease begins anew
-FAILED_BLOCK = f"{TIMER}failed block/"  # the same, but only if another caller has had the lock since
+LOST_LEASE = f"{TIMER}lease/"  # with a token, in ``clears``: that block has no results, and begins anew
+FAILED_BLOCK = f"{TIMER}failed block/"  # with a token, in ``clears``: the task has failed in that block
 
 LockCall: TypeAlias = tuple[str, str, int]  # a lock, a step and a number, as in ``Leased``
 
@@ -44,6 +44,11 @@ class LeaseRecords:
         """Whether the task is inside the block of a lock. It then needs an owner that renews the lease."""
         return any(record.state == "held" for record in self.by_call.values())
 
+    @property
+    def retried(self) -> list[LeaseRecord]:
+        """The blocks that a retry has yet to continue."""
+        return [record for record in self.by_token.values() if record.is_retried]
+
     def add(self, entry: Leased) -> None:
         record = self.by_token.get(entry.token)
         if record is None:
@@ -63,6 +68,8 @@ class LeaseRecords:
         if record is not None:
             record.state = "lost" if entry.is_lost else "released"
             record.writes = entry.writes
+            if not entry.is_lost:
+                record.is_retried = False
 
     def miss(self, entry: LockMissed) -> None:
         call = (entry.lock, entry.step, entry.number)
@@ -73,6 +80,8 @@ class LeaseRecords:
     def on_retry(self, token: int) -> None:
         record = self.by_token.get(token)
         if record is not None:
+            # A lease that was lost can be taken again too, if no other caller has asked for the lock.
+            record.state = "released"
             record.is_retried = True
             record.writes = ()
 

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from gossamer.root import UsageError
 from mesh.base.errors import MeshError
-from mesh.work.tasks.journal import rewind
+from mesh.work.tasks.journal import failed_blocks, rewind
 from mesh.work.tasks.journal.call_records import CallRecords
 from mesh.work.tasks.journal.child_questions import ChildQuestions
 from mesh.work.tasks.journal.child_records import Child, ChildRecords, ChildTask
@@ -560,9 +560,12 @@ class Status:
             case Resolved(name=name):
                 return self._resolve_refusal(name)
             case Accepted():
-                return None if self.call_records.hold else TaskOver(self.id, self.state, "accept")
-            case Requested(do="retry", from_step=str(step)) if self._can_retry():
-                obstacle = rewind.obstacle(self, step)
+                has_choice = self.call_records.hold or failed_blocks.undecided(self)
+                return None if has_choice else TaskOver(self.id, self.state, "accept")
+            case Requested(do="retry", from_step=str(step)) if self._can_retry() or failed_blocks.undecided(self):
+                # A replay that is under way may have used the outcomes already.
+                is_at_rest = self.is_over or (self.released is not None and self.request.do != "cancel")
+                obstacle = rewind.obstacle(self, step) if is_at_rest else "it is being replayed; try again in a moment"
                 return UsageError(f"the task {self.id} was not retried: {obstacle}") if obstacle else None
             case Requested(do=do):
                 is_allowed = self._can_retry() if do == "retry" else not self.is_over
@@ -867,7 +870,9 @@ class Status:
             case Resolved():
                 self._on_resolved(command)
             case Accepted():
-                self.call_records.accept()
+                self._on_accepted(command)
+            case Requested(do="retry", from_step=str(step)) if not self.is_over:
+                self._rewind(step)
                 self._end_hold()
             case Requested(do="retry"):
                 if command.from_step is not None:
@@ -880,6 +885,9 @@ class Status:
                 if self.request.do != "pause":
                     self.held_from = self.count
                 self.request = command
+                if command.do == "cancel" and self.call_records.hold:
+                    # What holds the task may not matter to its clean-up, so that gets one replay.
+                    self._end_delay()
 
     def _note_hold(self, entry: Released) -> None:
         if entry.is_held and self.call_records.was_accepted:
@@ -888,13 +896,34 @@ class Status:
         else:
             self.call_records.hold = entry.reason if entry.is_held else ""
 
+    def _on_accepted(self, command: Accepted) -> None:
+        # It covers only what the person was shown: the results of blocks, or else the calls of other code.
+        tokens = failed_blocks.undecided(self)
+        for token in tokens:
+            self.leases.forget(token)
+        if not tokens:
+            self.call_records.accept()
+        self.call_records.was_accepted = True
+        self._end_hold()
+        if self.is_over:
+            self._retry(command_text(command))
+            self.was_resolved = True
+
     def _end_hold(self) -> None:
+        self.call_records.hold = ""
+        self._end_delay()
+
+    def _end_delay(self) -> None:
         if self.released is not None:
             self.released = replace(self.released, next_ms=None, delay_ms=0)
 
     def _rewind(self, step: str) -> None:
         self.call_records.on_rewind()
-        for operation in rewind.operations_from(self, step):
+        operations = dict.fromkeys(rewind.operations_from(self, step))
+        tokens = {
+            token for (_, name), token in self.leases.tokens.items() if name in operations and not self.has_failed(name)
+        }
+        for operation in operations:
             self._forget_timers_during(operation)
             self._forget_cancel(operation)
             self._forget_wait(operation)
@@ -903,6 +932,12 @@ class Status:
             self.filled.pop(operation, None)
             for calls in self.calls.values():
                 calls.pop(operation, None)
+        for token in sorted(tokens):
+            # A block that runs again from its first step takes a new lease. Any other needs the one that it had.
+            if failed_blocks.first_step(self, [token]) is None:
+                self.leases.forget(token)
+            else:
+                self.leases.on_retry(token)
 
     def _on_resolved(self, command: Resolved) -> None:
         name = command.name
@@ -1200,7 +1235,7 @@ class Status:
             if operation.startswith(LOST_LEASE):
                 self._forget_block(int(operation.removeprefix(LOST_LEASE)))
             elif operation.startswith(FAILED_BLOCK):
-                self.leases.on_retry(int(operation.removeprefix(FAILED_BLOCK)))
+                self._retry_block(int(operation.removeprefix(FAILED_BLOCK)))
             self._forget_cancel(operation)
             if operation in self.late_results:
                 self.outcomes[operation] = Outcome(self.count, self.late_results.pop(operation))
@@ -1225,8 +1260,14 @@ class Status:
             if operation not in self.begun and operation not in self.child_records:
                 self._forget_wait(operation)
 
+    def _retry_block(self, token: int) -> None:
+        if failed_blocks.has_results(self, [token]):
+            self.leases.on_retry(token)
+        else:
+            self.leases.forget(token)
+
     def _forget_block(self, token: int) -> None:
-        """Let the steps run again that ran under a lost lease."""
+        """Let the steps run again that have failed under a lost lease."""
         for operation in self.leases.forget(token):
             if self.is_repeatable(operation):
                 self._forget_wait(operation)

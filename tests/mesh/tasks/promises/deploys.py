@@ -197,9 +197,8 @@ class Order:
             case "parallel":
                 return sum(await asyncio.gather(*(self.run(body, amount, fee, wrong) for body in call.bodies)))
             case "lock":
-                # After a lost lease, a retry repeats the steps of the block. Their bodies must not change for that.
                 async with self.agent.node.lock("till"):
-                    return await self.run(call.bodies[0], amount, 0, wrong)
+                    return await self.run(call.bodies[0], amount, fee, wrong)
             case "uuid":
                 return amount + (await self.ctx.uuid(call.name)).int % 100
             case "sleep":

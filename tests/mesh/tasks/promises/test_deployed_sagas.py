@@ -171,14 +171,12 @@ def test_a_skipped_once_is_reported_and_holds_nothing(saga: Saga, caplog: pytest
     assert saga.task.state == "completed" and "has skipped the `once` 'charge'" in caplog.text
 
 
-def test_a_retry_ships_after_a_refund_only_if_a_person_accepts_it(saga: Saga) -> None:
+def test_a_retry_after_a_refund_continues_with_a_warning(saga: Saga, caplog: pytest.LogCaptureFixture) -> None:
     saga.can_ship = False
     saga.wake()
     saga.can_ship = True
     saga.command("retry")
-    if saga.undo == "once":
-        assert "ship" not in saga.effects and "its clean-up has run the `once` 'refund'" in saga.task.reason
-        saga.command("resolve", accept=True)
+    assert caplog.text.count("'refund' to handle an error") == (saga.undo == "once")
     assert saga.effects == ["charge", "refund", "ship"]
 
 

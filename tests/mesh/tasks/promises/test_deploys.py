@@ -89,14 +89,21 @@ class Site:
             self.reached["retry of a parent" if status.children else "retry"] += 1
             self.bank.retried.add(number)
             await task.retry()
+        elif is_held_for_lock(task):
+            self.reached["held for a lock"] += 1
+            await task.resolve(accept=True)
         for asked in status.open_questions:
             self.bank.events += 1
             await task.answer(int(asked.text), question=asked.name)
 
 
+def is_held_for_lock(task: TaskHandle) -> bool:
+    return "under a new lease" in task.reason
+
+
 def end_of(task: TaskHandle) -> str:
     status = task.status
-    if status.state == "pending" and status.next_ms is not None:
+    if status.state == "pending" and status.next_ms is not None and not is_held_for_lock(task):
         return "held"
     if "Uncertain" in status.error:
         return "uncertain"
