@@ -47,7 +47,7 @@ CORES = (
     *(f"mesh/work/tasks/journal/{each}.py" for each in ("timeline", "child_records", "head", "call_records", "rewind")),
     "mesh/work/tasks/journal/inbox.py", "mesh/work/tasks/journal/child_questions.py",
     "mesh/work/tasks/execution/signal_names.py", "mesh/work/tasks/execution/child_retry.py",
-    "mesh/work/tasks/execution/detour.py",
+    "mesh/work/tasks/execution/detour.py", "mesh/work/tasks/journal/failed_blocks.py",
     "mesh/work/tasks/execution/sample_sites.py", "mesh/work/tasks/execution/sample_sites.py",
     "mesh/work/tasks/scheduling/candidates.py",
     "mesh/work/tasks/scheduling/decisions.py", "mesh/work/tasks/scheduling/queue.py",
