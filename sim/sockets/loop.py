@@ -38,7 +38,7 @@ class SocketLoop(BaseSelectorEventLoop):
     # These of asyncio's methods work here, although ``Border`` comes before their class.
     start_tls = asyncio.BaseEventLoop.start_tls
     sendfile = asyncio.BaseEventLoop.sendfile
-    set_default_executor = asyncio.BaseEventLoop.set_default_executor
+    set_default_executor = asyncio.BaseEventLoop.set_default_executor  # type: ignore[assignment]
     shutdown_default_executor = asyncio.BaseEventLoop.shutdown_default_executor
 
     def __init__(self, *args: Any) -> None:
