@@ -152,7 +152,7 @@ nav:
       - Task states and limits: reference/task-limits.md
       - Guarantees: guarantees.md
       - Data loss and repeated effects: data-loss.md
-      - Limits of messages: reference/messages.md
+      - Limits of messages: reference/message-limits.md
       - Performance: performance.md
       - Glossary: glossary.md
       - Changes in behaviour: reference/changes.md

@@ -11,6 +11,8 @@ class ArchiveConfig:
 
     A node without a data directory has an archive only with a URL or ``archive=True``, of 64 MiB in memory. A simulated
     node has one only with ``archive=True`` or a ``MemoryArchive``.
+
+    A node that gets a new database URL sends it all that is in this file.
     """
 
     # Seconds that a task or call stays after its end.

@@ -298,7 +298,7 @@ def signal(
 @click.argument("step", required=False)
 @click.option("--result", metavar="VALUE", default=None, help="It had its effect: continue with this as its result.")
 @click.option("--run-again", is_flag=True, help="It had no effect: run it again.")
-@click.option("--accept", is_flag=True, help="Continue a held task with the new code. This needs no STEP.")
+@click.option("--accept", is_flag=True, help="Continue a held task with its recorded results. This needs no STEP.")
 @_by
 @node_options
 def resolve(
@@ -368,6 +368,9 @@ def check(file: Path, data: Path | None, mesh: str | None, as_json: bool) -> int
 
     It runs no step and writes nothing. Code outside of steps does run, in this process.
     Exit 0 if all tasks fit the code, and 1 if one would or may be held.
+
+    It also exits with 1 if a task would end without a recorded `once` or child. A task "may be held" if that depends on
+    a new step, or on `agent.node` outside of steps.
     """
     import asyncio
 

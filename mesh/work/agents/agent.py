@@ -133,6 +133,10 @@ class Agent:
         - ``idempotent``: running the function twice is harmless. A call whose answer was lost is then repeated at
           another provider.
         - ``max_concurrency``: the limit of concurrent calls of this function.
+
+        An exception or ``sys.exit`` ends only that call. But ``sys.exit`` in an asyncio task that the function starts,
+        as with ``gather``, ends the program. A plain function counts towards ``max_concurrency`` until it returns, even
+        if its caller has given up.
         """
         offer = Capability(name, version=str(version), tags=tuple(tags), idempotent=idempotent)
         return self._register(name, timeout, _limit(max_concurrency), offer)

@@ -27,6 +27,8 @@ class Pool:
     - ``ready``: how many of them accept calls.
     - ``running``: the number of calls in progress, from all callers.
     - ``free``: how many more concurrent calls they accept.
+
+    An agent without ``max_concurrency`` counts as accepting 64 calls at once.
     """
 
     capability: str
