@@ -17,6 +17,7 @@ from io import StringIO
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Literal, cast, get_args, overload
 
+from mesh.base.escaping import escape
 from mesh.transport.base import MILLISECOND, Env
 from mesh.trust.admin_key import AdminKey
 from mesh.trust.statements import Access, Grant, Kind, Privacy, Role
@@ -472,7 +473,7 @@ class World(Course, Trouble, Generic[P]):
         self._unwind_threads()
         self.loop.close()
         REPLACEMENTS.release(self._ambient)
-        RECENT.extend([*logged_lines(self.logged), *self.warnings])
+        RECENT.extend(map(escape, [*logged_lines(self.logged), *self.warnings]))
         for line in (*self._ambient.left_out(), *self.warnings):
             log.warning("%s", line)
         if self._collects:

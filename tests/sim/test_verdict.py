@@ -29,6 +29,7 @@ from hypothesis import strategies as st
 from gossamer import Agent, MemoryBroker, Node, TaskContext
 from gossamer.sim import NodeFailed, NotSimulated, World, converged, everybody_sees_everybody, scenario, survives
 from sim.loop.clock import EPOCH
+from sim.remarks import RECENT
 from tests.sim.toy import Toy
 
 pytest_plugins = ["pytester"]
@@ -308,3 +309,12 @@ def test_pytest_shows_an_error_that_was_only_logged(pytester: pytest.Pytester) -
     """)
     result = pytester.runpytest_subprocess("-p", "sim.pytest_plugin")
     result.stdout.fnmatch_lines(["*test_bank*n1 logged an error*the balance is negative*", "*1 passed*"])
+
+
+def test_a_logged_error_stays_text_in_the_summary_of_pytest():
+    def main():
+        logging.getLogger("shop").error("failed", exc_info=ValueError("\x1b[31m\nred"))
+
+    with World() as world:
+        world.host("shop", main)
+    assert r"ValueError: \x1b[31m\x0ared" in RECENT.pop()
