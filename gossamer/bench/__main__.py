@@ -45,7 +45,7 @@ IN_CHECKOUT = ("task_release", "bridges")  # in its folder ``bench``
 
 REFERENCES = {  # module: distribution
     "uvloop": "uvloop", "zenoh": "eclipse-zenoh", "zmq": "pyzmq", "nats": "nats-py", "pycrdt": "pycrdt", "loro": "loro",
-    "ray": "ray", "dbos": "dbos", "temporalio": "temporalio",
+    "ray": "ray", "dbos": "dbos", "temporalio": "temporalio", "simloop": "simloop",
 }  # fmt: skip
 
 
@@ -53,6 +53,8 @@ def run(names: Sequence[str], *, as_json: bool = False) -> int:
     """Run these; 0 when all of them did."""
     notes = sys.stderr if as_json else sys.stdout
     absent = [name for module, name in REFERENCES.items() if find_spec(module) is None]
+    if sys.version_info < (3, 12):  # it cannot be installed there
+        absent = [name for name in absent if name != "simloop"]
     if absent:
         print(
             f"not installed, so not beside our figures: pip install {' '.join(absent)}",

@@ -53,7 +53,7 @@ class SimLoop(Border):
     """The event loop of a world, in virtual time. ``picks`` chooses among ready tasks; ``None`` runs them in order.
 
     Internal: ``calendar``, ``timers``, ``tasks``, ``machines``, ``graveyard``, ``skipped``, ``has_ready``, ``thread``,
-    ``add_timer``, ``on_wait``, ``on_send``, ``next_number``.
+    ``add_timer``, ``on_wait``, ``on_send``, ``next_number``, ``outside``.
     """
 
     __slots__ = ("_instant_began", "_upkeep_at", "calendar", "now", "steps")  # faster than a dict of over 30 entries
@@ -355,6 +355,15 @@ class SimLoop(Border):
             sys.set_asyncgen_hooks(*hooks)
             if collecting:
                 gc.enable()
+
+    @contextmanager
+    def outside(self) -> Iterator[None]:
+        """Run the block in the real world."""
+        thread, self.thread = self.thread, 0
+        try:
+            yield
+        finally:
+            self.thread = thread
 
     def drive(self, until: int | None, done: Callable[[], bool] | None = None) -> bool:
         """Run up to and including ``until``, or until ``done()`` (asked after every step) or the first failure.

@@ -419,6 +419,8 @@ def _naming_machine(original: Callable[..., str]) -> Callable[..., str]:
         is_console = getattr(handler, "stream", None) in (sys.stdout, sys.stderr)
         machine = getattr(record, "sim_machine", "")
         line = original(handler, record)
+        if line.startswith("{"):
+            return line  # JSON, which a program reads
         return f"[{machine}] {line}" if machine and (is_console or _is_of_pytest(handler)) else line
 
     return format_line

@@ -144,7 +144,7 @@ def _import(scheduler: Scheduler, original: Function, spec: Any) -> Any:
     is_reloaded = own is not None and own.app is not None and own.app.is_named(spec.name)
     if is_reloaded or not is_of_library(spec.origin or ""):
         return original(spec)
-    with scheduler.outside():
+    with scheduler.loop.outside():
         module = original(spec)
     adapt_anyio()
     return module

@@ -18,8 +18,8 @@ import math
 import sys
 import threading
 import warnings
-from collections.abc import Callable, Coroutine, Iterable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from collections.abc import Callable, Coroutine, Iterable
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any, ClassVar, NoReturn
 from weakref import WeakSet
 
@@ -104,15 +104,6 @@ class Scheduler:
             thread.wake()
             thread.block()
 
-    @contextmanager
-    def outside(self) -> Iterator[None]:
-        """Run the block in the real world."""
-        thread, self.loop.thread = self.loop.thread, 0
-        try:
-            yield
-        finally:
-            self.loop.thread = thread
-
     def close(self) -> None:
         """Unwind all threads. Those of crashed processes have waited for this, so that no ``finally`` ran before."""
         self.is_closed = True
@@ -123,8 +114,8 @@ class Scheduler:
             with warnings.catch_warnings(action="ignore"):
                 for thread in reversed([*self.threads]):
                     thread.take_turn()
+                _discard_unstarted(self.handed_over)
                 self.loop.close()  # unwinds the tasks
-            _discard_unstarted(self.handed_over)
         finally:
             Scheduler.running = running
 
@@ -314,7 +305,7 @@ class OsThread(SimThread):
         self._context = self._new_context()
         attributes, is_daemon = vars(thread), thread.daemon
         attributes.update(run=self._run, _daemonic=True)  # one that cannot be unwound must not keep Python running
-        with scheduler.outside():
+        with scheduler.loop.outside():
             threading.Thread.start(thread)
         attributes["_daemonic"] = is_daemon
 

@@ -67,7 +67,7 @@ def _joining(original: Function) -> Function:
         elif scheduler is None:
             original(thread, timeout)
         else:
-            with scheduler.outside():
+            with scheduler.loop.outside():
                 original(thread, timeout)
 
     return join

@@ -9,6 +9,8 @@ import ssl
 import time
 from typing import Any, Final
 
+from sim.loop.loop import SimLoop
+
 NO_CHECK_TIME: Final = 0x200000  # X509_V_FLAG_NO_CHECK_TIME
 NOT_YET_VALID: Final = (9, "certificate is not yet valid")  # OpenSSL's codes and messages
 EXPIRED: Final = (10, "certificate has expired")
@@ -26,13 +28,14 @@ def wrap_bio(_: object, context: ssl.SSLContext, *args: Any, **options: Any) -> 
         context.verify_flags = flags  # the connection has its own copy
 
 
-def do_handshake(_: object, connection: ssl.SSLObject) -> None:
+def do_handshake(loop: SimLoop, connection: ssl.SSLObject) -> None:
     _do_handshake(connection)
     certificate = connection.getpeercert()
     if not certificate:
         return  # it is not verified
     first, last = (ssl.cert_time_to_seconds(str(certificate[field])) for field in ("notBefore", "notAfter"))
-    real_now = time.clock_gettime(time.CLOCK_REALTIME)
+    with loop.outside():
+        real_now = time.time()
     if not any(first <= now <= last for now in (time.time(), real_now)):
         code, message = EXPIRED if last < real_now else NOT_YET_VALID
         text = f"[SSL: CERTIFICATE_VERIFY_FAILED] certificate verify failed: {message}"

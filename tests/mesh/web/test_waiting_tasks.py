@@ -26,7 +26,7 @@ def test_the_inbox_has_an_open_question_in_each_state_of_its_task(world: World) 
     world.run_for(2)
     world.run(paused.pause())
     world.run_for(2)
-    worker.stop()
+    worker.kill()  # after an orderly stop, a task that only waits keeps its state
     world.run_for(15)
     listed = world.run(TaskList(is_asking=True, limit=2).answer(first.node))
     assert sorted(each["state"] for each in listed["tasks"]) == ["paused", "pending"] and not listed["has_more"]
