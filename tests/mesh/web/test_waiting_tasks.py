@@ -29,7 +29,7 @@ def test_the_inbox_has_an_open_question_in_each_state_of_its_task(world: World) 
     worker.kill()  # after an orderly stop, a task that only waits keeps its state
     world.run_for(15)
     listed = world.run(TaskList(is_asking=True, limit=2).answer(first.node))
-    assert sorted(each["state"] for each in listed["tasks"]) == ["paused", "pending"] and not listed["has_more"]
+    assert sorted(each["state"] for each in listed["tasks"]) == ["paused", "recovering"] and not listed["has_more"]
     inbox = world.run(Questions().answer(first.node))["tasks"]
     assert [question["text"] for each in inbox for question in each["questions"]] == ["Pay?"] * 2
 
