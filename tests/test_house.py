@@ -82,7 +82,7 @@ DOORS = (
     "mesh/cli/process/held_command.py",  # they supervise real processes, and never run in a world
     "transport/system/*", "transport/threads.py", "transport/host_names.py", "sim/*",
     "transport/switch_interval.py", "mesh/core/function_threads.py",
-    "mesh/core/reserved_loop.py",  # for threads of the program, which the simulator does not have
+    "mesh/core/reserved_loop.py",  # for threads of the program
     "mesh/client.py", "mesh/control/client/background.py",  # the same
     "mesh/work/agents/hooks.py",  # recognises thread-locals, and starts no thread
     "mesh/cli/process/stopping.py",  # the time between two signals, also while the loop is blocked

@@ -1,4 +1,4 @@
-"""Redirects the calls of a built-in function, whoever holds a reference to it.
+"""Redirects the calls of a built-in function, also through references that were taken earlier.
 
 Replacing ``time.time`` by name misses the references taken before: a default argument in cachetools, or a
 ``default_factory`` that pydantic and msgspec keep in compiled code. So the function object itself is changed. CPython

@@ -2,7 +2,7 @@
 
 ``time.time`` shows the wall clock of the node whose code asks, skew and drift included; ``random``, ``Random()``
 without a seed, ``uuid4``, ``secrets``, ``os.urandom`` and PyNaCl's key generation draw from a stream of that node;
-``time.sleep``, threads and processes raise at the call; ``asyncio.as_completed`` yields in an order that no
+``sim.process`` supplies threads, and subprocesses are refused; ``asyncio.as_completed`` yields in an order that no
 address decides. What is logged with a traceback is kept, with whose it was.
 
 Clocks and random numbers are replaced from a world's creation to its end, also where they were bound before

@@ -132,7 +132,9 @@ class Process:
     def sibling(self, on_due: Callable[[], None]) -> Process:
         """Return another owner of events in this process. They are put in its ``held``, and ``on_due`` is called."""
         sibling = Process(self.machine)
-        sibling.leader, sibling.booted, sibling.source = self, self.booted, self.source
+        sibling.leader = self
+        sibling.booted = self.booted
+        sibling.source = self.source
         sibling.conduits, sibling.offloaded = self.conduits, self.offloaded
         sibling.held, sibling.running = Waiting(on_due), False
         sibling.context = self.context.copy()

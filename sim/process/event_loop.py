@@ -78,7 +78,9 @@ class ProcessLoop(SocketLoop, Border):
     # -- running ---------------------------------------------------------------------------------------------------
 
     def _run_once(self) -> None:
-        ready, owner, world = self._ready, self.owner, self._world
+        ready = self._ready
+        owner = self.owner
+        world = self._world
         process, thread = owner.leader, self._scheduler.caller()
         self._turns += 1
         if not ready and not self._stopping:
@@ -141,7 +143,7 @@ class ProcessLoop(SocketLoop, Border):
     def close(self) -> None:
         for number in [*self._signals]:
             self.remove_signal_handler(number)
-        for timer in self.timers():
+        for timer in [*self._timers.values()]:
             timer.cancel()
         super().close()
 
@@ -178,10 +180,6 @@ class ProcessLoop(SocketLoop, Border):
             self._timers[id(timer)] = timer
             self._world.add_timer(due + self._booted, timer)
         return timer
-
-    def timers(self) -> list[asyncio.TimerHandle]:
-        """The timers that are not due yet."""
-        return [*self._timers.values()]
 
     def _timer_due(self, timer: asyncio.TimerHandle) -> None:
         del self._timers[id(timer)]

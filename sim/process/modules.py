@@ -1,4 +1,4 @@
-"""The globals that a hosted process has of its own: the app's modules, ``sys.argv``, ``sys.path`` and variables."""
+"""A hosted process's own globals: the app's modules, ``sys.argv``, ``sys.path``, variables and log handlers."""
 
 from __future__ import annotations
 

@@ -35,7 +35,9 @@ class _Connection(sqlite3.Connection):
             raise sqlite3.ProgrammingError("SQLite objects created in a thread can only be used in that same thread")
         if (scheduler := Scheduler.here()) is not None:
             scheduler.let_others_run()
-        changes, waited_s, pause_s = self.total_changes, 0.0, PAUSE_S[0]
+        changes = self.total_changes
+        waited_s = 0.0
+        pause_s = PAUSE_S[0]
         while True:
             try:
                 return method(*args)

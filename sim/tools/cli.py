@@ -159,10 +159,10 @@ def app(
     end. The first failure is reduced, and saved as a replay file and a report. Put the script's options after --."""
     if not script.endswith(".py"):
         raise click.BadParameter(f"{script} is not a Python script: its name has to end in .py")
-    told = find(str(ScriptRun(script, nodes, seconds, faults, args)))
+    scenario = find(str(ScriptRun(script, nodes, seconds, faults, args)))
     summary, began = Summary(script), time.perf_counter()
     with Bar(seeds, script, quiet=as_json) as bar:
-        results = swarm_of(told.spelled, range(seeds), jobs or os.cpu_count() or 1, fresh=True)
+        results = swarm_of(scenario.spelled, range(seeds), jobs or os.cpu_count() or 1, fresh=True)
         for result in results:
             summary.add(result)
             bar.advance("")
@@ -171,27 +171,27 @@ def app(
         results.close()  # type: ignore[attr-defined]  # a generator: its processes end with it
     took = time.perf_counter() - began
     lines = summary.lines(took)
-    plan, again = Plan(), told.replay(0)
+    plan, again = Plan(), scenario.replay(0)
     if summary.broken:
         failure = summary.broken[0]
         if not as_json:
             say(failure.broke, err=True)
         try:
-            shrunk = _reduce(told, Plan(seed=failure.seed), APP_RUNS_MAX, quiet=as_json)
+            shrunk = _reduce(scenario, Plan(seed=failure.seed), APP_RUNS_MAX, quiet=as_json)
         except Holds:
-            check_it = f"gossamer sim check-determinism {quote(told.spelled)} --seed {failure.seed}"
+            check_it = f"gossamer sim check-determinism {quote(scenario.spelled)} --seed {failure.seed}"
             raise click.ClickException(f"the same seed passes now, so something else decides: {check_it}") from None
-        plan, file = shrunk.plan, Path(f"{told.name}-{failure.seed}.replay.json")
+        plan, file = shrunk.plan, Path(f"{scenario.name}-{failure.seed}.replay.json")
         _write(file, plan.encode())
         again = f"gossamer sim replay {quote(str(file))}"
-        report = report or Path(f"{told.name}-{failure.seed}.html")
+        report = report or Path(f"{scenario.name}-{failure.seed}.html")
         lines += [f"reduced from {shrunk.before}", f"to {shrunk.after}"]
         lines += [f"  {fault.name}: {fault}" for fault in plan.faults or ()]
         lines.append(f"replay: {again}")
     elif not summary.told(took, False)["sometimes"][MET_FAULTS]:
         lines.append(f"no fault was tested, because {script} exits at once: give a script that keeps running")
     if report is not None:
-        _tell(told, plan, None, report, again)
+        _tell(scenario, plan, None, report, again)
         lines.append(f"report: {report}")
     if as_json:
         say(json.dumps({**summary.told(took, False), "replay": again, "report": report and str(report)}))

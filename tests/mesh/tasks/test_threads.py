@@ -1,4 +1,4 @@
-"""Tasks that are plain functions, on real nodes: the simulator has no threads."""
+"""Tasks that are plain functions, on real nodes."""
 
 from __future__ import annotations
 
