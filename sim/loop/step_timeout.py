@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import signal
-import threading
 from collections.abc import Callable
-from types import FrameType
 
+from mesh.transport.system.cpu_timer import start_cpu_timer
 from sim.base.errors import NotSimulated
 
 STEP_CPU_S = 5.0  # of this machine's time; a step takes a millisecond. It ends after once to twice as long
@@ -20,24 +18,14 @@ class Patience:
         self._steps = steps
         self._had_enough = False
         self._before: int | None = None
-        self._set: bool = False
+        self.end: Callable[[], None] = lambda: None
 
     def begin(self, *, repeats_failure: bool) -> None:
-        """Look at the steps from now on, if this thread may: a system's timer tells the main one."""
-        is_free = hasattr(signal, "setitimer") and threading.current_thread() is threading.main_thread()
-        if is_free and signal.getsignal(signal.SIGVTALRM) is signal.SIG_DFL:
-            self._set = True
-            signal.signal(signal.SIGVTALRM, self._look)
-            every = STEP_CPU_S / SOONER if self._had_enough and repeats_failure else STEP_CPU_S
-            signal.setitimer(signal.ITIMER_VIRTUAL, every, every)
+        """Look at the steps until ``end``, if this is the main thread."""
+        every = STEP_CPU_S / SOONER if self._had_enough and repeats_failure else STEP_CPU_S
+        self.end = start_cpu_timer(every, self._look)
 
-    def end(self) -> None:
-        if self._set:
-            self._set = False
-            signal.setitimer(signal.ITIMER_VIRTUAL, 0.0)
-            signal.signal(signal.SIGVTALRM, signal.SIG_DFL)
-
-    def _look(self, number: int, frame: FrameType | None) -> None:
+    def _look(self) -> None:
         steps, before = self._steps(), self._before
         self._before = steps
         if steps is not None and steps == before:

@@ -235,7 +235,9 @@ class _Replacements:
         assign(module, name, value)
 
     def _replace(self, module: Any, name: str, make: Callable[[Callable[..., Any]], Callable[..., Any]]) -> None:
-        original = getattr(module, name)
+        original = getattr(module, name, None)
+        if original is None:
+            return  # not every system has it
         if (module in (time, random) or name == "urandom") and can_redirect(original):
             real = self._real[id(original)] = copy_of(original)
             answer = make(real)

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import builtins
-import fcntl
+import errno
 import io
 import os
 import time
+from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
+from importlib import import_module
+from importlib.util import find_spec
 from typing import Any
 from weakref import WeakKeyDictionary
 
@@ -16,6 +20,8 @@ from sim.process.scheduler import Scheduler, ThreadEnded
 from sim.process.stand_ins import Function, stand_in
 
 LOCK_POLL_S = 0.01
+LOCKING_TRIES = 10  # of ``msvcrt.locking``, a second apart
+_LOCKS: Any = import_module("fcntl" if find_spec("fcntl") else "msvcrt")
 
 
 class OpenFiles:
@@ -23,7 +29,7 @@ class OpenFiles:
 
     def __init__(self, process: Process) -> None:
         self.written: WeakKeyDictionary[Any, None] = WeakKeyDictionary()
-        self.locked: dict[int, os.stat_result] = {}  # by descriptor
+        self.locked: dict[int, tuple[os.stat_result, Callable[[], object]]] = {}  # by descriptor, with its release
         process.on_end[self._abandon] = None
 
     @staticmethod
@@ -40,10 +46,10 @@ class OpenFiles:
                 file.flush()
 
     def _abandon(self, _: Process) -> None:
-        for descriptor, status in self.locked.items():
+        for descriptor, (status, unlock) in self.locked.items():
             with suppress(OSError):
                 if os.path.samestat(os.fstat(descriptor), status):  # else it was closed, and is another file's now
-                    fcntl.flock(descriptor, fcntl.LOCK_UN)
+                    unlock()
         for file in [*self.written]:
             with suppress(OSError, ValueError, AttributeError):
                 buffer = getattr(file, "buffer", file)
@@ -69,20 +75,46 @@ def _open(scheduler: Scheduler, original: Function, file: Any, mode: str = "r", 
     return opened
 
 
-@stand_in(fcntl, "flock")
+def _note_lock(scheduler: Scheduler, descriptor: int, unlock: Callable[[], object], *, is_held: bool) -> None:
+    if (process := _host(scheduler)) is not None and process.alive:
+        locked = OpenFiles.of(process).locked
+        if is_held:
+            locked[descriptor] = os.fstat(descriptor), unlock
+        else:
+            locked.pop(descriptor, None)
+
+
+@stand_in(_LOCKS, "flock")
 def _lock(scheduler: Scheduler, original: Function, file: Any, operation: int) -> None:
     while True:
         try:
-            original(file, operation | fcntl.LOCK_NB)
+            original(file, operation | _LOCKS.LOCK_NB)
             break
         except BlockingIOError:
-            if operation & fcntl.LOCK_NB:
+            if operation & _LOCKS.LOCK_NB:
                 raise
         time.sleep(LOCK_POLL_S)
-    if (process := _host(scheduler)) is not None and process.alive:
-        descriptor = file if isinstance(file, int) else file.fileno()
-        locked = OpenFiles.of(process).locked
-        if operation & fcntl.LOCK_UN:
-            locked.pop(descriptor, None)
+    descriptor = file if isinstance(file, int) else file.fileno()
+    unlock = partial(original, descriptor, _LOCKS.LOCK_UN)
+    _note_lock(scheduler, descriptor, unlock, is_held=not operation & _LOCKS.LOCK_UN)
+
+
+@stand_in(_LOCKS, "locking")
+def _lock_bytes(scheduler: Scheduler, original: Function, descriptor: int, mode: int, count: int) -> None:
+    start = os.lseek(descriptor, 0, os.SEEK_CUR)
+
+    def unlock() -> None:
+        os.lseek(descriptor, start, os.SEEK_SET)
+        original(descriptor, _LOCKS.LK_UNLCK, count)
+
+    if mode in (_LOCKS.LK_LOCK, _LOCKS.LK_RLCK):
+        for _ in range(LOCKING_TRIES):
+            with suppress(PermissionError):
+                original(descriptor, _LOCKS.LK_NBLCK, count)
+                break
+            time.sleep(1.0)
         else:
-            locked[descriptor] = os.fstat(descriptor)
+            raise OSError(errno.EDEADLK, os.strerror(errno.EDEADLK))
+    else:
+        original(descriptor, mode, count)
+    _note_lock(scheduler, descriptor, unlock, is_held=mode != _LOCKS.LK_UNLCK)

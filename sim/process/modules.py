@@ -90,7 +90,7 @@ class Globals:
         _LOGGING._handlerList, self._open_handlers = self._open_handlers, _LOGGING._handlerList
         for logger, handlers in self._log_handlers.items():
             logger.handlers, self._log_handlers[logger] = handlers, logger.handlers
-        if environ._data.get(b"TZ") != self._variables.get(b"TZ"):
+        if hasattr(time, "tzset") and environ._data.get(b"TZ") != self._variables.get(b"TZ"):
             _set_time_zone()
         if self.app is None:
             return

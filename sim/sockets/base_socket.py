@@ -6,13 +6,16 @@ import _socket
 import errno
 import socket
 from collections.abc import Iterable
-from typing import Any, NoReturn, Self
+from typing import Any, Final, NoReturn, Self
 
 from sim.base.errors import NotSimulated
 from sim.sockets.connection import os_error
 from sim.sockets.kernel import Kernel
 from sim.sockets.names import ANY, Address, in_family
 from sim.sockets.watcher import Watcher
+
+MSG_DONTWAIT: Final[int] = getattr(socket, "MSG_DONTWAIT", 0)
+SO_REUSEPORT: Final[int] = getattr(socket, "SO_REUSEPORT", 0)
 
 
 def refuse_blocking(call: str) -> NoReturn:
@@ -72,7 +75,7 @@ class SimSocket(socket.socket):
 
     def _check_nonblocking(self, call: str, flags: int = 0) -> None:
         self._check_open()
-        if self.timeout != 0 and not flags & socket.MSG_DONTWAIT:
+        if self.timeout != 0 and not flags & MSG_DONTWAIT:
             refuse_blocking(call)
 
     def _take_error(self) -> int:
@@ -147,7 +150,7 @@ class SimSocket(socket.socket):
         return self._options.get((level, option), bytes(length) if length else 0)
 
     def shares_port(self) -> bool:
-        return bool(self.getsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT))
+        return bool(self.getsockopt(socket.SOL_SOCKET, SO_REUSEPORT))
 
     def settimeout(self, timeout: float | None) -> None:
         self.timeout = timeout

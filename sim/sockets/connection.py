@@ -31,11 +31,21 @@ class Probing(NamedTuple):
 
 
 WINDOW_PROBING: Final = Probing(5, 60, 15)
+ERROR_TEXTS: Final = {  # those of Linux; ``os.strerror`` knows no error of a socket on Windows
+    errno.EADDRINUSE: "Address already in use",
+    errno.EADDRNOTAVAIL: "Cannot assign requested address",
+    errno.ECONNREFUSED: "Connection refused",
+    errno.ECONNRESET: "Connection reset by peer",
+    errno.EHOSTUNREACH: "No route to host",
+    errno.EMSGSIZE: "Message too long",
+    errno.ENOTCONN: "Transport endpoint is not connected",
+    errno.ETIMEDOUT: "Connection timed out",
+}
 
 
 def os_error(number: int) -> OSError:
     """The subclass of ``OSError`` that a system call raises for ``number``."""
-    return OSError(number, os.strerror(number))
+    return OSError(number, ERROR_TEXTS.get(number) or os.strerror(number))
 
 
 class Connection:

@@ -19,7 +19,9 @@ from sim.sockets.udp import UdpSocket
 NONBLOCK: Final[int] = getattr(socket, "SOCK_NONBLOCK", 0)
 TYPE_FLAGS: Final[int] = NONBLOCK | getattr(socket, "SOCK_CLOEXEC", 0)
 CLASSES: Final[dict[int, type[SimSocket]]] = {socket.SOCK_STREAM: TcpSocket, socket.SOCK_DGRAM: UdpSocket}
-REAL: Final[dict[str, Any]] = {"poll": select.poll, "select": select.select}
+REAL: Final[dict[str, Any]] = dict(vars(select))
+POLLIN: Final[int] = REAL.get("POLLIN", 1)
+POLLOUT: Final[int] = REAL.get("POLLOUT", 4)
 LOOK_UPS: Final = ("getaddrinfo", "getnameinfo", "gethostbyname", "gethostbyname_ex", "gethostbyaddr")
 
 
@@ -33,7 +35,7 @@ def _new_socket(
 ) -> SimSocket:
     if cls is not socket.socket:
         raise NotSimulated(f"{cls}: blocking TLS sockets and other subclasses are not simulated. Use asyncio's")
-    if family == socket.AF_UNIX:
+    if family == getattr(socket, "AF_UNIX", None):
         loop.create_unix_connection()
     simulated = CLASSES.get(type & ~TYPE_FLAGS)
     if simulated is None or family not in (socket.AF_INET, socket.AF_INET6) or fileno is not None:
@@ -50,7 +52,7 @@ class Poll:
         self._loop = loop
         self._masks: dict[int, int] = {}
 
-    def register(self, file: Any, mask: int = select.POLLIN | select.POLLOUT) -> None:
+    def register(self, file: Any, mask: int = POLLIN | POLLOUT) -> None:
         self._masks[descriptor_of(file)] = mask
 
     modify = register
@@ -74,8 +76,8 @@ def _select(
 ) -> Any:
     if _are_real([*readers, *writers, *others]):
         return REAL["select"](readers, writers, others, timeout)
-    readable = [file for file in readers if _events(loop, file) & select.POLLIN]
-    writable = [file for file in writers if _events(loop, file) & select.POLLOUT]
+    readable = [file for file in readers if _events(loop, file) & POLLIN]
+    writable = [file for file in writers if _events(loop, file) & POLLOUT]
     _check_no_wait(bool(readable or writable), timeout)
     return readable, writable, []
 
@@ -87,7 +89,7 @@ def _are_real(files: Iterable[Any]) -> bool:
 
 def _events(loop: KernelLoop, file: Any) -> int:
     sock = loop.socket_of(file)
-    return select.POLLIN * sock.is_readable() | select.POLLOUT * sock.is_writable()
+    return POLLIN * sock.is_readable() | POLLOUT * sock.is_writable()
 
 
 def _check_no_wait(is_ready: bool, timeout: float | None) -> None:

@@ -12,7 +12,7 @@ from typing import Any, Final
 from mesh.transport.base import MILLISECOND, SECOND, Conduit, DialFailed, DialFault
 from sim.machine.dial import Dial, Door, split
 from sim.machine.stream import RESET, WINDOW_BYTES, SimConduit
-from sim.sockets.base_socket import SimSocket
+from sim.sockets.base_socket import MSG_DONTWAIT, SimSocket
 from sim.sockets.connection import GIVE_UP_NS, Connection, Probing, os_error
 from sim.sockets.kernel import Kernel
 from sim.sockets.names import ANY, LOOPBACK, Address, is_loopback
@@ -130,7 +130,7 @@ class TcpSocket(SimSocket):
         return self.recv(size, flags), None
 
     def shutdown(self, how: int) -> None:
-        connection = self._connected("shutdown", socket.MSG_DONTWAIT)
+        connection = self._connected("shutdown", MSG_DONTWAIT)
         connection.shutdown(reading=how != socket.SHUT_WR, writing=how != socket.SHUT_RD)
 
     def close(self) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import os
 import re
 import ssl
 from collections import OrderedDict, deque
@@ -14,7 +13,7 @@ from weakref import WeakKeyDictionary
 
 from mesh.transport.base import DialFailed
 from sim.machine.stream import Flow, SimConduit
-from sim.sockets.connection import Connection
+from sim.sockets.connection import Connection, os_error
 from sim.sockets.names import Address
 from sim.sockets.segments import TLS_HEADER
 from sim.sockets.tcp import TcpSocket, connect_error
@@ -170,10 +169,10 @@ class Traffic:
         path = connection.conduit.flow.path
         if error != errno.EPIPE:  # usual when both ends close at once
             self._timeline.add(
-                "socket", f"connection with {path.receiver.name}: {os.strerror(error)}", path.sender.name
+                "socket", f"connection with {path.receiver.name}: {os_error(error).strerror}", path.sender.name
             )
 
     def _on_dialed(self, sock: TcpSocket, peer: Address, outcome: object) -> None:
         if isinstance(outcome, DialFailed):
             name, port = sock.kernel.kernels.resolver.getnameinfo(peer, 0)
-            self._timeline.add("socket", f"connect to {name}:{port}: {os.strerror(connect_error(outcome))}")
+            self._timeline.add("socket", f"connect to {name}:{port}: {os_error(connect_error(outcome)).strerror}")
