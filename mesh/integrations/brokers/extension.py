@@ -47,6 +47,13 @@ class BridgesExtension(Extension):
             ("route",),
             lambda: {(name,): int(bool(each.problem)) for name, each in self._visible().items()},
         )
+        context.metrics.computed(
+            "gauge",
+            "bridge_lag",
+            "Messages in the queue or stream of a route that are not finished. Absent if the broker does not say.",
+            ("route",),
+            lambda: {(name,): route.lag for name, route in self._visible().items() if route.lag is not None},
+        )
 
     def start(self) -> None:
         for each in self._contexts():

@@ -54,6 +54,7 @@ class Flow(ABC):
         self.ready, self.stopping = asyncio.Event(), asyncio.Event()
         self.error: RouteStopped | None = None
         self.waiting_for = ""
+        self.lag: int | None = None  # as ``Route.lag``
         self.broker = self._supervise(ends.broker)
         self._dead_letters = self._supervise(ends.rejected) if ends.rejected else None
         self._rejecting = asyncio.Lock()

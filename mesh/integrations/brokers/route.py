@@ -65,6 +65,11 @@ class Route:
         return replace(self._flow.counts)
 
     @property
+    def lag(self) -> int | None:
+        """How many messages of its queue or stream were unfinished a few seconds ago. None if that is not known."""
+        return self._flow.lag
+
+    @property
     def problem(self) -> str:
         """Why it delivers nothing at the moment, or ""."""
         return str(self._flow.error or self._flow.problem()[0])
