@@ -80,7 +80,7 @@ CORE_NEVER = frozenset(
 DOORS = (
     "mesh/cli/process/guard.py", "mesh/work/tasks/execution/step_program.py",
     "mesh/cli/process/held_command.py",  # they supervise real processes, and never run in a world
-    "transport/system/*", "transport/threads.py", "transport/host_names.py", "sim/*",
+    "transport/system/*", "transport/system_env.py", "transport/threads.py", "transport/host_names.py", "sim/*",
     "transport/switch_interval.py", "mesh/core/function_threads.py",
     "mesh/core/reserved_loop.py",  # for threads of the program
     "mesh/client.py", "mesh/control/client/background.py",  # the same

@@ -1,51 +1,29 @@
-"""The real ``Env``: the running event loop, the clocks and random numbers of the system, threads and sockets.
+"""What differs between Linux, macOS and Windows. No other folder asks which system it runs on.
 
-Beside ``cli`` this is the one module that may use ``time`` and ``os.urandom``, and with ``threads`` the only one that
-makes threads; everything else asks it.
+This folder imports nothing else of the project. This module has the clock, memory and threads of the process.
 """
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
-import hashlib
 import importlib
 import os
-import resource
 import socket
 import sys
 import threading
 import time
-import weakref
-from collections.abc import Callable, Container, Coroutine, Sequence
-from concurrent.futures import CancelledError
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from random import Random
-from typing import Any, TypeVar
+from typing import Any
 
-from ..base import SECOND, Discovery, Elsewhere, Storage, StorageFault, Thread, Timer, Transport, Usage
-from ..errors import Forked, KeyFileUnsafe, Misuse
-from ..file_spool import FileSpool
-from ..identity import ED25519, KEY_BYTES, Suite
-from ..interfaces import Interfaces, system_interfaces
-from ..keyfile import KEY_FILE, load_or_create_seed
-from ..process_forks import let_go
-from ..spool import Spool, Spools
-from ..switch_interval import SHARING
-from ..tasks import start_later
-from ..threads import Worker
-from ..worker_process import Helper
-from .program_end import LastingExecutor, at_program_end
+if sys.platform == "win32":
+    import ctypes
 
-__all__ = ["LoopThread", "SystemEnv", "aside", "fetch_ahead", "host_name", "uptime_s"]
+    from . import win32
+else:
+    import resource
 
-T = TypeVar("T")
-
-OFFLOADS_MAX = 4096  # waiting or running; who offloads keeps few under way, so more is a bug of ours
-HELPED_BYTES = 2 << 20  # a process takes 0.2 s of processor time to start, and a fold of so much as long
-THREAD_END_S = 0.1  # a thread with nothing left to do ends within microseconds
-CLOSE_S = 5.0  # how long ``close`` waits for work under way: whoever needs its outcome has waited for it before
+__all__ = ["aside", "at_fork", "fetch_ahead", "host_name", "memory_bytes", "uptime_s"]
 
 
 def host_name() -> str:
@@ -55,7 +33,29 @@ def host_name() -> str:
 
 def uptime_s() -> float:
     """Monotonic time in seconds that also counts while the machine sleeps, as the time of a lease must."""
-    return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
+    if sys.platform == "win32":
+        return time.monotonic()
+    else:
+        return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
+
+
+def memory_bytes() -> int:
+    """Resident memory. On Unix without ``/proc``, or without a free file descriptor, the highest value so far."""
+    if sys.platform == "win32":
+        counters = win32.MemoryCounters()
+        win32.GetProcessMemoryInfo(win32.THIS_PROCESS, ctypes.byref(counters), ctypes.sizeof(counters))
+        return int(counters.working_set)
+    else:
+        try:
+            return int(Path("/proc/self/statm").read_bytes().split()[1]) * resource.getpagesize()
+        except OSError:
+            return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
+
+
+def at_fork(in_child: Callable[[], object]) -> None:
+    """Call ``in_child`` in each forked process. Windows has none."""
+    if sys.platform != "win32":
+        os.register_at_fork(after_in_child=in_child)
 
 
 def fetch_ahead() -> None:
@@ -75,350 +75,8 @@ def aside(work: Callable[[], object]) -> Callable[[float], None]:
     return thread.join
 
 
-class LoopThread:
-    """An event loop in a thread of its own, for callers that have none. ``farewell`` is called when the program ends
-    while it still runs (``program_end``)."""
-
-    _is_closing = False
-
-    def __init__(self) -> None:
-        self.farewell: Callable[[], None] | None = None
-        self._begun: set[asyncio.Task[Any]] = set()  # asyncio itself holds tasks weakly
-        self._loop = asyncio.new_event_loop()
-        self._loop.set_default_executor(LastingExecutor())
-        self._thread = threading.Thread(target=self._loop.run_forever, name="gossamer", daemon=True)
-        self._thread.start()
-        _LOOP_THREADS.add(self)
-
-    @property
-    def has_ended(self) -> bool:
-        """Whether nothing runs there any more."""
-        return self._loop.is_closed()
-
-    @property
-    def is_left_behind(self) -> bool:
-        """Whether this is a fork of the process in which it runs."""
-        return not self.has_ended and not self._thread.is_alive()
-
-    def begin(self, work: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
-        """Have ``work()`` run beside the caller, who is on the thread, and need not wait for it."""
-        task = start_later(work(), "begun by a handler")
-        self._begun.add(task)
-        task.add_done_callback(self._begun.discard)
-        return task
-
-    def is_here(self) -> bool:
-        """Whether the caller runs on it."""
-        return threading.current_thread() is self._thread
-
-    def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """What ``work()`` returns or raises there; the caller waits, and calls it off by an exception of its own
-        (Ctrl-C). Never from the thread itself. Raises ``Misuse`` after ``close``, and in a fork of the process."""
-        if self.has_ended:
-            raise Misuse("the thread has ended")
-        if self.is_left_behind:
-            raise Forked
-        under_way = asyncio.run_coroutine_threadsafe(work(), self._loop)
-        try:
-            return under_way.result()
-        finally:
-            under_way.cancel()
-
-    def is_from_close(self, error: Exception) -> bool:
-        """Whether ``run`` has raised ``error`` because ``close`` cancelled its work."""
-        return self._is_closing and isinstance(error, CancelledError)
-
-    def close(self) -> None:
-        """End whatever still runs there, then the thread. Who waits for it gets ``CancelledError``."""
-        self._is_closing = True
-
-        async def end() -> None:
-            rest = asyncio.all_tasks() - {asyncio.current_task()}
-            for task in rest:
-                task.cancel()
-            await asyncio.gather(*rest, return_exceptions=True)
-            with contextlib.suppress(RuntimeError):  # Python 3.12.0 to 3.12.2 begin no thread once a program ends
-                await self._loop.shutdown_default_executor()
-
-        self.run(end)
-        self._loop.call_soon_threadsafe(self._loop.stop)
-        self._thread.join()
-        self._loop.close()
-
-
-class SystemEnv:
-    """``transport.base.Env`` of a real process. Make it on the running loop, ``close`` it on the same one.
-
-    ``open_storage`` is given, since storage lives above this package. ``seed`` makes ``rng`` repeatable (never
-    ``entropy``). ``interfaces`` stands in for the system's list of addresses. With ``tune_interpreter``, work on
-    ``Thread.LONG`` changes settings of the whole process while it runs (``switch_interval``).
-    """
-
-    def __init__(
-        self,
-        open_storage: Callable[[str | None], Storage],
-        *,
-        seed: bytes | None = None,
-        interfaces: Interfaces | None = None,
-        tune_interpreter: bool = False,
-    ) -> None:
-        from ..websocket import WebSocketTransport  # 150 ms of aiohttp, which ``--help`` must not pay
-
-        self.suite: Suite = ED25519
-        self.interfaces = interfaces or system_interfaces
-        self._loop = asyncio.get_running_loop()
-        self._websockets = WebSocketTransport(interfaces=self.interfaces)
-        self.transport: Transport = self._websockets
-        self._open_storage = open_storage
-        self._tunes = tune_interpreter
-        self._seed = os.urandom(32) if seed is None else seed
-        self._streams: dict[str, Random] = {}  # their names are constants of the code, so it stays small
-        self._workers = {thread: Worker(f"gossamer-{thread.value}") for thread in Thread}
-        self._helper = Helper()
-        self.spool: Spools = Spool
-        self._has_disk = True
-        self._offloads = 0
-        self._tasks: dict[asyncio.Task[Any], None] = {}
-        self._closed = False
-        self._idle: asyncio.Future[None] | None = None  # ``close`` waits for it: no offload is under way any more
-        self._thread = threading.get_ident()
-        _ENVS.add(self)
-
-    def elsewhere(self) -> Elsewhere:
-        """See ``transport.base.Env``. A fork replaces it."""
-        is_here = threading.get_ident() == self._thread
-        if is_here and self._loop.is_running():  # and no other one does in this thread
-            return ""
-        if self._loop.is_closed():
-            return "closed loop"
-        if not is_here:
-            return "thread"
-        # None runs: the node's will, and take up what was done meanwhile.
-        return "" if asyncio._get_running_loop() is None else "loop"
-
-    def now(self) -> int:
-        """Wall time in ns; may jump."""
-        return time.time_ns()
-
-    def mono(self) -> int:
-        """Monotonic time in ns. It stands still while the machine sleeps (Linux), so nobody is late after a resume."""
-        return time.monotonic_ns()
-
-    def busy(self) -> int:
-        """Processor time in ns of the calling thread, which is the node's."""
-        return time.thread_time_ns()
-
-    def usage(self) -> Usage:
-        """Without ``/proc``, or without a free file descriptor, the memory is the highest value so far."""
-        try:
-            memory = int(Path("/proc/self/statm").read_bytes().split()[1]) * resource.getpagesize()
-        except OSError:
-            memory = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
-        return Usage(time.process_time(), memory)
-
-    def call_at(self, when_ns: int, callback: Callable[[], None]) -> _Timer:
-        """Call once at ``mono() >= when_ns``, never earlier: loops round, cores compare exactly."""
-        return _Timer(self._loop, when_ns, callback)
-
-    def rng(self, stream: str) -> Random:
-        """The generator of ``stream``; the same object each time."""
-        made = self._streams.get(stream)
-        if made is None:
-            digest = hashlib.blake2b(stream.encode(), key=self._seed[:64], digest_size=32).digest()
-            made = self._streams[stream] = Random(digest)
-        return made
-
-    @staticmethod
-    def entropy(count: int) -> bytes:
-        """Bytes nobody can guess. Needs no loop, hence no instance."""
-        return os.urandom(count)
-
-    def discoveries(self) -> Sequence[Discovery]:
-        """A fresh multicast scout and mDNS source. The caller starts and stops them."""
-        from ..discovery.lan_multicast import Scout
-        from ..discovery.mdns import MulticastDns
-
-        return [Scout(self, interfaces=self.interfaces), MulticastDns(self, interfaces=self.interfaces)]
-
-    def load_seed(self, data: str | None) -> bytes:
-        """See ``transport.base.Env``: the key file of ``data``, or 32 bytes that live as long as this process."""
-        if data is None:
-            return os.urandom(KEY_BYTES)
-        try:
-            return load_or_create_seed(Path(data) / KEY_FILE, self.entropy, self.suite)
-        except (KeyFileUnsafe, OSError) as failed:
-            raise StorageFault(str(failed)) from failed
-
-    def open_storage(self, data: str | None) -> Storage:
-        """See ``transport.base.Env``."""
-        self._has_disk = data is not None
-        self.spool = self._helper.spool = Spool if data is None else partial(FileSpool, str(Path(data).absolute()))
-        return self._open_storage(data)
-
-    def offload(
-        self, work: Callable[[], T], done: Callable[[T | BaseException], None], thread: Thread = Thread.SHORT
-    ) -> None:
-        """Run ``work`` on ``thread``, after what was given to it before, then ``done`` on the loop. Raises ``Misuse``
-        after ``close`` and past ``OFFLOADS_MAX``; then nothing was started. In a forked process nothing happens."""
-        if self.elsewhere is _in_fork:
-            return
-        if self._closed or self._offloads >= OFFLOADS_MAX:
-            raise Misuse("offload after close" if self._closed else f"more than {OFFLOADS_MAX} offloads under way")
-        self._offloads += 1
-        if thread is Thread.LONG and self._tunes:
-            work = partial(SHARING.run, work)
-        if thread is Thread.DISK and not self._has_disk:  # memory takes less time than a thread does to begin
-            self._loop.call_soon(self._done, done, _outcome(work))
-        else:
-            self._workers[thread].do(partial(self._work, work, done))
-
-    def compute(self, size: int, function: Callable[..., T], *arguments: Any) -> T:
-        """See ``transport.base.Env``: in a process of its own, from ``HELPED_BYTES`` on."""
-        return function(*arguments) if size < HELPED_BYTES else self._helper.call(function, *arguments)
-
-    def spawn(self, task: Coroutine[Any, Any, None], name: str) -> Timer:
-        """Run a coroutine beside the others. What it raises goes to the loop's exception handler, under ``name``."""
-        made = start_later(task, name, self._loop)
-        self._tasks[made] = None
-        made.add_done_callback(self._finished)
-        return _Spawned(made, self._tasks)
-
-    def release(self, task: asyncio.Task[Any]) -> None:
-        """See ``transport.base.Env``."""
-        self._tasks.pop(task, None)
-
-    async def sleep(self, seconds: float) -> None:
-        """Let others run for that long."""
-        await asyncio.sleep(seconds)
-
-    async def close(self) -> None:
-        """End the transport and every spawned task, and wait for work under way on the threads, at most ``CLOSE_S``.
-        Idempotent."""
-        if self._closed or self.elsewhere is _in_fork:
-            return
-        try:
-            await self._websockets.close()
-        finally:
-            for task in list(self._tasks):
-                task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
-        self._closed = True
-        self._helper.end()
-        for worker in self._workers.values():
-            worker.end()
-        if self._offloads:
-            self._idle = self._loop.create_future()
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._idle, CLOSE_S)
-        for worker in self._workers.values():
-            worker.end(wait_s=THREAD_END_S)
-
-    def abandon(self) -> None:
-        """Let go of everything although the loop is closed, so that nothing can end in order: others see that the node
-        fell. Waits for what the threads have begun, at most ``CLOSE_S``."""
-        self._closed = True
-        self._helper.end()
-        for worker in self._workers.values():
-            worker.end(wait_s=CLOSE_S)
-        self._websockets.abandon()
-        let_go(self._loop)
-
-    def _work(self, work: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
-        """On a thread."""
-        outcome = _outcome(work)
-        try:
-            self._loop.call_soon_threadsafe(self._done, done, outcome)
-        except RuntimeError:
-            pass  # the loop was closed under us: there is no one left to hear the outcome
-
-    def _done(self, done: Callable[[T | BaseException], None], outcome: T | BaseException) -> None:
-        self._offloads -= 1
-        try:
-            done(outcome)
-        finally:
-            if self._idle is not None and not self._offloads and not self._idle.done():
-                self._idle.set_result(None)
-
-    def _finished(self, task: asyncio.Task[Any]) -> None:
-        self._tasks.pop(task, None)
-        if not task.cancelled() and (bug := task.exception()) is not None:
-            self._loop.call_exception_handler({"message": f"{task.get_name()} failed", "exception": bug, "task": task})
-
-
-def _outcome(work: Callable[[], T]) -> T | BaseException:
-    """What ``work`` returns or raises: that is for ``done`` to judge, since a thread has nobody else to tell."""
-    try:
-        return work()
-    except BaseException as raised:  # noqa: BLE001 - handed on whole
-        return raised
-
-
-_LOOP_THREADS: weakref.WeakSet[LoopThread] = weakref.WeakSet()
-_ENVS: weakref.WeakSet[SystemEnv] = weakref.WeakSet()
-
-
-def _say_farewell() -> None:
-    for each in list(_LOOP_THREADS):
-        if each.farewell is not None and each._thread.is_alive():
-            each.farewell()
-
-
-def _in_fork() -> Elsewhere:
-    return "process"
-
-
-def _forked() -> None:
-    """A forked process has neither a node's threads nor its loop: whoever uses it there is told."""
-    for each in _ENVS:
-        each.elsewhere = _in_fork  # type: ignore[method-assign]
-        each._websockets.abandon()
-
-
-at_program_end(_say_farewell, is_needed=lambda: any(thread._thread.is_alive() for thread in _LOOP_THREADS))
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_forked)
-
-
-class _Spawned:
-    __slots__ = ("_own", "_task")
-
-    def __init__(self, task: asyncio.Task[Any], own: Container[asyncio.Task[Any]]) -> None:
-        self._task, self._own = task, own
-
-    def cancel(self) -> None:
-        if self._task in self._own:  # else it is over, or was released
-            self._task.cancel()
-
-
-class _Timer:
-    """Once it has rung or was cancelled it holds nothing, so that no circle is left to the garbage collector: who set
-    it mostly keeps it."""
-
-    __slots__ = ("_callback", "_handle", "_loop", "_when_ns")
-
-    def __init__(self, loop: asyncio.AbstractEventLoop, when_ns: int, callback: Callable[[], None]) -> None:
-        self._loop, self._when_ns = loop, when_ns
-        self._callback: Callable[[], None] | None = callback
-        self._arm()
-
-    def cancel(self) -> None:
-        if self._callback is not None:
-            self._callback = None
-            self._handle.cancel()
-            del self._handle
-
-    def _arm(self) -> None:
-        wait_ns = self._when_ns - time.monotonic_ns()
-        if wait_ns > 0:
-            self._handle: asyncio.Handle = self._loop.call_later(wait_ns / SECOND, self._ring)
-        else:  # due: no heap
-            self._handle = self._loop.call_soon(self._ring)
-
-    def _ring(self) -> None:
-        if time.monotonic_ns() < self._when_ns:
-            self._arm()  # uvloop counts whole milliseconds, and floats round
-            return
-        callback, self._callback = self._callback, None
-        del self._handle
-        assert callback is not None
-        callback()
+def __getattr__(name: str) -> Any:
+    """Programs for 0.1 to 0.3 import the real ``Env`` from here."""
+    if name in ("LoopThread", "SystemEnv", "CLOSE_S", "HELPED_BYTES", "OFFLOADS_MAX", "THREAD_END_S"):
+        return getattr(importlib.import_module("..system_env", __name__), name)
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -1,0 +1,99 @@
+"""Files and folders that only their owner can read: by their mode, or on Windows by an access control list.
+
+Some modes are not the user's mistake. Kubernetes adds the group's bits to every file of a volume at each mount
+(``fsGroup``), so they are taken off again. On SMB, FAT and folders shared with a virtual machine, the mount decides who
+reads a file.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import stat
+import sys
+from pathlib import Path
+from typing import BinaryIO, NamedTuple
+
+if sys.platform == "win32":
+    from . import access_lists
+
+_GROUP, _OTHERS = 0o070, 0o007
+
+
+class Exposure(NamedTuple):
+    """Why a file is not private, in words for the user."""
+
+    cause: str
+    remedy: str
+    is_group_only: bool = False
+
+
+def create_private(path: Path) -> BinaryIO:
+    """A new file, open for writing, that was never readable by others. Raises ``FileExistsError`` and ``OSError``."""
+    if sys.platform == "win32":
+        descriptor = access_lists.create_file(path)
+    else:
+        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    return os.fdopen(descriptor, "wb")
+
+
+def make_private_folder(path: Path) -> None:
+    """Create the folder and its parents. An existing folder stays as it is."""
+    if sys.platform != "win32":
+        path.mkdir(mode=0o700, parents=True, exist_ok=True)
+    else:
+        try:
+            path.parent.mkdir(parents=True, exist_ok=True)
+            access_lists.create_folder(path)
+        except OSError:
+            if not path.is_dir():
+                raise
+
+
+def make_private(path: Path) -> None:
+    """Take an existing file away from other users."""
+    if sys.platform == "win32":
+        access_lists.restrict(path)
+    else:
+        path.chmod(0o600)
+
+
+def drop_group_access(descriptor: int) -> None:
+    """Undo what ``fsGroup`` did to a private file, if the disk can be written."""
+    if sys.platform != "win32":
+        status = os.fstat(descriptor)
+        mode = stat.S_IMODE(status.st_mode)
+        if status.st_uid == os.geteuid() and mode & _GROUP and not mode & _OTHERS:
+            with contextlib.suppress(OSError):
+                os.fchmod(descriptor, mode & ~_GROUP)
+
+
+def find_exposure(path: Path, descriptor: int) -> Exposure | None:
+    """None if the open file is private. Root and Windows' administrators do not count as other users."""
+    if sys.platform == "win32":
+        owner, readers = access_lists.strangers(descriptor)
+        if owner is not None:
+            return Exposure(f"belongs to user {owner}, not to you", f'run as that user, or: takeown /f "{path}"')
+        if readers:
+            others = " ".join(f"*{reader}" for reader in readers)
+            remedy = f'icacls "{path}" /inheritance:r /grant:r *{access_lists.current_user()}:F /remove:g {others}'
+            return Exposure("other users can read it", remedy)
+    else:
+        status = os.fstat(descriptor)
+        mode, owner = stat.S_IMODE(status.st_mode), status.st_uid
+        if owner not in (os.geteuid(), 0):
+            return Exposure(f"belongs to user {owner}, not to you", f"chown it, or run as user {owner}")
+        if mode & (_GROUP | _OTHERS):
+            return Exposure(f"other users can read it (mode {mode:04o})", f"chmod 600 {path}", not mode & _OTHERS)
+    return None
+
+
+def can_be_private(path: Path) -> bool:
+    """Whether a private file beside ``path`` stays private. Raises ``OSError`` if none can be created."""
+    probe = path.with_name(f".{path.name}.{os.urandom(8).hex()}")
+    file = create_private(probe)
+    try:
+        with file:
+            return find_exposure(probe, file.fileno()) is None
+    finally:
+        probe.unlink()
