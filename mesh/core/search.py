@@ -123,6 +123,9 @@ class Search:
     def is_linked(self) -> bool:
         return bool(self._runtime.neighbours)
 
+    def has_unknown_neighbour(self) -> bool:
+        return any(peer not in self._table for peer in self._runtime.neighbours)
+
     def rtt_s(self) -> float:
         return max(map(self._runtime.stack.swim.rtt_ns, self._runtime.neighbours), default=0) / SECOND
 

@@ -17,6 +17,7 @@ TICK_S = 0.25  # so often a new node is asked, at least
 SETTLE_S = 0.25  # after the first member was met: by then it has listed the others (guess)
 SETTLE_RTTS = 3  # and on a slow link
 TOGETHER_S = 2.0  # members that start together with this node have announced their agents and routes by then (guess)
+RECORD_S = 2.0  # a new neighbour has sent its record by then, which takes one round trip
 CATCH_UP_S = 15.0  # a call without a timeout waits this long for the logs that it needs
 
 UNREACHED = "this node reaches no member of its mesh"
@@ -44,6 +45,9 @@ class Surroundings(Protocol):
 
     def is_linked(self) -> bool:
         """Whether it has a neighbour."""
+
+    def has_unknown_neighbour(self) -> bool:
+        """Whether it lacks the record of a neighbour."""
 
     def rtt_s(self) -> float:
         """The longest round trip to a neighbour."""
@@ -155,6 +159,10 @@ class Joining:
         if not (self.has_met_within(CATCH_UP_S) and sees.reaches_member()):
             return False
         return self.has_met_within(SETTLE_S + SETTLE_RTTS * sees.rtt_s()) or not self._has_fetched(sees, stream)
+
+    def is_meeting(self) -> bool:
+        """Whether a node has linked that is no member here yet. It may already list this node as one."""
+        return self._sees is not None and self._sees.has_unknown_neighbour()
 
     def expects_members(self) -> bool:
         """Whether it is too early to say that the mesh has no member of some name."""

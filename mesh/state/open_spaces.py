@@ -10,7 +10,7 @@ from mesh.base.errors import Closed, MeshError, NotConfirmed, NotHandedOver, Spa
 from mesh.base.messages import REPLICAS_MAX
 from mesh.protocol.effects import TRANSIENT
 from mesh.protocol.generations import read_stream
-from mesh.protocol.joining import UNREACHED
+from mesh.protocol.joining import RECORD_S, UNREACHED
 from mesh.state.base.services import Services
 from mesh.state.holders.directory import SPACE as DIRECTORY
 from mesh.state.holders.directory import may_be_partial
@@ -223,6 +223,8 @@ class OpenSpaces:
                 await self._confirmations.confirm(log, level, deadline)
 
         was_new = joining.is_new()
+        if (level == "all" or not network.table.others) and joining.is_meeting():
+            await self._holders.until(lambda: not joining.is_meeting(), min(deadline, self._deadline(RECORD_S)))
         try:
             await ask_members()
             while logs and level != "one" and (was_new or self._is_stranded(replica, logs)):
