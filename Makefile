@@ -8,6 +8,7 @@ BIN    := $(VENV)/bin
 STAMP  := $(VENV)/.installed
 READY  := $(VENV)/.ready
 SERVICES := .venv-services
+WINDOWS := .venv-windows
 PYTHON ?= $(shell for p in python3.14 python3.13 python3.12 python3.11 python3 python; do \
             $$p -c 'import sys, venv, ensurepip; sys.exit(not (3, 11) <= sys.version_info < (3, 15))' 2>/dev/null \
             && { echo $$p; break; }; done)
@@ -17,13 +18,14 @@ SUPPORTED := >=3.11,<3.15
 # Where this is set (many containers do) each process compiles everything anew: 0.3 s of a processor for every node.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo test test-services soak fuzz lint docs bench format clean
+.PHONY: help demo test test-services test-windows soak fuzz lint docs bench format clean
 .SILENT:
 
 help:
 	echo "make demo    three real nodes on this machine: discover, share, cut, heal, kill, recover"
 	echo "make test    all tests but the slowest, TESTS='-m slow' (those that need network namespaces are skipped where there are none)"
 	echo "make test-services   the tests with outside servers, for those that are installed (.ci/install-services $(SERVICES))"
+	echo "make test-windows    the tests that apply to Windows, under Wine (Linux on x86-64, with micromamba)"
 	echo "make soak    the product held to its figures: overload, cuts, 100 kills; minutes, and root for namespaces"
 	echo "make fuzz    hostile bytes at every door, guided by coverage, for FUZZ_SECONDS=600 (Linux on x86-64: atheris)"
 	echo "make lint    ruff and mypy"
@@ -40,6 +42,10 @@ test-services soak: export PATH := $(PATH):$(abspath $(SERVICES))/bin
 
 test-services: $(VENV)/.adapters
 	$(BIN)/python -m pytest -m 'services and not soak' -rfEs tests/deploy tests/mesh/adapters tests/mesh/consensus $(TESTS)
+
+test-windows: $(STAMP) $(WINDOWS)/.installed
+	.ci/test-windows $(WINDOWS) --numprocesses auto --dist loadfile --hypothesis-profile few $(TESTS)
+	GOSSAMER_WINDOWS=$(WINDOWS) $(BIN)/python -m pytest tests/wine
 
 soak: $(VENV)/.adapters
 	GOSSAMER_PATIENCE=1 GOSSAMER_KILLS=100 GOSSAMER_TASKS=10000 $(BIN)/python -m pytest -m 'services or not services' --timeout 3600 $(TESTS)
@@ -104,3 +110,8 @@ $(VENV)/.docs: $(READY)
 $(VENV)/.bench: $(STAMP)
 	$(INSTALL) --editable '.[bench]'
 	touch $(VENV)/.bench
+
+$(WINDOWS)/.installed: pyproject.toml .ci/install-windows
+	echo "make: installing Wine, and Python for Windows into $(WINDOWS), once" >&2
+	.ci/install-windows $(WINDOWS)
+	touch $(WINDOWS)/.installed
