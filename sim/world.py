@@ -12,7 +12,7 @@ import gc
 import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import nullcontext, redirect_stderr, redirect_stdout, suppress
-from functools import cached_property
+from functools import cached_property, partial
 from io import StringIO
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Literal, cast, get_args, overload
@@ -279,9 +279,12 @@ class World(Course, Trouble, Generic[P]):
     def _now_ms(self) -> int:
         return (EPOCH + self.loop.now) // MILLISECOND
 
-    def invite(self, name: str, role: Role = "writer", *, expires: float = 604_800.0) -> str:
-        """Return a line for ``invite=`` of a node or a client, which has to be used within ``expires`` seconds."""
-        return self.admin.invite(name, role, self._now_ms, self._entropy, round(expires * 1000)).text
+    def invite(
+        self, name: str, role: Role = "writer", *, expires: float = 604_800.0, replicas: int | None = None
+    ) -> str:
+        """Return a line for ``invite=`` of a node or a client, which has to be used within ``expires`` seconds.
+        With ``replicas``, that many nodes can run with it at a time, as with ``gossamer invite --replicas``."""
+        return self.admin.invite(name, role, self._now_ms, self._entropy, round(expires * 1000), replicas).text
 
     def revoke(self, name: str, *, at: SimNode[Any]) -> None:
         """Do what ``gossamer revoke`` does on the machine of the running node ``at``, without letting time pass. So
@@ -298,7 +301,10 @@ class World(Course, Trouble, Generic[P]):
             ]
             return spaces.cuts.of_keys(keys, {each.inside.identity.id: limited(each, keys) for each in members})
 
-        self._publish(at, lambda: self.admin.revoke(name, trust, self._now_ms, cut))
+        called = [each.id for each in at.node.members() if each.name == name and each.id in trust.standings]
+        replicas = [key for key in called if trust.standings[key].is_replica and not trust.keys(name)]
+        for member in replicas or [name]:
+            self._publish(at, partial(self.admin.revoke, member, trust, self._now_ms, cut))
 
     def grant(self, name: str, kind: Kind, pattern: str, *, at: SimNode[Any], read_only: bool = False) -> None:
         """Do what ``gossamer grant give NAME --KIND PATTERN`` does on the machine of the running node ``at``, without

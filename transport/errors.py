@@ -194,4 +194,18 @@ class InvitationUsed(AdmissionError):
     """Another key has used the invitation."""
 
     reason = "invitation-used"
-    remedy = "one invitation admits one key: start with the data directory that used it, or ask for a new one"
+    remedy = "it admits no further key: start with the data directory that used it, or ask for a new one"
+
+
+class InvitationFull(AdmissionError):
+    """As many replicas run as the invitation admits. Retrying is safe."""
+
+    reason = "invitation-full"
+    remedy = "stop another replica, or invite more: gossamer invite NAME --replicas N"
+
+
+class NeedsUpgrade(AdmissionError):
+    """A member runs release 0.3, and would accept neither a replica nor its writes."""
+
+    reason = "needs-upgrade"
+    remedy = "an invitation for replicas needs 0.4 on all members: upgrade or retire those that run 0.3"

@@ -40,9 +40,11 @@ from .errors import (
     Expired,
     HandshakeError,
     HandshakeTimeout,
+    InvitationFull,
     InvitationUsed,
     KeyCopied,
     Malformed,
+    NeedsUpgrade,
     NotInvited,
     Revoked,
     Selfie,
@@ -132,7 +134,8 @@ _TOLD: dict[str, type[HandshakeError]] = {
     each.reason: each
     for each in (
         WrongMesh, WrongSecret, WrongVersion, UnexpectedPeer, BadProof, Selfie, KeyCopied, Malformed,
-        HandshakeTimeout, Declined, NotInvited, Expired, Revoked, BadCertificate, InvitationUsed,
+        HandshakeTimeout, Declined, NotInvited, Expired, Revoked, BadCertificate, InvitationUsed, InvitationFull,
+        NeedsUpgrade,
     )
 }  # fmt: skip
 

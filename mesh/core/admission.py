@@ -7,6 +7,7 @@ the records of members. So a node knows the invitation of a member before it hea
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from math import inf
@@ -16,25 +17,29 @@ from mesh.base.errors import NotAdmitted
 from mesh.base.messages import STATEMENTS_MAX, Statements
 from mesh.base.wire import encode
 from mesh.core.enrolment import CHARTER, SETTLED, STATEMENTS, UNCONFIRMED, is_unconfirmed
+from mesh.core.replicas import RIVALS_S, VACANCY_S, Replicas
 from mesh.protocol.effects import Expel
 from mesh.protocol.facts import CertificateExpiring, InvitationReused, MemberRevoked
 from mesh.protocol.record import MemberRecord
 from mesh.state.replica.secret_change import META
 from mesh.transport.base import MILLISECOND, Timer
-from mesh.transport.errors import Expired, HandshakeError, Revoked
+from mesh.transport.errors import BadCertificate, Expired, HandshakeError, InvitationFull, NeedsUpgrade, Revoked
 from mesh.transport.identity import KEY_BYTES, Identity, NodeId
 from mesh.transport.link import EstablishedLink
 from mesh.transport.upkeep import UpkeepCall
 from mesh.trust.cut import Position
 from mesh.trust.gate import Gate, read_credential
-from mesh.trust.statements import STATEMENT_BYTES_MAX, Acceptance, Certificate, Signed, sign
+from mesh.trust.statements import STATEMENT_BYTES_MAX, Acceptance, Certificate, ReplicaInvitation, Signed, sign
 from mesh.trust.trust import Trust
+from mesh.trust.witnesses import better_witness
 
 if TYPE_CHECKING:
     from mesh.core.runtime import Runtime
 
 TICK_MS_MIN, TICK_MS_MAX = 100, 60_000  # between looks at the ends of certificates: a sixteenth of their life
 WARN_EVERY_MS = 3_600_000
+
+log = logging.getLogger("gossamer.node")
 
 
 class OtherMeshId(Exception):
@@ -54,6 +59,8 @@ class Admission:
         self.gate.is_settled, self.gate.is_joining = bool(self._settled_id), not self._settled_id
         self.gate.on_refused, self.gate.on_other_id = self._on_refused, self._on_other_id
         self.gate.ahead_ms, self.gate.age_ms = self._ahead_ms, self._age_ms
+        self._replicas = Replicas(runtime, trust)
+        self.gate.replica_objection = self._replicas.objection
         self._issuer_time = 0, 0  # how far this clock was ahead of an issuer's, and the issuer's of the monotonic one
         self._held_since: dict[NodeId, tuple[bytes, int]] = {}  # by key: its certificate's id, and monotonic ms
         self.local_seed = self._env.entropy(KEY_BYTES)
@@ -63,6 +70,7 @@ class Admission:
         self._expired: set[NodeId] = set()  # peers, at the last tick
         self._source: NodeId | None = None  # of the statements that are being added
         self._is_answered = asyncio.Event()
+        self._is_admitted = asyncio.Event()
         self._is_confirmed = asyncio.Event()  # unset from a change of invitation until a member has accepted it
         if not is_unconfirmed(runtime.storage, trust.standings[self._me].ticket):
             self._is_confirmed.set()
@@ -81,23 +89,27 @@ class Admission:
         self._renew(is_starting=True)
         self._tick()
 
-    async def join(self, wait_s: float, *, may_restart: bool) -> None:
+    async def join(self, name: str, wait_s: float, *, may_restart: bool) -> None:
         """Until its first link with an invitation, a node waits for the answer of a member. Only then does it store
         the invitation, so one that is refused can try another. Raises ``NotAdmitted`` and ``OtherMeshId``."""
         if not self._is_confirmed.is_set():
             await self._wait_for_confirmation(wait_s)
         if self.gate.is_joining:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(wait_s):
-                    await self._is_answered.wait()
+            await _wait_for(self._is_answered, wait_s)
+        if isinstance(self._failure, NotAdmitted) and self._failure.reason == InvitationFull.reason:
+            log.warning("as many replicas run as the invitation admits; waiting up to %d s for one to end", VACANCY_S)
+            await _wait_for(self._is_admitted, VACANCY_S)
         if self.gate.is_joining:
             if self._failure is not None and (may_restart or isinstance(self._failure, NotAdmitted)):
                 raise self._failure
-            if self.trust.joined_ms(self._me) > self.trust.invitation(self.trust.standings[self._me].ticket).expires_ms:
+            if self.trust.joined_ms(self._me) > self.trust.invitation_of(self._me).expires_ms:
                 remedy = "check the clock of this machine, or ask for a new one: gossamer invite"
                 raise NotAdmitted(Expired.reason, "the invitation has expired", remedy)
             if self._neighbours():
                 self._settle()
+        if self.trust.standings[self._me].is_replica and not self._stored and self._neighbours():
+            await asyncio.sleep(RIVALS_S)
+            self._replicas.check_own_start(name)
         self.gate.is_joining, self._is_kept = False, True
         self._store()
         unconfirmed = b"" if self._is_confirmed.is_set() else self.trust.standings[self._me].ticket
@@ -105,13 +117,13 @@ class Admission:
 
     async def _wait_for_confirmation(self, wait_s: float) -> None:
         """A refusal counts only if no member accepts, since the one that refuses may be behind."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(wait_s):
-                await self._is_confirmed.wait()
+        await _wait_for(self._is_confirmed, wait_s)
         if not self._is_confirmed.is_set() and isinstance(self._failure, NotAdmitted):
             why = f"a member refused this node with its new invitation: {self._failure.reason}"
             remedy = "start the node with its former invitation, or ask for a new one: gossamer invite"
-            if self._failure.reason == Revoked.reason:  # the refusal does not say which of the two
+            if self._failure.reason in (InvitationFull.reason, NeedsUpgrade.reason):
+                remedy = self._failure.remedy
+            elif self._failure.reason == Revoked.reason:  # the refusal does not say which of the two
                 remedy = f"if this node was revoked, use a new data directory. If only the invitation was, {remedy}"
             raise NotAdmitted(self._failure.reason, why, remedy)
 
@@ -122,6 +134,8 @@ class Admission:
     def _on_refused(self, error: HandshakeError) -> None:
         if error.peer is not None and self.trust.is_revoked(error.peer):
             return  # it is this node that has refused
+        if isinstance(error, BadCertificate) and self.trust.standings[self._me].is_replica:
+            error = NeedsUpgrade(error.peer)  # that member cannot read the invitation
         self._failure = NotAdmitted(error.reason, f"a member refused this node: {error.reason}", error.remedy)
         self._is_answered.set()
         # A refusal is no proof, so it counts only from a member that may write, and only until the next link.
@@ -158,6 +172,7 @@ class Admission:
 
     def _settle(self) -> None:
         self._is_answered.set()
+        self._is_admitted.set()
         self.gate.is_settled, self.gate.is_joining = True, False
         if self._settled_id != self._runtime.mesh.id:
             self._settled_id = self._runtime.mesh.id
@@ -171,8 +186,15 @@ class Admission:
             if self._is_kept:
                 self._runtime.spaces.keep([(META, UNCONFIRMED, b"")])
         self._add(peer, message.statements)
+        self._witness(peer)
         if peer in self.trust.issuers:
             self._issuer_time = self._env.now() // MILLISECOND - message.now_ms, message.now_ms - self._mono_ms()
+
+    def _witness(self, peer: NodeId) -> None:
+        trust = self.trust
+        are_invited = self._me in trust.standings and peer in trust.standings  # a dismissal may have just ended that
+        if are_invited and (witness := better_witness(trust, self._me, peer)):
+            trust.add([sign(self._runtime.identity, trust.id, witness)])
 
     def _add(self, source: NodeId, statements: Sequence[bytes]) -> None:
         self._source = source
@@ -184,10 +206,11 @@ class Admission:
         self._store()
         self._note_certificates([NodeId(it.key) for each in added if isinstance(it := each.statement, Certificate)])
         self._send([each for each in self._neighbours() if each.peer != source], [each.raw for each in added])
-        if all(isinstance(each.statement, Certificate) for each in added):
+        if not any(each.changes_rights for each in added):
             return
         for ticket in dict.fromkeys(each.signer for each in added if isinstance(each.statement, Acceptance)):
-            if len(keys := trust.users(ticket)) > 1 and not trust.cuts(invitation := trust.invitation(ticket)):
+            invitation, keys = trust.invitation(ticket), trust.users(ticket)
+            if len(keys) > 1 and not isinstance(invitation, ReplicaInvitation) and not trust.cuts(invitation):
                 runtime.tell(InvitationReused(invitation.name, tuple(keys)))
         for key, standing in trust.standings.items():
             if standing.is_revoked and key not in self._revoked:
@@ -250,7 +273,7 @@ class Admission:
     def _admits(self, record: MemberRecord) -> bool:
         if (standing := self.trust.standing(record.node)) is None:
             return self.trust.is_mixed
-        return not standing.is_revoked and not standing.is_client and standing.name == record.name
+        return not standing.is_revoked and not standing.is_client and self.trust.may_be_called(record.node, record.name)
 
     # -- certificates ------------------------------------------------------------------------------------------------
 
@@ -310,6 +333,17 @@ class Admission:
                 due_ms.append(left_ms - margin_ms)
         return min(due_ms) / 1000
 
+    def has_certificate_ended(self, key: NodeId) -> bool:
+        """Whether members other than issuers refuse ``key`` for that."""
+        return (self.gate.left_ms(key) or 0) < 0
+
+    def arrival_left_s(self) -> int | None:
+        """The seconds within which this node has to reach a member for the first time. None if it has done so, and
+        for an issuer, which is usually the first node."""
+        if self.gate.is_settled or self._me in self.trust.issuers or self._me not in self.trust.standings:
+            return None
+        return (self.trust.invitation_of(self._me).expires_ms - self.gate.now_ms()) // 1000
+
     def _overdue_s(self) -> int | None:
         """The seconds that this node's certificate has left, if that is less than half of its life."""
         if (left_ms := self.gate.left_ms(self._me)) is None or self.trust.is_revoked(self._me):
@@ -344,14 +378,24 @@ class Admission:
         return {
             "kind": "trust",
             "is_revoked": not trust.is_member(self._me),
-            "issuers": sorted(trust.standings[each].name for each in trust.issuers),
+            "issuers": sorted({trust.standings[each].name for each in trust.issuers}),
             "has_issuer_online": any(map(stack.is_present, trust.issuers)),
             "overdue_s": self._overdue_s(),
             "ahead_s": self._ahead_ms() // 1000,
             "is_mixed": trust.is_mixed,
             "uninvited": [each.name for each in present if each.node not in trust.standings],
-            "reused": sorted({each.name for each in valid if len(trust.users(each.ticket)) > 1}),
+            "reused": sorted(
+                {each.name for each in valid if not each.is_replica and len(trust.users(each.ticket)) > 1}
+            ),
+            "replicas": [*self._replicas.explain(self.gate.now_ms())],
+            "arrival_left_s": self.arrival_left_s(),
         }
+
+
+async def _wait_for(event: asyncio.Event, timeout_s: float) -> None:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            await event.wait()
 
 
 def _batches(statements: Sequence[bytes]) -> Iterator[list[bytes]]:

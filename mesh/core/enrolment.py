@@ -13,7 +13,7 @@ from mesh.state.replica.secret_change import KEY, META, Record
 from mesh.transport.base import MILLISECOND, Env, Storage
 from mesh.transport.identity import KEY_BYTES, Identity, Mesh
 from mesh.trust.invite import Invite
-from mesh.trust.statements import ROLES, Invitation
+from mesh.trust.statements import ROLES, Invitation, ReplicaInvitation
 from mesh.trust.trust import Standing, Trust
 
 STATEMENTS = "statements"  # a table, by id
@@ -68,7 +68,7 @@ def _check_change(trust: Trust, held: Standing, new: Invitation, now_ms: int, da
     if trust.cuts(new):
         why = f"this invitation was revoked, and using it would revoke the key in {data} too"
         raise NotAdmitted("revoked", why, remedy)
-    if trust.users(new.ticket):
+    if trust.users(new.ticket) and not isinstance(new, ReplicaInvitation):
         why = f"another key has used this invitation for {new.name!r}, and the key in {data} is {held.name!r}"
         raise NotAdmitted("invitation-used", why, remedy)
     if new.expires_ms < now_ms:

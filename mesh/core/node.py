@@ -114,7 +114,9 @@ class CoreNode(SharedState, Messenger, Membership):
             if open:
                 raise ValueError("invite=… and open=True cannot be combined")
             self._invite.check_mesh(None if mesh is DEFAULT_MESH else mesh)
-            name, mesh = name or self._invite.invitation.name, self._invite.mesh
+            mesh = self._invite.mesh
+            if not self._invite.is_for_replicas:
+                name = name or self._invite.invitation.name
         if isinstance(secret, str):
             secret = secret.encode()
         if secret is not None and not (secret := secret.strip()):
@@ -234,7 +236,8 @@ class CoreNode(SharedState, Messenger, Membership):
         if self._invite is not None or is_enrolled(storage):
             read = partial(enrol, env, storage, identity, mesh, self._invite, self._data or "", learned_id)
             mesh, trust = await offloaded(env, read, Thread.DISK)
-            if (name := trust.standings[identity.id].name) != (self._given_name or name):
+            name = trust.invitation_of(identity.id).node_name(self._given_name or identity.id.short)
+            if name != (self._given_name or name) and not trust.standings[identity.id].is_replica:
                 log.warning("this node is called %r, as its invitation says, and not %r", name, self._given_name)
             self._given_name, self._is_invited = name, True
         await offloaded(env, partial(belong, storage, identity, mesh, self._data or "", env.entropy), Thread.DISK)
@@ -262,7 +265,9 @@ class CoreNode(SharedState, Messenger, Membership):
         opened.push_async_callback(runtime.close)  # says goodbye, before the slow farewells of discovery
         if runtime.admission is not None:
             wait_s = ADMISSION_S if self._bootstrap else DISCOVERY_S if known or len(self._sources) > 1 else 0.0
-            await runtime.admission.join(wait_s, may_restart=not learned_id)
+            await runtime.admission.join(self.name, wait_s, may_restart=not learned_id)
+            if self._bootstrap and (left_s := runtime.admission.arrival_left_s()) is not None and left_s > 0:
+                log.warning("no member has accepted this node's invitation yet; it expires in %.1f h", left_s / 3600)
         if (runtime.spaces.has_own_log or runtime.trust) and (known or self._bootstrap):
             # A restored backup that wrote at once would sign a second history of its log, and lose both.
             with contextlib.suppress(TimeoutError):

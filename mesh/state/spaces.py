@@ -47,7 +47,7 @@ from mesh.state.store import Store
 from mesh.transport.base import Cut, Put, StorageFault
 from mesh.transport.identity import NodeId, Origin
 from mesh.trust.privacy import Insiders
-from mesh.trust.statements import Certificate, Closure, Dismissal, Privacy, Revocation, Signed, Withdrawal, is_own_space
+from mesh.trust.statements import Closure, Dismissal, Privacy, Revocation, Signed, Withdrawal, is_own_space
 
 INTERNAL = (DECISIONS, DIRECTORY)  # there is always room for these
 
@@ -251,6 +251,10 @@ class Spaces:
         """The replicas of the spaces that are not the mesh's own."""
         return [replica for replica in self._replicas.values() if not is_own_space(replica.title)]
 
+    def has_older_members(self) -> bool:
+        """Whether a member of release 0.3 runs, or may return."""
+        return not self._writers.may_prune()
+
     def is_older(self, node: NodeId) -> bool:
         """Whether ``node`` is a member of release 0.3."""
         return node in self._services.network.table.older
@@ -361,7 +365,7 @@ class Spaces:
     # -- rights ------------------------------------------------------------------------------------------------------
 
     def _on_statements(self, added: list[Signed]) -> None:
-        if self.journal.is_closed or all(isinstance(each.statement, Certificate) for each in added):
+        if self.journal.is_closed or not any(each.changes_rights for each in added):
             return
         self.holders.audience_changed()  # first, so that what follows goes to no former member
         for replica in list(self._replicas.values()):

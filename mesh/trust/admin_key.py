@@ -5,17 +5,31 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
+from mesh.base.node_names import NAME_BYTES_MAX
 from mesh.transport.identity import ED25519, KEY_BYTES, Identity, NodeId, Suite
 from mesh.trust.invite import Invite
 from mesh.trust.key_text import from_text, to_text
 from mesh.trust.notice import Notice
-from mesh.trust.statements import Appointment, Charter, Dismissal, Invitation, Revocation, Role, Statement, sign
+from mesh.trust.statements import (
+    REPLICAS_MAX,
+    Appointment,
+    Charter,
+    Dismissal,
+    Invitation,
+    ReplicaInvitation,
+    Revocation,
+    Role,
+    Statement,
+    sign,
+)
 from mesh.trust.trust import Trust
 
 Entropy: TypeAlias = Callable[[int], bytes]
 
 PREFIX = "gossamer-admin-"
 WEEK_MS = 7 * 86_400_000  # as the life of a certificate, it lets the only issuer be down over a long weekend
+YEAR_MS = 365 * 86_400_000  # replicas are added and replaced long after their invitation was made
+REPLICAS_NAME_BYTES_MAX = NAME_BYTES_MAX - 9  # a dash and a short id follow
 
 
 class AdminKey:
@@ -50,10 +64,29 @@ class AdminKey:
     def announce(self, notice: Notice, trust: Trust) -> bytes:
         return notice.sign(self._identity, trust)
 
-    def invite(self, name: str, role: Role, now_ms: int, entropy: Entropy, valid_ms: int = WEEK_MS) -> Invite:
-        """An invitation that has to be used within ``valid_ms``."""
+    def invite(
+        self,
+        name: str,
+        role: Role,
+        now_ms: int,
+        entropy: Entropy,
+        valid_ms: int | None = None,
+        replicas: int | None = None,
+    ) -> Invite:
+        """An invitation for one key, or for ``replicas`` nodes at a time. It has to be used within ``valid_ms``, by
+        default a week, or a year for replicas. Raises ``ValueError``."""
+        if valid_ms is None:
+            valid_ms = WEEK_MS if replicas is None else YEAR_MS
         seed = entropy(KEY_BYTES)
-        invitation = Invitation(name, role, Identity(seed, self._suite).id, now_ms, now_ms + valid_ms)
+        ticket = Identity(seed, self._suite).id
+        if replicas is None:
+            invitation = Invitation(name, role, ticket, now_ms, now_ms + valid_ms)
+        elif not 1 <= replicas <= REPLICAS_MAX:
+            raise ValueError(f"an invitation is for 1 to {REPLICAS_MAX} replicas, not {replicas}")
+        elif len(name.encode()) > REPLICAS_NAME_BYTES_MAX:
+            raise ValueError(f"a name for replicas may have {REPLICAS_NAME_BYTES_MAX} bytes, since each adds its own")
+        else:
+            invitation = ReplicaInvitation(name, role, ticket, now_ms, now_ms + valid_ms, replicas)
         return Invite(seed, [*self.chain, self.sign(invitation)], self._suite)
 
     def revoke(self, member: str | NodeId, trust: Trust, now_ms: int, cut: Callable[[list[NodeId]], bytes]) -> bytes:
@@ -62,17 +95,22 @@ class AdminKey:
         if isinstance(member, str):
             name, before_ms = member, now_ms
             tickets = sorted(each for each in trust.invitations if trust.invitation(each).name == name)
+        elif trust.standings[member].is_replica:
+            return self.sign(Revocation(trust.standings[member].name, 0, (member,), cut([member])))
         else:
             name, before_ms, tickets = trust.standings[member].name, 0, [trust.standings[member].ticket]
         keys = sorted({key for each in tickets for key in trust.users(each)})
         return self.sign(Revocation(name, before_ms, tuple(tickets), cut(keys)))
 
     def revoke_unused(self, name: str, trust: Trust, now_ms: int) -> bytes:
-        """The revocation of the invitations for ``name`` so far, except those that ``trust`` knows to be used."""
+        """The revocation of the invitations for ``name`` so far, except those that ``trust`` knows to be used.
+        One for replicas ends too, except for the keys that have used it."""
         tickets = sorted(each for each in trust.invitations if trust.invitation(each).name == name)
-        used = tuple(filter(trust.users, tickets))
+        shared = [each for each in tickets if isinstance(trust.invitation(each), ReplicaInvitation)]
+        replicas = sorted({key for each in shared for key in trust.users(each)})
+        used = [each for each in tickets if trust.users(each) and each not in shared]
         unused = tuple(each for each in tickets if each not in used)
-        return self.sign(Revocation(name, now_ms, unused, b"", used, is_for_unused=True))
+        return self.sign(Revocation(name, now_ms, unused, b"", (*used, *replicas), is_for_unused=True))
 
     def replace_admins(self, trust: Trust, entropy: Entropy) -> tuple[AdminKey, list[bytes]]:
         """With the spare key: a new administrator's key, and the statements that put it in the place of all others.

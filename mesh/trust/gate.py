@@ -26,8 +26,9 @@ from mesh.transport.errors import (
 from mesh.transport.handshake import CREDENTIAL_BYTES_MAX
 from mesh.transport.identity import Identity, NodeId
 from mesh.transport.link import ignore
-from mesh.trust.statements import HASH
-from mesh.trust.trust import Trust
+from mesh.trust.statements import HASH, ReplicaInvitation
+from mesh.trust.trust import REPLICA_KEYS_MAX, Trust
+from mesh.trust.witnesses import WITNESSES_MAX, chain_of, is_witnessed
 
 REVOCATIONS_MAX = 32  # statements in a credential; its size admits no more
 
@@ -38,6 +39,7 @@ class Credential(msgspec.Struct, frozen=True, array_like=True):
     ``digest``: of all statements that it holds. ``mesh_id``: under which it signs. ``is_settled``: it has had a link
     to an invited member. ``is_joining``: it is starting, and waits for that. ``revocations``: of the issuers, if none
     is left. A member that has missed those would refuse all links, and so never hear of them.
+    ``witnesses``: show that it joined in time.
     """
 
     chain: Annotated[list[bytes], Meta(max_length=3)]
@@ -47,9 +49,16 @@ class Credential(msgspec.Struct, frozen=True, array_like=True):
     is_settled: bool
     is_joining: bool
     revocations: Annotated[list[bytes], Meta(max_length=REVOCATIONS_MAX)] = []
+    witnesses: Annotated[list[bytes], Meta(max_length=WITNESSES_MAX)] = []
 
 
 read_credential = msgspec.msgpack.Decoder(Credential).decode
+
+
+def _extended(shown: Credential, **fields: list[bytes]) -> Credential:
+    """Return ``shown`` with these fields, or unchanged if they do not fit."""
+    longer = replace(shown, **fields)
+    return longer if len(msgspec.msgpack.encode(longer)) <= CREDENTIAL_BYTES_MAX else shown
 
 
 class Gate:
@@ -60,6 +69,7 @@ class Gate:
         self._mesh_id, self._clock_ms = mesh_id, clock_ms
         self.ahead_ms: Callable[[], int] = lambda: 0  # how far this clock is ahead of an issuer's
         self.age_ms: Callable[[NodeId], int] = lambda key: 0  # for how long this node has held its certificate
+        self.replica_objection: Callable[[ReplicaInvitation], type[HandshakeError] | None] = lambda invitation: None
         self.is_settled = False
         self.is_joining = False  # it is starting, and waits for its first link ever
         self.local_client: NodeId | None = None  # the key that the control socket hands out
@@ -90,10 +100,10 @@ class Gate:
         shown = Credential(
             trust.chain(me), certificate, trust.digest(), self._mesh_id, self.is_settled, self.is_joining
         )
-        if revocations := trust.ends_of_issuers():
-            raw = msgspec.msgpack.encode(replace(shown, revocations=revocations))
-            if len(raw) <= CREDENTIAL_BYTES_MAX and len(revocations) <= REVOCATIONS_MAX:
-                return raw
+        if len(revocations := trust.ends_of_issuers()) <= REVOCATIONS_MAX:
+            shown = _extended(shown, revocations=revocations)
+        for witness in chain_of(trust, me):
+            shown = _extended(shown, witnesses=[*shown.witnesses, witness])
         return msgspec.msgpack.encode(shown)
 
     def check(self, peer: NodeId, credential: bytes, *, dialed: bool, is_for_client: bool) -> None:
@@ -114,7 +124,8 @@ class Gate:
         if (refusal := self._objection(peer, claimed)) is not None:
             raise refusal(peer)
         if is_client or not is_for_client:  # a client keeps nothing by which it could judge them
-            self._check_ends(peer, claimed)
+            self._check_ends(peer, claimed, shown)
+            self._check_count(peer, claimed)
         if not is_for_client and shown.mesh_id != self._mesh_id:
             # A reader could claim that the mesh has a secret, under which it would count as a writer.
             if standing.role != "reader" and (shown.is_settled or shown.mesh_id != self.charter_id):
@@ -131,20 +142,30 @@ class Gate:
         trust, ticket = self.trust, claimed.standings[key].ticket
         if (
             trust.is_revoked(key)
-            or trust.cuts(claimed.invitation(ticket))
+            or trust.cuts(claimed.invitation(ticket), key)
             or trust.is_void(claimed.invitations[ticket])
         ):
             return Revoked
         users = trust.users(ticket)
+        if claimed.standings[key].is_replica:
+            return InvitationUsed if key not in users and len(users) >= REPLICA_KEYS_MAX else None
         if users and key not in users and not (self.is_joining and users == [self.identity.id]):
             return InvitationUsed
         return None
 
-    def _check_ends(self, peer: NodeId, claimed: Trust) -> None:
+    def _check_count(self, peer: NodeId, claimed: Trust) -> None:
+        """A node that is joining does not count: it cannot know that it is not itself the one too many."""
+        invitation = claimed.invitation_of(peer)
+        if not isinstance(invitation, ReplicaInvitation) or self.is_joining:
+            return
+        if peer not in self.trust.users(invitation.ticket) and (refusal := self.replica_objection(invitation)):
+            raise refusal(peer)
+
+    def _check_ends(self, peer: NodeId, claimed: Trust, shown: Credential) -> None:
         certificate = claimed.certificate(peer)
         issuer = certificate.signer if certificate and not self._objection(certificate.signer, claimed) else None
         is_vouched_for = issuer is not None and claimed.is_certified(peer) and not self._is_late(issuer, claimed)
-        if self._is_late(peer, claimed) and not is_vouched_for:
+        if self._is_late(peer, claimed) and not is_vouched_for and not self._has_joined_unseen(peer, claimed, shown):
             raise Expired(peer, "the invitation was not used in time")
         if not self.is_expired(peer) or peer in claimed.issuers:
             return
@@ -152,10 +173,19 @@ class Gate:
         if issuer is not None and end_ms >= self.now_ms() and end_ms > (trust.end_ms(peer) or 0):
             return
         are_valid = not any(map(trust.is_void, claimed.held.values()))
-        if not are_valid or not all(
-            claimed.cuts(trust.invitation(trust.standings[each].ticket)) for each in trust.issuers
-        ):
+        if not are_valid or not all(claimed.cuts(trust.invitation_of(each), each) for each in trust.issuers):
             raise Expired(peer, "the certificate has ended")
+
+    def _has_joined_unseen(self, peer: NodeId, claimed: Trust, shown: Credential) -> bool:
+        """Whether ``peer`` joined in time, while this node was away or had not arrived yet."""
+        trust, me = self.trust, self.identity.id
+        invitation = claimed.invitation_of(peer)
+        if is_witnessed(trust, peer, invitation.ticket, shown.witnesses):
+            return True
+        # A device that was set up offline is a newcomer as long as its invitation lasts, and believes a mesh's dates.
+        is_newcomer = not self.is_settled and trust.invitation_of(me).expires_ms >= self.now_ms()
+        is_mesh = me not in trust.issuers and (shown.is_settled or peer in claimed.issuers) and not shown.is_joining
+        return is_newcomer and is_mesh and claimed.joined_ms(peer) <= invitation.expires_ms
 
     def _is_late(self, key: NodeId, claimed: Trust) -> bool:
         """Whether ``key`` first uses its invitation after the end. It can give any date, so it is believed only if no

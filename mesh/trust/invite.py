@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from mesh.transport.identity import ED25519, Identity, Suite
 from mesh.trust.key_text import from_text, to_text
-from mesh.trust.statements import CONSENT, Acceptance, Invitation, parse, sign
+from mesh.trust.statements import CONSENT, Acceptance, Invitation, ReplicaInvitation, parse, sign
 from mesh.trust.trust import Trust
 
 PREFIX = "gossamer-invite-"
@@ -23,6 +23,7 @@ class Invite:
         if last.id not in trust.held or not isinstance(invitation, Invitation) or invitation.ticket != self.ticket.id:
             raise ValueError("it was altered after the administrator signed it")
         self.invitation, self.chain, self.charter, self.mesh = invitation, chain, chain[0], trust.charter.mesh
+        self.is_for_replicas = isinstance(invitation, ReplicaInvitation)
         self.text = to_text(PREFIX, seed, chain)
         self._charter_id = trust.id
 

@@ -1,11 +1,12 @@
 """The signed statements of a mesh by invitation, and their bytes: signer (32), signature (64), a MessagePack array.
 
     spare key ── Charter, Appointment, Dismissal
-      administrator's key ── Invitation, Revocation, Grant, Withdrawal, Privacy, Closure
+      administrator's key ── Invitation, ReplicaInvitation, Revocation, Grant, Withdrawal, Privacy, Closure
         ticket of an invitation ── Acceptance
           issuer, a node with the role admin ── Certificate
+          any invited node ── Witness
 
-A statement depends only on statements with a lower tag. A *cut* names positions in logs, up to which writes count.
+A statement depends only on statements with a lower order. A *cut* names positions in logs, up to which writes count.
 """
 
 from __future__ import annotations
@@ -28,6 +29,7 @@ PURPOSE = b"statement"
 CONSENT = b"consent"  # the purpose under which a node signs the ticket that it accepts
 STATEMENT_BYTES_MAX = 200 << 10  # one fits into a message
 CREDENTIAL_BYTES_MAX = 512  # of a statement that a handshake may carry
+REPLICAS_MAX = 256  # of one invitation at a time
 _BODY_AT = KEY_BYTES + SIGNATURE_BYTES
 
 KEY = Annotated[bytes, Meta(min_length=KEY_BYTES, max_length=KEY_BYTES)]
@@ -80,10 +82,31 @@ class Invitation(_Statement, frozen=True, tag=4):
         """Of several that one key has used, the highest counts."""
         return ROLES.index(self.role), self.issued_ms, self.ticket
 
+    def node_name(self, given: str) -> str:
+        """Return what a node with this invitation is called, if it was ``given`` that name."""
+        return self.name
+
+
+class ReplicaInvitation(Invitation, frozen=True, tag=12):
+    """An invitation for many keys, of which ``replicas`` may run at a time. All have the rights of ``name``.
+
+    It has its own tag, since release 0.3 would read it as an ordinary one, and miss the revocation of one replica.
+    """
+
+    replicas: Annotated[int, Meta(ge=1, le=REPLICAS_MAX)]
+
+    def node_name(self, given: str) -> str:
+        if given == self.name or given.startswith(f"{self.name}-"):
+            return given
+        return f"{self.name}-{given}"
+
 
 class Revocation(_Statement, frozen=True, tag=5):
     """Ends the invitations with ``tickets``, and those for ``name`` that were issued before ``before_ms``, except
-    those with the tickets in ``spared``. ``is_for_unused``: it does not shut out a caller that has only the name."""
+    those with the tickets in ``spared``. ``is_for_unused``: it does not shut out a caller that has only the name.
+
+    The key of a replica can stand in both lists in place of a ticket, and then means that replica alone.
+    """
 
     name: _NAME
     before_ms: _MS
@@ -92,8 +115,10 @@ class Revocation(_Statement, frozen=True, tag=5):
     spared: tuple[KEY, ...] = ()
     is_for_unused: bool = False
 
-    def ends(self, invitation: Invitation) -> bool:
-        """Whether it ends ``invitation``, which is for the same name."""
+    def ends(self, invitation: Invitation, key: NodeId | None) -> bool:
+        """Whether it ends ``invitation``, which is for the same name, for ``key``. None stands for a new key."""
+        if isinstance(invitation, ReplicaInvitation) and (key in self.tickets or key in self.spared):
+            return key in self.tickets
         is_earlier = invitation.issued_ms < self.before_ms and invitation.ticket not in self.spared
         return is_earlier or invitation.ticket in self.tickets
 
@@ -114,6 +139,14 @@ class Certificate(_Statement, frozen=True, tag=7):
     key: KEY
     end_ms: _MS
     ticket: KEY | None = None
+
+
+class Witness(_Statement, frozen=True, tag=13):
+    """Its signer, a member since ``since_ms``, has admitted ``key`` with the invitation that has ``ticket``."""
+
+    key: KEY
+    ticket: KEY
+    since_ms: _MS
 
 
 class Grant(_Statement, frozen=True, tag=8):
@@ -171,9 +204,11 @@ Statement: TypeAlias = (
     | Appointment
     | Dismissal
     | Invitation
+    | ReplicaInvitation
     | Revocation
     | Acceptance
     | Certificate
+    | Witness
     | Grant
     | Withdrawal
     | Privacy
@@ -196,7 +231,13 @@ class Signed:
     @property
     def order(self) -> tuple[int, bytes]:
         """Sorts a statement behind all that it depends on."""
-        return cast(int, self.statement.__struct_config__.tag), self.id
+        kind = Invitation if isinstance(self.statement, Invitation) else type(self.statement)
+        return cast(int, kind.__struct_config__.tag), self.id
+
+    @property
+    def changes_rights(self) -> bool:
+        """False for those that matter only in a handshake."""
+        return not isinstance(self.statement, Certificate | Witness)
 
     def is_authentic(self, suite: Suite, charter_id: bytes) -> bool:
         """Whether ``signer`` signed it for the mesh with that charter. A charter itself is signed for ``b""``."""
@@ -215,7 +256,7 @@ def parse(raw: bytes) -> Signed:
         statement = _decode(raw[_BODY_AT:])
     except (msgspec.MsgspecError, RecursionError, ValueError) as wrong:
         raise ValueError(f"not a valid statement: {wrong}") from None
-    is_short = isinstance(statement, Charter | Appointment | Invitation | Acceptance | Certificate)
+    is_short = isinstance(statement, Charter | Appointment | Invitation | Acceptance | Certificate | Witness)
     if len(raw) > (limit := CREDENTIAL_BYTES_MAX if is_short else STATEMENT_BYTES_MAX):
         raise ValueError(f"this kind of statement may have {limit} bytes, and this one has {len(raw)}")
     return Signed(fingerprint(raw[:KEY_BYTES], raw[_BODY_AT:]), NodeId(raw[:KEY_BYTES]), statement, raw)

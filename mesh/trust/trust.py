@@ -15,6 +15,7 @@ from mesh.base.callbacks import Callbacks
 from mesh.transport.identity import ED25519, NodeId, Suite, fingerprint, verify
 from mesh.trust.statements import (
     CONSENT,
+    REPLICAS_MAX,
     ROLES,
     Acceptance,
     Access,
@@ -27,26 +28,35 @@ from mesh.trust.statements import (
     Invitation,
     Kind,
     Privacy,
+    ReplicaInvitation,
     Revocation,
     Role,
     Signed,
     Withdrawal,
+    Witness,
     parse,
 )
 
 NEVER_MS = 1 << 46  # after every date in a statement
 USES_MAX = 8  # keys that are recorded for one invitation; the second is reported, and those beyond are not members
+REPLICA_KEYS_MAX = 1000  # that one invitation for replicas admits in its life: their cut has to fit into a revocation
 
 
 @dataclass(frozen=True, slots=True)
 class Standing:
-    """What an invited key is. ``cuts`` has the cut of each of its revocations."""
+    """What an invited key is. ``cuts`` has the cut of each of its revocations. Replicas share their ``name``."""
 
     key: NodeId
     name: str
     role: Role
     ticket: bytes
     cuts: tuple[bytes, ...]
+    is_replica: bool = False
+
+    @property
+    def label(self) -> str:
+        """Names it in a message."""
+        return f"{self.name} ({self.key.short})" if self.is_replica else self.name
 
     @property
     def is_revoked(self) -> bool:
@@ -71,8 +81,8 @@ class Right:
 class Trust:
     """See the module. ``had_secret``: the mesh began with a secret. Raises ``ValueError`` if ``charter`` is none.
 
-    Only an administrator can make the set grow without a limit: an invitation has at most ``USES_MAX`` acceptances,
-    and a key one certificate of each issuer.
+    Only an administrator can make the set grow without a limit: an invitation has a bounded number of acceptances,
+    an acceptance one witness, and a key one certificate of each issuer.
     """
 
     def __init__(self, charter: bytes, suite: Suite = ED25519, *, had_secret: bool = False) -> None:
@@ -99,6 +109,7 @@ class Trust:
         self._uses: dict[bytes, dict[NodeId, Signed]] = {}  # acceptances, by ticket
         self._tickets: dict[NodeId, set[bytes]] = {}
         self._certificates: dict[bytes, dict[NodeId, Signed]] = {}  # by key and issuer
+        self._witnesses: dict[bytes, dict[NodeId, Signed]] = {}  # by ticket and key
         self._revocations: dict[str, list[Revocation]] = {}  # by name
         self._grants: dict[str, dict[bytes, Grant]] = {}  # by name and id
         self._withdrawals: dict[bytes, list[Withdrawal]] = {}  # by grant
@@ -125,6 +136,14 @@ class Trust:
     def is_member(self, key: NodeId) -> bool:
         found = self.standings.get(key)
         return self.is_mixed if found is None else not found.cuts
+
+    def may_be_called(self, key: NodeId, name: str) -> bool:
+        """Whether the invited node ``key`` may appear as ``name``. A replica cannot take the name of another member."""
+        invitation = self.invitation_of(key)
+        if name == invitation.name:
+            return True
+        is_taken = any(each.name == name and not each.is_revoked for each in self.standings.values())
+        return invitation.node_name(name) == name and not is_taken
 
     def allows(
         self, key: NodeId, kind: Kind, name: str, access: Access = "write", namespace: str | None = None
@@ -208,8 +227,12 @@ class Trust:
         """The invitation behind a ``Standing``."""
         return cast(Invitation, self.invitations[ticket].statement)
 
+    def invitation_of(self, key: NodeId) -> Invitation:
+        """The invitation that counts for an invited key."""
+        return self.invitation(self.standings[key].ticket)
+
     def users(self, ticket: bytes) -> list[NodeId]:
-        """The keys that have accepted an invitation. There are several if it was used on both sides of a cut."""
+        """The keys that have accepted an invitation: its replicas, or those that used it on both sides of a cut."""
         return sorted(self._uses.get(ticket, ()))
 
     def joined_ms(self, key: NodeId) -> int:
@@ -217,9 +240,9 @@ class Trust:
         ticket = self.standings[key].ticket
         return max(cast(Acceptance, self._uses[ticket][key].statement).at_ms, self.invitation(ticket).issued_ms)
 
-    def cuts(self, invitation: Invitation) -> list[bytes]:
-        """The cut of each revocation that ends ``invitation``."""
-        return [each.cut for each in self._revocations.get(invitation.name, ()) if each.ends(invitation)]
+    def cuts(self, invitation: Invitation, key: NodeId | None = None) -> list[bytes]:
+        """The cut of each revocation that ends ``invitation`` for ``key``, or for a new key."""
+        return [each.cut for each in self._revocations.get(invitation.name, ()) if each.ends(invitation, key)]
 
     def is_void(self, signed: Signed) -> bool:
         """Whether it has ended with the administrator's key that signed it."""
@@ -229,6 +252,11 @@ class Trust:
         """The certificate of ``key`` that lasts longest, among those of present issuers."""
         valid = (each for issuer, each in self._certificates.get(key, {}).items() if issuer in self.issuers)
         return max(valid, key=_by_end, default=None)
+
+    def witness(self, key: NodeId) -> Signed | None:
+        """The ``Witness`` for the present invitation of ``key``."""
+        found = self.standings.get(key)
+        return None if found is None else self._witnesses.get(found.ticket, {}).get(key)
 
     def is_certified(self, key: NodeId) -> bool:
         """Whether the ``certificate`` of ``key`` is for its present invitation."""
@@ -241,7 +269,7 @@ class Trust:
             return None
         if (certificate := self.certificate(key)) is not None:
             return _by_end(certificate)[0]
-        joined_ms = min(self.joined_ms(key), self.invitation(self.standings[key].ticket).expires_ms)
+        joined_ms = min(self.joined_ms(key), self.invitation_of(key).expires_ms)
         return max(joined_ms, min(map(self.joined_ms, self.issuers))) + self.charter.lifetime_ms
 
     def ends_of_issuers(self) -> list[bytes]:
@@ -310,6 +338,9 @@ class Trust:
                 return signer in self.invitations and verify(self.suite, key, CONSENT, self.id, signer, consent)
             case Certificate(key):
                 return key in self.standings and signer in self.standings and self.standings[signer].role == "admin"
+            case Witness(key, ticket):
+                is_node = signer in self.standings and not self.standings[signer].is_client
+                return is_node and signer != key and key in self._uses.get(ticket, ())
             case _:
                 return signer in self._admins and not self.is_void(signed)
 
@@ -333,6 +364,8 @@ class Trust:
                 return self._accept(NodeId(key), signed)
             case Certificate(key):
                 return self._replace(self._certificates.setdefault(key, {}), signed.signer, signed, _by_end)
+            case Witness(key, ticket):
+                return self._replace(self._witnesses.setdefault(ticket, {}), NodeId(key), signed, _by_seniority)
             case Grant():
                 self._grants.setdefault(statement.name, {})[signed.id] = statement
                 self._rights.clear()
@@ -352,7 +385,12 @@ class Trust:
 
     def _accept(self, key: NodeId, signed: Signed) -> bool:
         uses = self._uses.setdefault(signed.signer, {})
-        if (key not in uses and len(uses) >= USES_MAX) or not self._replace(uses, key, signed, _by_age):
+        uses_max = USES_MAX
+        if isinstance(self.invitation(signed.signer), ReplicaInvitation):
+            if key == signed.signer:
+                return False  # a client, which could not be revoked without all replicas
+            uses_max = REPLICA_KEYS_MAX + REPLICAS_MAX  # the last ones may join through several members at once
+        if (key not in uses and len(uses) >= uses_max) or not self._replace(uses, key, signed, _by_age):
             return False
         self._tickets.setdefault(key, set()).add(bytes(signed.signer))
         self._update(key)
@@ -372,8 +410,9 @@ class Trust:
         """Of several invitations the highest role counts, since a lower one would undo writes without a cut."""
         invitations = [self.invitation(each) for each in self._tickets[key]]
         best = max(invitations, key=lambda each: each.rank)
-        cuts = tuple(sorted({cut for each in invitations for cut in self.cuts(each)}))
-        self.standings[key] = found = Standing(key, best.name, best.role, best.ticket, cuts)
+        cuts = tuple(sorted({cut for each in invitations for cut in self.cuts(each, key)}))
+        is_replica = isinstance(best, ReplicaInvitation)
+        self.standings[key] = found = Standing(key, best.name, best.role, best.ticket, cuts, is_replica)
         if found.role == "admin" and not found.is_revoked and not found.is_client:
             self.issuers.add(key)
         else:
@@ -382,6 +421,10 @@ class Trust:
 
 def _by_end(signed: Signed) -> tuple[int, bytes]:
     return cast(Certificate, signed.statement).end_ms, signed.id
+
+
+def _by_seniority(signed: Signed) -> tuple[int, bytes]:
+    return -cast(Witness, signed.statement).since_ms, signed.id
 
 
 def _by_age(signed: Signed) -> tuple[int, bytes]:

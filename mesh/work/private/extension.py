@@ -9,7 +9,7 @@ from mesh.core.extension import Context, Extension
 from mesh.storage.blobs.extension import BlobsExtension
 from mesh.storage.records.extension import RecordsExtension
 from mesh.trust.privacy import may_read
-from mesh.trust.statements import Certificate, Signed
+from mesh.trust.statements import Signed
 from mesh.trust.trust import Trust
 from mesh.work.quotas.extension import QuotaExtension
 
@@ -38,7 +38,7 @@ class PrivacyExtension(Extension):
 
     def _on_statements(self, added: list[Signed]) -> None:
         root = self._context
-        if root is None or root.trust is None or all(isinstance(each.statement, Certificate) for each in added):
+        if root is None or root.trust is None or not any(each.changes_rights for each in added):
             return
         for namespace, (context, could_write) in [*self._open.items()]:
             if not may_read(root.trust, root.id, namespace) or (could_write and not context.may_write(root.id)):

@@ -1,0 +1,77 @@
+"""Counts the nodes that share an invitation.
+
+The limit is on those that run at a time, since a replica without a volume has a new key at each start. It is checked
+when a key joins: by the member that admits it, and by the replica itself, since several members may admit at once.
+A key that has joined may hold confirmed writes, so it is never refused for the count. A surplus is reported instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any
+
+from mesh.base.errors import NotAdmitted
+from mesh.transport.errors import AdmissionError, InvitationFull, NeedsUpgrade
+from mesh.transport.identity import NodeId
+from mesh.trust.statements import ReplicaInvitation
+from mesh.trust.trust import REPLICA_KEYS_MAX, Trust
+
+if TYPE_CHECKING:
+    from mesh.core.runtime import Runtime
+
+VACANCY_S = 60.0  # a new replica waits this long for one that stops, or whose crash is not noticed yet
+RIVALS_S = 1.0  # for the news of replicas that join through other members at the same moment
+
+
+class Replicas:
+    """See the module."""
+
+    def __init__(self, runtime: Runtime, trust: Trust) -> None:
+        self._runtime = runtime
+        self._trust = trust
+        self._me = runtime.identity.id
+        # Members may know an earlier date, from a start that was refused. That must not put this node first.
+        self._rank = trust.joined_ms(self._me), self._me
+
+    def objection(self, invitation: ReplicaInvitation) -> type[AdmissionError] | None:
+        """Return why a further key cannot use ``invitation`` now."""
+        if self._runtime.spaces.has_older_members():
+            return NeedsUpgrade
+        if len(self._running(invitation)) >= invitation.replicas:
+            return InvitationFull
+        return None
+
+    def check_own_start(self, name: str) -> None:
+        """Raise ``NotAdmitted`` if this new replica is one too many. Of those that join at once, the latest yield."""
+        trust = self._trust
+        invitation = trust.invitation_of(self._me)
+        assert isinstance(invitation, ReplicaInvitation)
+        if not trust.may_be_called(self._me, name):
+            why = f"another member was invited as {name!r}"
+            raise NotAdmitted("invitation-used", why, "give this replica another name, or revoke that member")
+        others = [key for key in self._running(invitation) if key != self._me]
+        earlier = [key for key in others if (trust.joined_ms(key), key) < self._rank]
+        if len(earlier) >= invitation.replicas:
+            why = f"the invitation for {invitation.name!r} admits {invitation.replicas} at a time, and as many run"
+            raise NotAdmitted(InvitationFull.reason, why, InvitationFull.remedy)
+
+    def explain(self, now_ms: int) -> Iterator[dict[str, Any]]:
+        """Yield a row for each invitation whose replicas run."""
+        for invitation in map(self._trust.invitation, sorted(self._trust.invitations)):
+            if isinstance(invitation, ReplicaInvitation) and (running := self._running(invitation)):
+                yield {
+                    "name": invitation.name,
+                    "replicas": invitation.replicas,
+                    "running": len(running),
+                    "keys_left": REPLICA_KEYS_MAX - len(self._trust.users(invitation.ticket)),
+                    "left_s": (invitation.expires_ms - now_ms) // 1000,
+                    "valid_s": (invitation.expires_ms - invitation.issued_ms) // 1000,
+                    "is_closed": bool(self._trust.cuts(invitation)),
+                }
+
+    def _running(self, invitation: ReplicaInvitation) -> list[NodeId]:
+        runtime = self._runtime
+        standings = (self._trust.standings[key] for key in self._trust.users(invitation.ticket))
+        keys = (each.key for each in standings if each.ticket == invitation.ticket and not each.is_revoked)
+        # A link comes before the record that makes its peer present.
+        return [key for key in keys if runtime.stack.is_present(key) or key in runtime.dialer.links]

@@ -1,0 +1,54 @@
+"""Proves to a member that was away that a key joined before its invitation expired.
+
+The key's own date proves nothing. So its most senior neighbour signs a ``Witness``, and has one in turn. This chain
+leads back to a member that the returning one knows, also if all members were replaced several times meanwhile.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import cast
+
+from mesh.transport.identity import NodeId
+from mesh.trust.statements import Witness, parse
+from mesh.trust.trust import Trust
+
+WITNESSES_MAX = 12  # in a chain: they take half of a credential
+
+
+def better_witness(trust: Trust, me: NodeId, peer: NodeId) -> Witness | None:
+    """Return what ``me`` should sign for its neighbour ``peer``, unless a member as senior has done so."""
+    own = Witness(peer, trust.standings[peer].ticket, trust.joined_ms(me))
+    held = trust.witness(peer)
+    if held is not None and cast(Witness, held.statement).since_ms <= own.since_ms:
+        return None
+    return own
+
+
+def chain_of(trust: Trust, key: NodeId) -> list[bytes]:
+    """Return the witness of ``key``, that of its signer, and so on."""
+    chain: list[bytes] = []
+    while len(chain) < WITNESSES_MAX and (found := trust.witness(key)) and found.raw not in chain:
+        chain.append(found.raw)
+        key = found.signer
+    return chain
+
+
+def is_witnessed(trust: Trust, key: NodeId, ticket: bytes, chain: Sequence[bytes]) -> bool:
+    """Whether ``chain`` leads from the use of ``ticket`` by ``key`` to a node that ``trust`` knows as a member."""
+    subject = key
+    for position, raw in enumerate(chain):
+        try:
+            signed = parse(raw)
+        except ValueError:
+            return False
+        witness = signed.statement
+        if not isinstance(witness, Witness) or witness.key != subject or not signed.is_authentic(trust.suite, trust.id):
+            return False
+        if position == 0 and witness.ticket != ticket:
+            return False
+        subject = signed.signer
+        if (standing := trust.standing(subject)) is not None:
+            # A member cannot vouch for its own further invitation.
+            return key != subject and not standing.is_revoked and not standing.is_client
+    return False
