@@ -68,6 +68,16 @@ groups:
           summary: "The voters of {{ $labels.job }} have no leader, or were founded twice: locks, leaders and kv fail."
           description: "`gossamer doctor` names the missing voters, and the remedy."
 
+      # Certificates are renewed when three quarters of their time remain. By default this fires 3.5 days before the end.
+      - alert: GossamerCertificateExpiring
+        expr: min by (job) (gossamer_certificate_remaining_seconds < gossamer_certificate_lifetime_seconds / 2)
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Certificates of {{ $labels.job }} are not renewed, and members lose their links in {{ $value | humanizeDuration }}."
+          description: "Start or invite a node with the role admin. `gossamer doctor` names those that the mesh has."
+
       - alert: GossamerQueueAlmostFull
         expr: gossamer_queue_fill_ratio > 0.8
         for: 5m

@@ -76,7 +76,8 @@ class Node(CoreNode, Work):
     - ``secret``: admit all nodes with the same secret. ``data`` continues to work if the secret changes.
     - ``secret_file``: a file with the secret, as ``gossamer secret`` prints it.
     - ``invite``: the line that ``gossamer invite`` printed. It gives the name, the mesh and the role. It admits one
-      key, so a node without ``data`` can use it once. Add ``secret`` while a mesh changes to invitations.
+      key, so a node without ``data`` can use it once, unless it was made with ``--replicas``.
+      Add ``secret`` while a mesh changes to invitations.
     - ``open``: admit every node. With neither ``secret`` nor ``open``, only nodes on this machine are admitted.
     - ``listen``: "HOST:PORT". By default the node listens on all interfaces if it has a secret or is open, else on
       loopback, at a fixed port or the next free one.

@@ -219,7 +219,8 @@ class DataOfAnotherMesh(UsageError):
 
 class NotAdmitted(NotPermitted):
     """A mesh by invitation does not admit this node, so it did not start. ``reason`` is "not-invited", "expired",
-    "revoked", "invitation-used", "bad-certificate", "lower-role" or "wrong-mesh"."""
+    "revoked", "invitation-used", "invitation-full", "needs-upgrade", "bad-certificate", "lower-role" or
+    "wrong-mesh"."""
 
     def __init__(self, reason: str, trouble: str, remedy: str) -> None:
         super().__init__(f"{trouble}; {remedy}")

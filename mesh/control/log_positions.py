@@ -178,8 +178,8 @@ class LogPositions:
 
     def _refuse(self, members: Collection[NodeId], where: str) -> None:
         if members:
-            standings, peers = self._trust.standings, self._context.peers
-            names = sorted(it.name if (it := standings.get(id) or peers.get(id)) else id.short for id in members)
+            standings = self._trust.standings
+            names = sorted(standings[id].label if id in standings else self._context.name_of(id) for id in members)
             raise NotSo(
                 f"these members may hold confirmed writes{where} that would be undone: {', '.join(names)}. "
                 "Nothing was changed. Start or reconnect them, retire those that are lost, or add --force"

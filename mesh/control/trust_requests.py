@@ -44,7 +44,8 @@ def _absent(context: Context, trust: Trust, states: tuple[str, ...]) -> list[str
     """The members in these states, and those that are not listed: a node that has just started lists no other."""
     peers, standings = context.peers, trust.standings
     names = {id: id.short for id in context.unheard()}
-    names |= {id: each.name for id, each in standings.items() if id not in peers and not each.is_client}
+    unlisted = [each for id, each in standings.items() if id not in peers and not each.is_client]
+    names |= {each.key: each.label for each in unlisted if not each.is_replica or context.may_return(each.key)}
     names |= {id: each.name for id, each in peers.items() if each.state in states}
     return sorted({name for id, name in names.items() if trust.is_member(id) and not context.is_retired(id)})
 

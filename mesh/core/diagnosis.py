@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from mesh.transport.errors import NO_NODE, PROXY_REMEDY, BadProof, WrongVersion
+from mesh.transport.errors import NO_NODE, PROXY_REMEDY, BadProof, InvitationFull, NeedsUpgrade, WrongVersion
 
 Row = Mapping[str, Any]
 
@@ -44,6 +44,8 @@ OUTCOMES = {
     "revoked": ("one of the two was revoked", "to join again, it needs a new invitation and a new data directory"),
     "bad-certificate": ("a certificate was altered, or is for another key", "find out who runs that node"),
     "invitation-used": ("another key has used the invitation", "give each node an invitation of its own"),
+    "invitation-full": ("as many replicas run as the invitation admits", InvitationFull.remedy),
+    "needs-upgrade": ("a replica cannot join while a member runs 0.3", NeedsUpgrade.remedy),
     "selfie": ("it is this node itself", ""),
     "copied-key": (
         "it has a copy of this node's key, and only one can be a member: each needs its own data directory",
@@ -67,6 +69,8 @@ REFUSALS = frozenset(
         "revoked",
         "bad-certificate",
         "invitation-used",
+        "invitation-full",
+        "needs-upgrade",
     )
 )
 _NOBODY = frozenset(("refused", "unreachable", "timeout"))
@@ -320,6 +324,9 @@ def _trust(row: Row) -> Iterator[Finding]:
             "no node has the role admin, so certificates do not end: a node admits a revoked one until it hears of it"
         )
         yield Finding("note", text, NEW_ISSUER)
+    elif row["overdue_s"] == 0:
+        text = f"this node's certificate is not renewed by {issuers}, and has ended: other members refuse its links"
+        yield Finding("bad", text, f"check this machine's clock; {NEW_ISSUER}")
     elif row["overdue_s"] is not None:
         text = f"this node's certificate is not renewed by {issuers}, and has {row['overdue_s'] / 3600:.1f} h left"
         yield Finding("bad", text, f"check this machine's clock; {NEW_ISSUER}")
@@ -336,6 +343,27 @@ def _trust(row: Row) -> Iterator[Finding]:
     for name in row["reused"]:
         remedy = f"gossamer revoke {name} --key FILE, and invite it again"
         yield Finding("bad", f"the invitation of {name} was used by several keys", remedy)
+    if (left_s := row.get("arrival_left_s")) is not None:
+        end = f"expires in {left_s / 3600:.1f} h" if left_s > 0 else "has expired"
+        remedy = "to join an existing mesh after that, restart it with a new invitation; it keeps its data"
+        yield Finding("note", f"no member has accepted this node's invitation yet, and it {end}", remedy)
+    for replicas in row.get("replicas", ()):
+        yield _replicas(replicas)
+
+
+def _replicas(row: Row) -> Finding:
+    """Whether an invitation for replicas keeps its limit, and will admit the next one."""
+    text = f"{row['running']} of {row['replicas']} replicas of {row['name']} run"
+    renew = f"give them a new invitation: gossamer invite {row['name']} --replicas N --key FILE"
+    if row["running"] > row["replicas"]:
+        return Finding("bad", text, f"stop or revoke the surplus, or {renew}")
+    if row["is_closed"] or row["left_s"] <= 0 or row["keys_left"] <= 0:
+        return Finding("note", f"{text}, and their invitation admits no new one", renew)
+    if row["left_s"] < row["valid_s"] / 10:
+        return Finding("note", f"{text}, and their invitation expires in {row['left_s'] / 86_400:.1f} days", renew)
+    if row["keys_left"] < max(100, row["replicas"]):
+        return Finding("note", f"{text}, and their invitation admits only {row['keys_left']} more keys", renew)
+    return Finding("ok", text)
 
 
 def _keepers(explained: Sequence[Row]) -> Iterator[Finding]:

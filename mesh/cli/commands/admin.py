@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from mesh.transport.identity import NodeId
     from mesh.trust.admin_key import AdminKey
     from mesh.trust.statements import Role
-    from mesh.trust.trust import Trust
+    from mesh.trust.trust import Standing, Trust
 
 SKEW_MS_MAX = 60_000  # between this machine's clock and the node's
 
@@ -182,11 +182,17 @@ def list_keys(data: Path | None, mesh: str | None, as_json: bool) -> None:
         statements = client.ask("trust.statements")["statements"]
     (trust := Trust(statements[0])).add(statements)
     rows = [
-        {"name": each.name, "id": str(key), "kind": "client" if each.is_client else "node", **trust.describe(key)}
+        {"name": each.name, "id": str(key), "kind": _kind(each), **trust.describe(key)}
         for key, each in sorted(trust.standings.items(), key=lambda pair: (pair[1].name, pair[0]))
     ]
     shown = [{**row, "id": row["id"][:8], **role_cells(row)} for row in rows]
     Output(json=as_json).table(shown, ("name", "kind", "id", "role", "ends"), full=rows)
+
+
+def _kind(standing: Standing) -> str:
+    if standing.is_client:
+        return "client"
+    return "replica" if standing.is_replica else "node"
 
 
 def role_cells(row: dict[str, Any]) -> dict[str, Any]:
@@ -202,20 +208,37 @@ def role_cells(row: dict[str, Any]) -> dict[str, Any]:
     "--role", type=click.Choice(("reader", "writer", "admin"), case_sensitive=False), default="writer",
     show_default=True, help="A node with the role admin also renews the certificates of all members.",
 )  # fmt: skip
-@click.option("--expires", metavar="TIME", default="7d", show_default=True, help="It has to be used within this time.")
+@click.option("--replicas", type=int, metavar="N", help="Admit up to N nodes that run at the same time.")
+@click.option(
+    "--expires", metavar="TIME", default="7d", show_default="7d, or 365d with --replicas",
+    help="A node has to reach a member within this time.",
+)  # fmt: skip
 @click.option("--mesh", default=None, help="Check that the key is for this mesh.")
 @_json_option
-def invite(name: str, key_file: Path, role: Role, expires: str, mesh: str | None, as_json: bool) -> None:
-    """Print an invitation for one node or client, for its --invite.
+def invite(
+    name: str, key_file: Path, role: Role, replicas: int | None, expires: str, mesh: str | None, as_json: bool
+) -> None:
+    """Print an invitation for one node or client, or for several replicas. Pass it to --invite.
 
     This needs no running node. The line is a secret: the first to use it becomes NAME.
+
+    Replicas share the role and the grants of NAME, and handlers see NAME as their caller. Each is called NAME, a dash,
+    and its own name or short id; a name that already begins so is kept. One too many waits up to a minute for another
+    to end. Replicas that have joined can always return, and each side of a network cut admits up to N, so
+    `gossamer doctor` reports a surplus. Each start with an empty data directory uses one of 1,000 keys.
     """
     from mesh.base.node_names import NAME_BYTES_MAX, is_name
     from mesh.cli.input.key_files import read_key
 
     if not is_name(name):
         raise click.BadParameter(f"it must have 1 to {NAME_BYTES_MAX} printable bytes", param_hint="NAME")
-    made = read_key(key_file, mesh).invite(name, role, now_ms(), _entropy, read_duration_ms(expires, "--expires"))
+    is_default = click.get_current_context().get_parameter_source("expires") is click.core.ParameterSource.DEFAULT
+    valid_ms = None if is_default else read_duration_ms(expires, "--expires")
+    key = read_key(key_file, mesh)
+    try:
+        made = key.invite(name, role, now_ms(), _entropy, valid_ms, replicas)
+    except ValueError as wrong:
+        raise click.BadParameter(str(wrong), param_hint="--replicas") from None
     protect_stdout()
     Output(json=as_json).value(made.text, made.text)
 
@@ -223,13 +246,15 @@ def invite(name: str, key_file: Path, role: Role, expires: str, mesh: str | None
 @command()
 @click.argument("member")
 @key_option
-@click.option("--unused", is_flag=True, help="End only the unused invitations for the name MEMBER.")
+@click.option(
+    "--unused", is_flag=True, help="End only the unused invitations for the name MEMBER, and admit no further replicas."
+)
 @force_option
 @node_options
 def revoke(
     member: str, key_file: Path, unused: bool, force: bool, data: Path | None, mesh: str | None, as_json: bool
 ) -> None:
-    """Remove MEMBER for good: a name with all its invitations so far, or the id of one key.
+    """Remove MEMBER for good: a name with all its invitations so far, one replica, or the id of one key.
 
     Its writes count as far as reachable members have them now. It refuses if unreachable ones may hold further
     confirmed writes. Each member closes its links when the news arrives.
@@ -245,7 +270,8 @@ def revoke(
 
     key = read_key(key_file, mesh)
     with administer(key, data) as (client, trust, held):
-        meant = _unused_name(member, trust) if unused else _resolve(member, trust)
+        name_or_id = _replica_id(member, trust, client) or member
+        meant = _unused_name(name_or_id, trust) if unused else _resolve(name_or_id, trust)
         behind_ms = held["now_ms"] - now_ms()
         until_ms = held["now_ms"] if behind_ms < -SKEW_MS_MAX else now_ms()  # a future date would block the name
         ending = Ending(client, key, trust, force)
@@ -268,6 +294,8 @@ def revoke(
             f"no other member has a complete copy of these spaces, so their data is lost: {', '.join(lost)}",
             "keep the data directory of the revoked node: it has the only copy",
         )
+    if not isinstance(meant, str):
+        _report_open_invitation(trust, meant)
     if isinstance(meant, str) and abs(behind_ms) > SKEW_MS_MAX:
         complain(
             f"this clock and the node's differ by {abs(behind_ms) // 1000} s: an unused invitation may remain valid",
@@ -298,6 +326,27 @@ def _spare_renamed(name: str, trust: Trust) -> None:
             remedy += f". To remove only the present {name}: gossamer revoke {ids[0]}"
         why = f"an invitation for {name} was used by the member that is now called {', '.join(others)}"
         raise ControlError(f"{why}; nothing was revoked", remedy)
+
+
+def _replica_id(name: str, trust: Trust, client: Any) -> str | None:
+    """Return the id of the replica that is listed as ``name``. Only the list of members has the names of replicas."""
+    replicas = {str(key) for key, each in trust.standings.items() if each.is_replica and not each.is_revoked}
+    if not replicas or any(each.name == name and not each.is_revoked for each in trust.standings.values()):
+        return None
+    rows = [row for row in client.ask("members") if row["name"] == name and row["id"] in replicas]
+    if len(rows) > 1:
+        listed = ", ".join(f"{row['id'][:8]} ({row['state']})" for row in rows)
+        raise Misused(f"several replicas are called {name}; nothing was revoked", f"give an id: {listed}")
+    return rows[0]["id"] if rows else None
+
+
+def _report_open_invitation(trust: Trust, revoked: NodeId) -> None:
+    invitation = trust.invitation_of(revoked)
+    if trust.standings[revoked].is_replica and not trust.cuts(invitation):
+        complain(
+            "its invitation still admits new replicas",
+            f"if that has leaked: gossamer revoke {shlex.quote(invitation.name)} --unused, and then invite them again",
+        )
 
 
 def _keys_with_id(id: str, trust: Trust) -> list[NodeId]:

@@ -31,7 +31,8 @@ def run(file: Path, is_reloaded: bool, **options: Any) -> int:
     same file on several machines to have several providers: calls are spread over them, and continue when one fails.
 
     For a crew, --data is the folder that has the data directories of all its nodes. They listen at the port of
-    --listen and the following ones, and the same holds for a port in --advertise.
+    --listen and the following ones, and the same holds for a port in --advertise. NAME is put before their names,
+    so that several machines can run one crew.
 
     A file in a package is imported as a module of that package. Modules beside the file and in the current folder can
     be imported too, but installed ones come first.
@@ -45,12 +46,11 @@ def run(file: Path, is_reloaded: bool, **options: Any) -> int:
 
     show_logs(options["log_level"], options["log_format"])  # also for what the program logs while it is imported
     if file.suffix == ".toml":
-        for only in ("name", "a2a", "mcp"):
+        for only in ("a2a", "mcp"):
             if options[only] is not None:
-                typed = "NAME" if only == "name" else f"--{only}"
-                raise click.UsageError(f"{typed} is for a single node, and a crew has several: leave it out")
-        if options["invite"] and not os.path.isdir(os.path.expanduser(options["invite"])):  # noqa: PTH111, PTH112
-            raise click.UsageError("each node of a crew needs an invitation: give --invite a folder with NAME.invite")
+                raise click.UsageError(f"--{only} is for a single node, and a crew has several: leave it out")
+        if options["invite"]:
+            _check_crew_invitation(options["invite"])
     if is_reloaded:
         from mesh.cli.process.reload import run as run_again
 
@@ -61,13 +61,25 @@ def run(file: Path, is_reloaded: bool, **options: Any) -> int:
 
         grace_s, data, listen = options.pop("grace"), options.pop("data"), options.pop("listen")
         advertise, folder = options.pop("advertise"), data and data.absolute()
-        asyncio.run(run_crew(file, _as_typed(options), grace_s, options["mesh"], folder, listen, advertise))
+        asyncio.run(
+            run_crew(file, _as_typed(options), grace_s, options["mesh"], folder, listen, advertise, options["name"])
+        )
         return 0
     from mesh.cli.process.program import agents_in
 
     assert up.callback is not None
     up.callback(agents=agents_in(file), **options)
     return 0
+
+
+def _check_crew_invitation(given: str) -> None:
+    from mesh.cli.input.key_files import read_invite
+
+    is_folder = os.path.isdir(os.path.expanduser(given))  # noqa: PTH111, PTH112 - any text, any length
+    if not is_folder and not read_invite(given).is_for_replicas:
+        raise click.UsageError(
+            "each node of a crew needs an invitation: give --invite one for replicas, or a folder with NAME.invite"
+        )
 
 
 def _as_typed(options: dict[str, Any]) -> list[str]:

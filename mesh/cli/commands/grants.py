@@ -77,6 +77,12 @@ def _report_role(trust: Trust, name: str, named: list[tuple[Kind, str]]) -> None
         complain(f"{name} keeps the rights of its role {role}", "to limit it, revoke it and invite it as a reader")
 
 
+def _name_of_replicas(trust: Trust, name: str) -> str | None:
+    """Return the name of the invitation whose replicas may be called ``name``."""
+    replicas = (each for each in trust.standings.values() if each.is_replica and not each.is_revoked)
+    return next((each.name for each in replicas if name.startswith(f"{each.name}-")), None)
+
+
 def _show(trust: Trust, names: list[str], as_json: bool) -> None:
     columns = ("name", "kind", "pattern", "access")
     grants = (each.grant for name in names for each in _valid(trust, name))
@@ -95,7 +101,7 @@ def give(
 ) -> None:
     """Give rights to NAME, and print all its grants.
 
-    NAME is a member, a client, or a caller of a gateway or the page.
+    NAME is a member, all replicas of an invitation, a client, or a caller of a gateway or the page.
     Each option may be repeated. In a PATTERN, * stands for any text; quote it in a shell.
     """
     from mesh.cli.input.key_files import read_key
@@ -125,6 +131,8 @@ def give(
         complain(f"{name} is revoked", "its grants count when it is invited again")
     elif "*" in name:
         complain(f"this counts only for the exact name {name!r}", "give the grant to each name")
+    elif not trust.keys(name) and (shared := _name_of_replicas(trust, name)):
+        complain(f"if {name} is a replica, this does not count for it", f"give the grant to all of them, as {shared}")
     elif all(each.name != name for each in trust.standings.values()):
         complain(f"no member or client is called {name} yet", "that is fine for a caller of a gateway or the page")
     if read_only:

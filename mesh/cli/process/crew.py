@@ -184,7 +184,7 @@ def members_of(
 
 async def run(
     path: Path, options: list[str], grace_s: float, mesh: str, data: Path | None, listen: str | None = None,
-    advertise: str | None = None,
+    advertise: str | None = None, crew_name: str | None = None,
 ) -> None:  # fmt: skip
     """Run the crew until all have ended, or Ctrl-C or SIGTERM. ``data`` has the data directories of its nodes."""
     crew = read_crew(path)
@@ -193,7 +193,7 @@ async def run(
     leaving = crew_data.prepare(
         folder, {n: each for n, each in names.items() if DATA_VARIABLE not in crew.agents[n].env}
     )
-    nodes = NodeSettings(str(folder), [node for each in names.values() for node in each], [*leaving])
+    nodes = NodeSettings(str(folder), [node for each in names.values() for node in each], [*leaving], crew_name)
     members = list(members_of(crew, path, options, grace_s, data, nodes, leaving, listen, advertise))
     with crew_data.linked(data, nodes.staying[0]) if data else nullcontext():
         await _supervise(members, nodes.staying)

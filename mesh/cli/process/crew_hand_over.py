@@ -15,9 +15,11 @@ from mesh.base.escaping import escape
 from mesh.cli.output.printer import EventLines
 from mesh.cli.process.crew_data import HANDED_OVER
 from mesh.cli.process.crew_joining import addresses_of
+from mesh.cli.process.crew_settings import NodeSettings
 from mesh.cli.process.stopping import handle_signals
 from mesh.cli.process.up import UpOptions, start_node, stop_node, surface
 from mesh.control.errors import ControlError
+from mesh.core.extension import Context
 from mesh.storage.records.extension import RecordsExtension
 
 CREW_S = 600.0  # for the first node of the crew, whose program may load a large model
@@ -41,13 +43,15 @@ async def run(options: UpOptions, lines: EventLines) -> None:
     extension = RecordsExtension.of(node)
     records = extension.records
     context = extension.context
+    staying = [_member_name(context, crew, name) for name in crew.staying]
+    leaving = [_member_name(context, crew, name) for name in crew.leaving]
     try:
         lines.say("this node is no longer part of the crew, and hands over its tasks, blobs and state")
         # A task moves only with a majority of its keepers, which may all be leaving.
-        await _until(lambda: over.is_set() or _met(node) >= {*crew.staying, *crew.leaving}, MEMBERS_S)
+        await _until(lambda: over.is_set() or _met(node) >= {*staying, *leaving}, MEMBERS_S)
         await records.keeper.loaded.wait()
         await _until(lambda: over.is_set() or not (records.keeper.unverified or records.keeper.doubted), MEMBERS_S)
-        is_whole = not over.is_set() and await _is_state_copied(node, crew.staying)
+        is_whole = not over.is_set() and await _is_state_copied(node, staying)
     finally:
         await stop_node(node, options, lines)
     kept = [row for row in records.keeper.store.open.values() if records.members.me in row.header.config.members]
@@ -55,6 +59,16 @@ async def run(options: UpOptions, lines: EventLines) -> None:
         raise ControlError(f"not all that is in {data} was handed over", _REMEDY)
     (data / HANDED_OVER).touch()
     lines.say(f"handed over; private records and unsent messages stay in {escape(str(data))}")
+
+
+def _member_name(context: Context, crew: NodeSettings, name: str) -> str:
+    """Return how the mesh lists a node of this crew."""
+    trust = context.trust
+    if trust is None:
+        return crew.full_name(name)
+    if trust.standings[context.id].is_replica:
+        return trust.invitation_of(context.id).node_name(crew.full_name(name))
+    return name  # that of its own invitation
 
 
 def _met(node: Node) -> set[str]:

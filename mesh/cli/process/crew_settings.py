@@ -40,12 +40,17 @@ class NodeSettings:
     """Where a node finds the rest of its crew.
 
     ``folder`` has a data directory for each name in ``staying``, and for each in ``leaving``. The latter are left from
-    a higher ``count``, and run only to hand over their data.
+    a higher ``count``, and run only to hand over their data. ``name`` is that of this copy of the crew.
     """
 
     folder: str
     staying: list[str]
     leaving: list[str]
+    name: str | None = None
+
+    def full_name(self, node: str) -> str:
+        """Return what ``node`` is called in the mesh, where other machines may run the same crew."""
+        return node if self.name is None else f"{self.name}-{node}"
 
     def encode(self) -> str:
         return json.dumps(asdict(self))

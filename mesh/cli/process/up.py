@@ -149,22 +149,30 @@ def candidates(options: UpOptions) -> Iterator[tuple[str, Path]]:
 async def start_node(options: UpOptions) -> tuple[Node, Path]:
     """A started node, and its data directory. Raises ``ControlError`` when all its possible directories are taken."""
     secret = read_secret(options.secret_file)
+    is_named_by_key = False
     if options.invite is not None:
         from mesh.cli.input.key_files import read_invite
 
         invite = read_invite(options.invite, options.name)
         mesh = invite.mesh if options.mesh == "default" else options.mesh
-        options = replace(options, invite=invite.text, mesh=mesh, name=options.name or invite.invitation.name)
+        options = replace(options, invite=invite.text, mesh=mesh)
+        is_named_by_key = invite.is_for_replicas and options.name is None
+        if is_named_by_key:  # several may run on this machine, so each takes the first free directory
+            options = replace(options, beside=invite.invitation.name.replace(".", "-"))
+        else:
+            options = replace(options, name=options.name or invite.invitation.name)
     taken = None
     for name, data in candidates(options):
         taken = data
         if is_running(data):
             continue
         is_new = not (options.name or options.data or options.beside) and not (data / KEY_FILE).exists()
+        full_name = name if options.crew is None else options.crew.full_name(name)
         try:
             data.mkdir(parents=True, exist_ok=True, mode=0o700)
             node = Node(
-                name, mesh=options.mesh, secret=secret, open=options.open, listen=options.listen,
+                None if is_named_by_key else full_name,
+                mesh=options.mesh, secret=secret, open=options.open, listen=options.listen,
                 advertise=options.advertise, bootstrap=options.join, discovery=options.discovery, data=str(data),
                 config=NodeConfig(tune_interpreter=True, audit=AuditConfig(enabled=options.audit)),
                 consensus=options.consensus, archive=options.archive, profile=options.profile, alone=options.alone,

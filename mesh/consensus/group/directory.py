@@ -75,6 +75,9 @@ class Directory:
             return report.problem if report.voter == voter or report.successor else LOST
         if self._context.is_revoked(node_of(voter)):
             return "was revoked"
+        admission = self._context.admission
+        if admission is not None and any(map(admission.has_certificate_ended, (self._context.id, node_of(voter)))):
+            return "is cut off by an expired certificate (start a node with the role admin)"
         name = self.name(voter)
         present = [each.id for each in self._context.peers.values() if each.is_present and each.name == name]
         return "runs with a new data directory" if present and node_of(voter) not in present else "does not answer"

@@ -39,6 +39,20 @@ class MetricsExtension(Extension):
             "0 from a failed write to the node's disk until a later one succeeds, else 1.",
             lambda: int(context.can_write),
         )
+        context.metrics.computed(
+            "gauge",
+            "certificate_remaining_seconds",
+            "Time until the node's certificate ends, and its links with it. Absent if it needs none, as on an issuer.",
+            (),
+            self._certificate_remaining,
+        )
+        context.metrics.computed(
+            "gauge",
+            "certificate_lifetime_seconds",
+            "How long a certificate lasts. An issuer renews it after a quarter of that. Absent without invitations.",
+            (),
+            lambda: {} if context.trust is None else {(): context.trust.charter.lifetime_ms / 1000},
+        )
         _declare_queue_gauges(context.metrics)
         context.serve(HISTORY, self._on_history)
         context.serve(AGENTS, self._on_agents)
@@ -61,6 +75,11 @@ class MetricsExtension(Extension):
     def _info(self) -> dict[Labels, int]:
         node, self._version = self.context.node, self._version or own_version()
         return {(node.mesh_name, node.name, str(node.id), self._version): 1}
+
+    def _certificate_remaining(self) -> dict[Labels, float]:
+        admission = self.context.admission
+        left_ms = None if admission is None else admission.gate.left_ms(self.context.id)
+        return {} if left_ms is None else {(): max(0, left_ms) / 1000}
 
     def _sample(self) -> None:
         self._timer = self.context.call_later(STEP_S, UpkeepCall(self._sample))

@@ -57,6 +57,10 @@ class Readiness(ControlQuery, frozen=True, tag="readiness"):
         status = context.peers[context.id].status
         if status == "stopping":
             return "the node is stopping"
+        if context.guard is not None and context.guard.is_out:
+            return "the node was revoked"
+        if context.admission is not None and context.admission.has_certificate_ended(context.id):
+            return "the node's certificate has ended"
         if not context.can_write:
             return "the node cannot write to its disk"
         if context.joining.patience_s:

@@ -52,6 +52,10 @@ tests:
       - {series: 'gossamer_consensus_has_leader{job="ill", instance="a"}', values: 1x10 0x30}
       - {series: 'gossamer_consensus_has_leader{job="well", instance="a"}', values: 1x40}
       - {series: 'gossamer_consensus_has_leader{job="well", instance="cut off"}', values: 0x40}
+      - {series: 'gossamer_certificate_remaining_seconds{job="ill", instance="a"}', values: 303000-60x40}
+      - {series: 'gossamer_certificate_lifetime_seconds{job="ill", instance="a"}', values: 604800x40}
+      - {series: 'gossamer_certificate_remaining_seconds{job="well", instance="a"}', values: 2700x40}
+      - {series: 'gossamer_certificate_lifetime_seconds{job="well", instance="a"}', values: 3600x40}
       - {series: 'gossamer_consensus_groups{job="well", instance="a"}', values: 1x40}
     promql_expr_test:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
@@ -62,6 +66,7 @@ tests:
           - {labels: '{alertname="GossamerDiskNotWritable", job="ill"}', value: 1}
           - {labels: '{alertname="GossamerDataLost", job="ill"}', value: 1}
           - {labels: '{alertname="GossamerVotersCannotDecide", job="ill"}', value: 1}
+          - {labels: '{alertname="GossamerCertificateExpiring", job="ill"}', value: 1}
           - {labels: '{alertname="GossamerQueueAlmostFull", job="ill"}', value: 1}
           - {labels: '{alertname="GossamerMessagesDropped", job="ill"}', value: 1}
           - {labels: '{alertname="GossamerEventLoopBlocked", job="ill"}', value: 1}

@@ -49,6 +49,7 @@ def test_a_node_that_has_done_nothing_lists_all_metrics(world: World, mesh: list
     assert [each for each in NINE if not any(name.startswith(f"gossamer_{each}") for name in names)] == []
     used = set(re.findall(r"gossamer_\w+", " ".join([*QUERIES, RULES.read_text()])))
     of_voters = {name for name in names if name.startswith("gossamer_consensus_")}  # others have no samples of them
+    used -= {name for name in names if name.startswith("gossamer_certificate_")}  # only with invitations
     assert len(used) > 20 and used <= {each.name for each in provider.samples} | of_voters
 
 
