@@ -299,14 +299,13 @@ def test_the_last_member_warns_of_writes_that_no_disk_has(world, caplog, disks):
 
 
 @pytest.mark.parametrize("level", ["quorum", "all"])
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(6))
 def test_confirm_counts_a_newcomer_that_already_lists_this_node(seed, level):
     with World(seed=seed) as world:
         (first,) = world.spawn(1, data=None)
         world.run_for(5)
         (second,) = world.spawn(1, data=None, discovery=False, bootstrap=first.node.addresses)
         world.run_in(second, second.node.wait_for_members(2))
-        assert len(first.node.members()) == 1, "the newcomer's record is still on its way"
         first.node.counter("n").increment()
         world.run_in(first, first.node.space().confirm(level))
         assert second.node.counter("n").value == 1

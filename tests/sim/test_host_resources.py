@@ -1,10 +1,10 @@
 """What a process holds of the real machine ends with it: buffers, locks, transactions, log handlers, its zone."""
 
 import asyncio
-import fcntl
 import json
 import logging
 import sqlite3
+import sys
 import time
 from contextlib import closing
 from datetime import datetime
@@ -16,12 +16,23 @@ from gossamer.sim import World
 pytestmark = pytest.mark.filterwarnings("ignore::ResourceWarning")
 
 
+def lock(file):
+    if sys.platform == "win32":
+        import msvcrt
+
+        msvcrt.locking(file.fileno(), msvcrt.LK_LOCK, 1)
+    else:
+        import fcntl
+
+        fcntl.flock(file, fcntl.LOCK_EX)
+
+
 def test_a_killed_process_loses_its_buffer_and_its_lock_and_an_exit_flushes(tmp_path):
     path, files = tmp_path / "state", []
 
     async def main():
         files.append(file := path.open("a"))
-        fcntl.flock(file, fcntl.LOCK_EX)
+        lock(file)
         file.write(f"start {len(files)}")
         try:
             await asyncio.sleep(5)

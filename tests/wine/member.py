@@ -1,4 +1,4 @@
-"""A node for any system: `member.py NAME DATA [ADDRESS…]`. It evaluates each line of its input, and prints the value."""
+"""A node for any system: `member.py NAME DATA [ADDRESS…]`. It prints the value of each line of its input."""
 
 import json
 import os
@@ -6,11 +6,11 @@ import random
 import sys
 import threading
 
-from gossamer import Agent, TaskContext
-from gossamer.blocking import Node
+from gossamer import Agent, Node, TaskContext
 
 name, data, *addresses = sys.argv[1:]
 agent = Agent(name)
+has_begun = threading.Event()
 
 
 @agent.capability(f"system-of-{name}")
@@ -21,6 +21,7 @@ def system() -> str:
 @agent.task(f"work-of-{name}")
 async def work(ctx: TaskContext) -> list[str]:
     began_on = await ctx.once("begin", system)
+    has_begun.set()
     await ctx.receive("continue")
     return [began_on, await ctx.step("end", system)]
 

@@ -80,7 +80,7 @@ def test_the_directory_of_a_killed_node_has_all_that_was_flushed(start, before, 
     began_on = first("system()")
     blob = first("str(node.blobs.put(content(1)))")
     task = first("node.submit('work-of-till').id")
-    first(f"next(event for event in node.task('{task}').events() if 'continue' in repr(event))")
+    first("has_begun.wait()")
     flushed = first.kill_while_writing()
     assert len(flushed) > 50
 
