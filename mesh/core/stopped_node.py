@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 import tempfile
-from contextlib import ExitStack, closing, suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -14,12 +13,12 @@ from mesh.protocol.generations import read_stream
 from mesh.state.base import records
 from mesh.state.disk import pieces
 from mesh.state.disk.data_format import read_format
-from mesh.state.disk.sqlite import FILE, LOCK, SqliteStorage
+from mesh.state.disk.sqlite import FILE, SqliteStorage, while_stopped
 from mesh.state.replica.fork_proof import unpack
 from mesh.state.replica.replay import Replay
 from mesh.state.replica.snapshot import Snapshot, load
 from mesh.state.replica.spooled_logs import SpooledLogs
-from mesh.transport.base import Storage, StorageFault, StorageInUse
+from mesh.transport.base import Storage, StorageFault
 from mesh.transport.frame import parse_stub
 from mesh.trust.statements import is_own_space
 
@@ -55,15 +54,7 @@ def read_space(directory: Path, name: str) -> StoredSpace | None:
 
 
 def _copy_database(directory: Path, target: str) -> None:
-    with ExitStack() as locked:
-        if os.name != "nt" and (directory / LOCK).exists():
-            import fcntl
-
-            lock = locked.enter_context((directory / LOCK).open("rb"))
-            try:
-                fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
-            except BlockingIOError:
-                raise StorageInUse(f"a node is using {directory}") from None
+    with while_stopped(directory):
         read_format(directory)
         shutil.copyfile(directory / FILE, Path(target, FILE))
         with suppress(FileNotFoundError):  # only a crash leaves the log

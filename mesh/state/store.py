@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import partial
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
@@ -11,10 +12,12 @@ import msgspec
 
 from mesh.base.bodies import as_type, encode_stored
 from mesh.state.base import records
-from mesh.transport.base import FRAME_BYTES_MAX, Storage, StorageFault
+from mesh.state.disk.volume import VolumeFull
+from mesh.transport.base import FRAME_BYTES_MAX, Storage, StorageFault, Thread
 from mesh.transport.codec import encode_value
 from mesh.transport.errors import ValueRefused
 from mesh.transport.frame import STREAM_BYTES_MAX
+from mesh.transport.offload import offloaded
 
 if TYPE_CHECKING:
     from mesh.state.base.services import Services
@@ -46,6 +49,7 @@ class Store:
         if not 0 < size <= STREAM_BYTES_MAX:
             raise ValueError(f"a store's name must be a str of 1 to {STREAM_BYTES_MAX} bytes, got {name!r}")
         self.name = name
+        self._env = services.env
         self._prefix = records.stream_key(name)
         self._journal, self._storage, self._check = services.journal, services.storage, check
 
@@ -73,10 +77,17 @@ class Store:
         size = sum(len(key) + len(value) for _, key, value in puts) + sum(len(key) for _, key, _ in cuts)
         if size > UPDATE_BYTES_MAX:
             raise ValueRefused(f"a commit of a store may have at most {UPDATE_BYTES_MAX} bytes, this one has {size}")
-        while not self._journal.has_room:
-            await self._journal.write([])
+        try:
+            while not self._journal.has_room:
+                await self._journal.write([])
+                self._check()
+            await self._journal.write(puts, cuts)
+        except VolumeFull:
+            if not cuts:
+                raise
+            # The journal waits for the space that this may free. It holds no earlier update: all have failed.
             self._check()
-        await self._journal.write(puts, cuts)
+            await offloaded(self._env, partial(self._storage.commit, puts, cuts), Thread.DISK)
 
     async def get(self, key: str, default: Any = None, *, returns: Any = None) -> Any:
         """Return the value of ``key``, or ``default`` if there is none.

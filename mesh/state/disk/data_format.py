@@ -18,10 +18,11 @@ import re
 import stat
 from pathlib import Path
 
-from mesh.base.errors import UnknownDataFormat
+from mesh.base.errors import StorageFault, UnknownDataFormat
 
 FORMAT = 4
 FILE = "state.format"
+UNFINISHED_RESTORE = b"unfinished restore\n"  # in place of the number
 _BYTES_MAX = 64
 _NUMBER = re.compile(rb"\s*([1-9][0-9]*)\s*")
 
@@ -36,6 +37,10 @@ def read_format(directory: Path) -> int | None:
                 raw = file.read(_BYTES_MAX + 1)
     except FileNotFoundError:
         return None
+    if raw == UNFINISHED_RESTORE:
+        raise StorageFault(
+            f"a restore to {directory} has not finished. If it was killed, empty the directory and repeat it"
+        )
     match = _NUMBER.fullmatch(raw) if len(raw) <= _BYTES_MAX else None
     found = int(match[1]) if match else None
     if found is None or found > FORMAT:

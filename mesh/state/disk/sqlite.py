@@ -10,14 +10,17 @@ import contextlib
 import hashlib
 import os
 import sqlite3
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
 from pathlib import Path
 from typing import IO, TypeVar
 
 from mesh.state.disk.data_format import FORMAT, read_format, write_format
+from mesh.state.disk.space_budget import SpaceBudget, pragma
+from mesh.state.disk.volume import DiskSpace
 from mesh.transport.base import Cut, Put, StorageFault, StorageInUse
 from mesh.transport.process_forks import hold, keep
+from mesh.transport.system import files
 
 FILE = "state.db"
 LOCK = "lock"
@@ -25,6 +28,7 @@ CHECK_BYTES = 8
 DAMAGED_MAX = 65_536  # records named by ``damaged``; more are counted out of it, and still never served
 ROWS = (256, 64, 16, 4, 2, 1)  # of one statement: few sizes, so that each is prepared once
 FREE_BYTES = 16 << 20  # of deleted records; a file with more, and more than it has in use, is made smaller at a start
+_SHRINKABLE = "PRAGMA auto_vacuum = INCREMENTAL"  # takes effect in a new file, or with the next VACUUM
 _REMEDY = "move it aside and start again: the node fetches its state from its peers, and writes a new log"
 
 T = TypeVar("T")
@@ -82,17 +86,31 @@ def _unlock(file: IO[bytes]) -> None:
     file.close()
 
 
-def _is_broken(error: Exception) -> bool:
+@contextlib.contextmanager
+def while_stopped(directory: Path) -> Iterator[None]:
+    """Keep nodes from starting on ``directory``, without changing it. Raises ``StorageInUse`` if one runs there."""
+    with contextlib.ExitStack() as locked:
+        if (directory / LOCK).exists():
+            file = locked.enter_context((directory / LOCK).open("rb"))
+            try:
+                files.lock(file, shared=True)
+            except BlockingIOError:
+                raise StorageInUse(f"a node is using {directory}") from None
+            locked.callback(files.unlock, file)
+        yield
+
+
+def is_broken(error: Exception) -> bool:
     """Whether SQLite says that the file is damaged; not that the disk is full, a value too large, or it was closed."""
     return getattr(error, "sqlite_errorcode", 0) & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
 
-def _is_whole(connection: sqlite3.Connection) -> bool:
+def is_whole(connection: sqlite3.Connection) -> bool:
     """Whether every page is where it should be. What is *in* the values is the checksums' to say."""
     try:
         return bool(connection.execute("PRAGMA quick_check(1)").fetchone() == ("ok",))
     except sqlite3.Error as error:
-        if _is_broken(error):
+        if is_broken(error):
             return False
         raise
 
@@ -116,6 +134,7 @@ class SqliteStorage:
         self._path = Path(directory) / FILE
         self._opened = contextlib.ExitStack()  # what ``close`` closes, in reverse order
         self._is_closed = False
+        self._budget = SpaceBudget(self._path)
         self.tables: set[str] = set()
         self._damaged: dict[tuple[str, bytes], None] = {}
         try:
@@ -128,8 +147,10 @@ class SqliteStorage:
         except OSError as refused:
             raise StorageFault(f"the data directory {directory} cannot be used: {refused}") from refused
         try:
-            self._writer = self._opened.enter_context(contextlib.closing(self._connect()))
-            if not _is_whole(self._writer):
+            with self._budget.opening():
+                self._writer = self._opened.enter_context(contextlib.closing(self._connect()))
+                is_intact = is_whole(self._writer)
+            if not is_intact:
                 self._writer.close()
                 self._salvage()
                 self._writer = self._opened.enter_context(contextlib.closing(self._connect()))
@@ -152,7 +173,10 @@ class SqliteStorage:
             if not self.tables:
                 with contextlib.suppress(OSError):
                     self._path.chmod(0o600)
+                if not pragma(connection, "page_count"):
+                    connection.execute(_SHRINKABLE)
             connection.execute("PRAGMA journal_mode = WAL")
+            connection.execute("PRAGMA secure_delete = FAST")  # with Debian's default, a delete logs all that it frees
             connection.execute("PRAGMA synchronous = FULL")
             connection.execute("PRAGMA fullfsync = ON")  # macOS: there fsync alone leaves it in the drive's cache
             connection.execute("PRAGMA checkpoint_fullfsync = ON")
@@ -171,6 +195,7 @@ class SqliteStorage:
         )
         if free * size > FREE_BYTES and free > pages // 2:
             with contextlib.suppress(sqlite3.OperationalError):  # no room for a copy of the rest: next time
+                self._writer.execute(_SHRINKABLE)
                 self._writer.execute("VACUUM")
                 self._writer.execute("PRAGMA wal_checkpoint(TRUNCATE)")
 
@@ -200,7 +225,7 @@ class SqliteStorage:
     def fault(self, act: str, error: Exception) -> StorageFault:
         if self._is_closed:
             return StorageFault(f"cannot {act} {self._path}: its node has ended")
-        if _is_broken(error):
+        if is_broken(error):
             return StorageFault(f"{self._path} is broken ({error}); {_REMEDY}")
         return StorageFault(f"cannot {act} {self._path}: {error}; nothing was written. Check space and permissions")
 
@@ -219,29 +244,35 @@ class SqliteStorage:
             )
 
     def commit(self, puts: Sequence[Put], cuts: Sequence[Cut] = ()) -> None:
-        writer = self._writer
+        size = sum([len(key) + len(value) for _, key, value in puts])
         try:
-            for table in dict.fromkeys([put[0] for put in puts] + [cut[0] for cut in cuts]):
-                self._create(table)
-            writer.execute("BEGIN IMMEDIATE")
-            try:
-                for table in dict.fromkeys(cut[0] for cut in cuts):
-                    self._delete(table, [(first, after) for each, first, after in cuts if each == table])
-                for table in dict.fromkeys(put[0] for put in puts):
-                    self._insert(table, [(key, value) for each, key, value in puts if each == table])
-                self._check_place()
-                if self._format != FORMAT:
-                    write_format(self._path.parent)
-                    self._format = FORMAT
-                writer.execute("COMMIT")
-            except BaseException:
-                with contextlib.suppress(sqlite3.Error):  # SQLite has rolled back by itself on a full disk
-                    writer.execute("ROLLBACK")
-                raise
+            with self._budget.committing(self._writer, size, has_cuts=bool(cuts)) as check_space:
+                self._write(puts, cuts, check_space)
         except (sqlite3.Error, OSError) as refused:
             raise self.fault("write", refused) from refused
         if self._damaged:
             self._forget_damage(puts, cuts)
+
+    def _write(self, puts: Sequence[Put], cuts: Sequence[Cut], check_space: Callable[[], None]) -> None:
+        writer = self._writer
+        for table in dict.fromkeys([put[0] for put in puts] + [cut[0] for cut in cuts]):
+            self._create(table)
+        writer.execute("BEGIN IMMEDIATE")
+        try:
+            for table in dict.fromkeys(cut[0] for cut in cuts):
+                self._delete(table, [(first, after) for each, first, after in cuts if each == table])
+            for table in dict.fromkeys(put[0] for put in puts):
+                self._insert(table, [(key, value) for each, key, value in puts if each == table])
+            check_space()
+            self._check_place()
+            if self._format != FORMAT:
+                write_format(self._path.parent)
+                self._format = FORMAT
+            writer.execute("COMMIT")
+        except BaseException:
+            with contextlib.suppress(sqlite3.Error):  # SQLite has rolled back by itself on a full disk
+                writer.execute("ROLLBACK")
+            raise
 
     def _forget_damage(self, puts: Sequence[Put], cuts: Sequence[Cut]) -> None:
         """A record that was replaced or removed is no longer damaged."""
@@ -306,6 +337,11 @@ class SqliteStorage:
             self._damaged[table, key] = None
         return None
 
+    def disk_space(self) -> DiskSpace | None:
+        with contextlib.suppress(sqlite3.Error):
+            return self._budget.measure(self._reader.connection)
+        return None
+
     def damaged(self) -> Sequence[tuple[str, bytes]]:
         return tuple(self._damaged)
 
@@ -318,14 +354,14 @@ class _Reader:
     """``base.Records`` by one connection."""
 
     def __init__(self, storage: SqliteStorage, connection: sqlite3.Connection) -> None:
-        self._storage, self._connection = storage, connection
+        self._storage, self.connection = storage, connection
 
     def get(self, table: str, key: bytes) -> bytes | None:
         storage = self._storage
         if table not in storage.tables:
             return None
         try:
-            row = self._connection.execute(f'SELECT value FROM "{table}" WHERE key = ?', (key,)).fetchone()
+            row = self.connection.execute(f'SELECT value FROM "{table}" WHERE key = ?', (key,)).fetchone()
         except sqlite3.Error as broken:
             raise storage.fault("read", broken) from broken
         return None if row is None else storage.checked(table, key, row[0])
@@ -337,7 +373,7 @@ class _Reader:
         bound, values = ("", (first,)) if after is None else (" AND key < ?", (first, after))
         select = f'SELECT key, value FROM "{table}" WHERE key >= ?{bound} ORDER BY key'
         try:
-            with contextlib.closing(self._connection.execute(select, values)) as rows:
+            with contextlib.closing(self.connection.execute(select, values)) as rows:
                 for key, stored in rows:
                     value = storage.checked(table, key, stored)
                     if value is not None:

@@ -269,7 +269,7 @@ def test_a_broken_file_that_cannot_be_moved_aside_is_a_storage_fault_and_lets_go
         raise PermissionError("read-only file system")
 
     with monkeypatch.context() as patch:
-        patch.setattr("mesh.state.disk.sqlite._is_whole", lambda connection: False)
+        patch.setattr("mesh.state.disk.sqlite.is_whole", lambda connection: False)
         patch.setattr(Path, "rename", refuse)
         with pytest.raises(StorageFault, match=r"state\.db.*read-only"):
             SqliteStorage(directory)

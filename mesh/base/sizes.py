@@ -1,0 +1,11 @@
+"""Numbers of bytes, for people."""
+
+from __future__ import annotations
+
+
+def show_size(size: int) -> str:
+    """Such as "1.5 MiB"."""
+    for unit, bits in (("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)):
+        if size >= 1 << bits:
+            return f"{size / (1 << bits):.1f} {unit}"
+    return f"{size} B"

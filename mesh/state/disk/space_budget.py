@@ -1,0 +1,151 @@
+"""Decides which commits a volume still takes, so that a node can always start and delete.
+
+In SQLite a delete needs space too, for its log. So a node stops writing before the volume is full:
+
+    free space                  what is committed
+    above the headroom          everything
+    above half of the headroom  small commits, such as the change that deletes a key or drops a space
+    less                        commits that free space, and the first small ones after a start
+
+The last kind may use the reserve. It runs on the disk's thread, except for ``measure``.
+"""
+
+from __future__ import annotations
+
+import shutil
+import sqlite3
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
+from pathlib import Path
+
+from mesh.base.sizes import show_size
+from mesh.state.disk.volume import BLOCK_BYTES, LOW_BYTES_MAX, DiskSpace, Reserve, VolumeFull
+
+SMALL_BYTES = 8 << 10
+COMMIT_BYTES = 16 << 10  # that any commit adds to the log, about
+UNMEASURED_BYTES = 8 << 20  # written between two measurements, while the volume is far from full
+NEAR_BYTES = 4 * UNMEASURED_BYTES  # above the headroom
+START_COMMITS = 32
+SHRINK_PAGES = 64  # moved in one commit, whose log has to fit into the reserve
+SHRINK_STEPS = 128  # after one commit, since the next one waits
+INCREMENTAL = 2  # a value of ``PRAGMA auto_vacuum``
+REMEDY = "Free space there, enlarge the volume, or delete data: `gossamer blob list`, `blob delete` and `drop-space`"
+
+
+class SpaceBudget:
+    """For the database at ``path``."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._reserve = Reserve(path.parent)
+        self._unmeasured = 0  # bytes that may still be written without a measurement
+        self._start_commits = 0
+        self._is_scarce = False  # other programs may need the space of deleted records
+
+    def opening(self) -> AbstractContextManager[None]:
+        """The block in which the database is opened, which creates its log and the index of that."""
+        total, free = self._volume()
+        if free < DiskSpace(total, free, 0).headroom:
+            self._start_commits = START_COMMITS
+        return self._reserve.released() if free < BLOCK_BYTES else nullcontext()
+
+    def measure(self, connection: sqlite3.Connection) -> DiskSpace | None:
+        """None if the volume does not report its size."""
+        total, free = self._volume()
+        used, unused = _pages_bytes(connection)
+        return DiskSpace(total, free + unused, used) if total else None
+
+    @contextmanager
+    def committing(self, writer: sqlite3.Connection, size: int, *, has_cuts: bool) -> Iterator[Callable[[], None]]:
+        """The block of a transaction that puts ``size`` bytes. Call what it yields before the commit.
+
+        Raises ``VolumeFull``.
+        """
+        needed = 2 * size + COMMIT_BYTES  # in the log, and then in the database
+        self._unmeasured -= needed
+        space = self._shortage(writer, needed) if self._unmeasured < 0 else None
+        used_max: int | None = None
+
+        def check() -> None:
+            if used_max is not None and _pages_bytes(writer)[0] > used_max:
+                raise self._full()
+
+        with ExitStack() as borrowed:
+            if space is not None:
+                is_small = size <= SMALL_BYTES
+                is_ordinary = is_small and space.free >= space.headroom // 2
+                if not is_ordinary:
+                    if is_small and self._start_commits:
+                        self._start_commits -= 1
+                    elif has_cuts:
+                        used_max = space.state
+                    else:
+                        raise self._full()
+                    borrowed.enter_context(self._reserve.released())
+            try:
+                yield check
+            except sqlite3.Error as failed:
+                self._unmeasured = 0
+                if getattr(failed, "sqlite_errorcode", 0) == sqlite3.SQLITE_FULL:
+                    raise self._full() from failed
+                raise
+            if self._is_scarce and (has_cuts or self._unmeasured == UNMEASURED_BYTES):
+                with suppress(sqlite3.Error):  # the commit is durable, and the next one tries again
+                    _shrink(writer)
+
+    def _shortage(self, writer: sqlite3.Connection, needed: int) -> DiskSpace | None:
+        """The space of the volume, if ``needed`` bytes do not fit above its headroom."""
+        space = self.measure(writer)
+        total, free = self._volume()
+        self._is_scarce = bool(total) and free < LOW_BYTES_MAX
+        if space is None or free - needed > space.headroom + NEAR_BYTES:
+            self._unmeasured = UNMEASURED_BYTES
+        else:
+            # What is only in the log has yet to take its space in the database.
+            with suppress(sqlite3.OperationalError):
+                writer.execute("PRAGMA wal_checkpoint(PASSIVE)")
+            space = self.measure(writer)
+        if space is None:
+            return None
+        if free < needed:  # the log cannot use the free pages of the database
+            return space._replace(free=free)
+        if space.free - needed < space.headroom:
+            return space
+        self._start_commits = 0
+        self._reserve.grow_to(min(space.reserve, free - needed - space.headroom))
+        return None
+
+    def _volume(self) -> tuple[int, int]:
+        """Its size and its free bytes; zeros if they are unknown."""
+        try:
+            total, _, free = shutil.disk_usage(self._path.parent)
+        except OSError:
+            return 0, 0
+        return total, free
+
+    def _full(self) -> VolumeFull:
+        free = show_size(self._volume()[1])
+        return VolumeFull(f"cannot write {self._path}: the disk is full ({free} left); nothing was written. {REMEDY}")
+
+
+def pragma(connection: sqlite3.Connection, name: str) -> int:
+    """A number that SQLite reports."""
+    return int(connection.execute(f"PRAGMA {name}").fetchone()[0])
+
+
+def _pages_bytes(connection: sqlite3.Connection) -> tuple[int, int]:
+    """The bytes of the pages that are in use, and of those that are not."""
+    page_bytes = pragma(connection, "page_size")
+    unused = pragma(connection, "freelist_count")
+    return (pragma(connection, "page_count") - unused) * page_bytes, unused * page_bytes
+
+
+def _shrink(writer: sqlite3.Connection) -> None:
+    """Return unused pages to the volume. A file of 0.3 or earlier can only use them again."""
+    for _ in range(SHRINK_STEPS):
+        if pragma(writer, "freelist_count") < SHRINK_PAGES or pragma(writer, "auto_vacuum") != INCREMENTAL:
+            return
+        writer.executescript(f"PRAGMA incremental_vacuum({SHRINK_PAGES})")
+        _, logged, moved = writer.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()
+        if moved < logged:  # a reader holds the log, which would grow with each step
+            return

@@ -1,0 +1,97 @@
+"""The free space of a data directory's volume, and the reserve that a node holds on it."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import cache
+from pathlib import Path
+from typing import NamedTuple, Protocol, runtime_checkable
+
+from mesh.transport.base import StorageFault
+
+RESERVE = "state.reserve"
+BLOCK_BYTES = 256 << 10  # enough to start a small node
+RESERVE_BYTES_MAX = 32 << 20  # guess: the log of the largest commit that deletes blobs
+HEADROOM_BYTES_MAX = 64 << 20
+LOW_BYTES_MAX = 5 << 30  # about what the default limits of a node add up to; ``deploy/alerts.yml`` has it too
+
+
+class VolumeFull(StorageFault):
+    """A commit does not fit. One that deletes may still succeed."""
+
+
+class DiskSpace(NamedTuple):
+    """In bytes. ``free`` includes the unused pages of the database, and ``state`` is the rest of that."""
+
+    total: int
+    free: int
+    state: int
+
+    @property
+    def headroom(self) -> int:
+        """What large writes must leave free."""
+        return min(self.total // 16, HEADROOM_BYTES_MAX)
+
+    @property
+    def is_low(self) -> bool:
+        """Whether to warn."""
+        return self.free < min(self.total // 5, LOW_BYTES_MAX)
+
+    @property
+    def reserve(self) -> int:
+        """The size of the reserve. It is least for a small node on a large volume, which gains little by deleting."""
+        least = 4 << 20 if self.free < 1 << 30 else BLOCK_BYTES
+        return min(max(least, self.state // 32), self.total // 8, RESERVE_BYTES_MAX)
+
+
+@runtime_checkable
+class OnVolume(Protocol):
+    """Storage on a real disk."""
+
+    def disk_space(self) -> DiskSpace | None: ...
+
+
+def disk_space(storage: object) -> DiskSpace | None:
+    """None for storage in memory, and if the volume does not report its size."""
+    return storage.disk_space() if isinstance(storage, OnVolume) else None
+
+
+class Reserve:
+    """A file that holds space which other programs cannot take. It is as large as the volume allows."""
+
+    def __init__(self, directory: Path) -> None:
+        self._path = directory / RESERVE
+
+    def grow_to(self, size: int) -> None:
+        with suppress(OSError):
+            if blocks := max(0, size - self._size()) // BLOCK_BYTES:
+                self._path.touch(0o600)
+                with self._path.open("ab", buffering=0) as file:
+                    for _ in range(blocks):
+                        file.write(_block())
+
+    @contextmanager
+    def released(self) -> Iterator[None]:
+        """Free its space for the block only, since the program that has filled the volume may still be writing."""
+        size = self._size()
+        with suppress(OSError):
+            os.truncate(self._path, 0)
+        try:
+            yield
+        finally:
+            self.grow_to(size + BLOCK_BYTES - 1)
+
+    def _size(self) -> int:
+        try:
+            return self._path.stat().st_size
+        except OSError:
+            return 0
+
+
+@cache
+def _block() -> bytes:
+    """Zeros would take no space on a file system that compresses."""
+    return hashlib.shake_128().digest(BLOCK_BYTES)
