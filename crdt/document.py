@@ -198,6 +198,12 @@ class Document(Intake, Objects):
         counters = (Bounded(self, path) for path in bounded_paths(self._root, ()))
         return [counter for counter in counters if counter.rights]
 
+    def _other_holders(self, prefix: str) -> list[tuple[Bounded, str]]:
+        """Return each bounded counter with each other actor that has rights in it, and a name with ``prefix``."""
+        counters = (Bounded(self, path) for path in bounded_paths(self._root, ()))
+        holders = ((counter, actor) for counter in counters for actor in counter.holders)
+        return [(counter, actor) for counter, actor in holders if actor.startswith(prefix) and actor != self.actor]
+
     def snapshot(self) -> bytes:
         """Return the whole state as bytes, for ``join`` or ``load``."""
         self._settled()

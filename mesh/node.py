@@ -25,6 +25,7 @@ from mesh.core.config import NodeConfig, Profile
 from mesh.core.extension import Extension
 from mesh.core.holders_extension import HoldersExtension
 from mesh.core.node import DEFAULT_MESH, CoreNode
+from mesh.core.restore_extension import RestoreExtension
 from mesh.integrations.archive.extension import ArchiveExtension
 from mesh.integrations.brokers.extension import BridgesExtension
 from mesh.integrations.connections.extension import AdaptersExtension
@@ -111,6 +112,7 @@ class Node(CoreNode, Work):
 
     _EXTENSIONS = (
         AuditExtension,
+        RestoreExtension,
         AdaptersExtension,
         TracingExtension,
         WebExtension,
@@ -220,7 +222,11 @@ class Node(CoreNode, Work):
         """Why other nodes are reached, or are not: each way of discovery, each address with the result of the last
         attempt, faults of the disk and of members, and the state of each broker, registry and archive."""
         adapters = self._use(AdaptersExtension, "node.explain()").describe()
-        return [*super().explain(), *({**each, "kind": "adapter", "adapter": each["kind"]} for each in adapters)]
+        return [
+            *super().explain(),
+            *RestoreExtension.of(self).explain(),
+            *({**each, "kind": "adapter", "adapter": each["kind"]} for each in adapters),
+        ]
 
     def metrics(self) -> str:
         """The current metrics of this node in the text format of Prometheus, as ``/metrics`` serves them."""

@@ -25,7 +25,7 @@ from .halfopen import HalfOpen
 from .handshake import BOOT_BYTES, CLIENT_VERSION, ON_DEMAND_VERSION, Gate, Proven
 from .identity import Identity, Mesh, NodeId
 from .link import EstablishedLink, Traffic, ignore
-from .opening import Opening, Refusal
+from .opening import KeyCheck, Opening, Refusal, assume_unused
 from .reconnect import Schedule
 from .repeated_refusals import Audit
 
@@ -52,6 +52,7 @@ class Dialer:
     ``on_client`` gets the links of clients, which are then its own; while it is None they are declined.
     ``is_served(member)``: whoever decides on links knows this one and asks for a link when there should be one, so that
     a mere hint dials it no more. Else every node of a large mesh would dial each newcomer, to be let go of again.
+    If it ``is_isolated``, it dials no node and accepts only clients.
     """
 
     def __init__(
@@ -59,8 +60,11 @@ class Dialer:
         on_link: Callable[[EstablishedLink], None], on_lost: Callable[[EstablishedLink, str], None],
         on_refused: Callable[[Refusal], None], on_unreached: Callable[[NodeId, bool], None],
         is_served: Callable[[NodeId], bool] = lambda member: False, gate: Gate | None = None,
+        boot: bytes = b"", is_isolated: bool = False,
     ) -> None:  # fmt: skip
         self._is_served = is_served
+        self._is_isolated = is_isolated
+        self.check_key: KeyCheck = assume_unused
         self.on_client: Callable[[EstablishedLink], None] | None = None
         self.on_admitted: Callable[[EstablishedLink], None] = ignore  # each link, before its owner gets it
         self.clients: dict[EstablishedLink, None] = {}
@@ -69,8 +73,9 @@ class Dialer:
         self._on_link, self._on_lost = on_link, on_lost
         self._on_refused, self._on_unreached = on_refused, on_unreached
         self._open = partial(  # a handshake, on either side
-            Opening, env, identity=identity, mesh=mesh, boot=env.entropy(BOOT_BYTES), on_end=self._ended,
+            Opening, env, identity=identity, mesh=mesh, boot=boot or env.entropy(BOOT_BYTES), on_end=self._ended,
             timeout_ns=_ns(self._config.handshake_timeout_s), lanes=self._config.lanes, gate=gate,
+            check_key=lambda proven, done: self.check_key(proven, done),
         )  # fmt: skip
         self._links: dict[NodeId, EstablishedLink] = {}
         self.links: Final[Mapping[NodeId, EstablishedLink]] = MappingProxyType(self._links)  # the present one of each
@@ -141,7 +146,7 @@ class Dialer:
     def hint(self, hint: Hint) -> None:
         """Somebody may be there. Nothing happens for a node that is linked. One that has our own key is dialled like a
         stranger: the handshake tells whether it is this process, or there is a copy of the key."""
-        if self._is_closed or not hint.addresses:
+        if self._is_closed or self._is_isolated or not hint.addresses:
             return
         if hint.node is None or hint.node == self._id:
             for address in hint.addresses:
@@ -401,6 +406,8 @@ class Dialer:
             return WrongVersion.reason
         if proven.version == CLIENT_VERSION:
             return "busy" if self.on_client is None else None
+        if self._is_isolated:
+            return "copy"
         link = self._links.get(peer)
         if proven.version == ON_DEMAND_VERSION and link is None and self._is_full():
             return "busy"

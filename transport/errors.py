@@ -132,6 +132,13 @@ class KeyCopied(HandshakeError):
     remedy = "give one of the two a data directory of its own"
 
 
+class KeyInUse(HandshakeError):
+    """Another process with the same key is a member, and answers. Retrying succeeds once that one has ended."""
+
+    reason = "key-in-use"
+    remedy = "stop one of the two. To look into a backup, use `gossamer restore --as-copy`"
+
+
 class Malformed(HandshakeError):
     """The peer sent something that is not a handshake of this protocol."""
 
@@ -145,7 +152,7 @@ class HandshakeTimeout(HandshakeError):
 
 
 class Declined(HandshakeError):
-    """The peer does not accept this link now: ``detail`` is "crossed", "busy", "closing" or "joining". Retry later."""
+    """The peer does not accept this link now: ``detail`` is "crossed", "busy", "closing", "joining" or "copy"."""
 
     reason = "declined"
 

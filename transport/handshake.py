@@ -43,6 +43,7 @@ from .errors import (
     InvitationFull,
     InvitationUsed,
     KeyCopied,
+    KeyInUse,
     Malformed,
     NeedsUpgrade,
     NotInvited,
@@ -133,7 +134,7 @@ _decode_core = msgspec.msgpack.Decoder(Core).decode
 _TOLD: dict[str, type[HandshakeError]] = {
     each.reason: each
     for each in (
-        WrongMesh, WrongSecret, WrongVersion, UnexpectedPeer, BadProof, Selfie, KeyCopied, Malformed,
+        WrongMesh, WrongSecret, WrongVersion, UnexpectedPeer, BadProof, Selfie, KeyCopied, KeyInUse, Malformed,
         HandshakeTimeout, Declined, NotInvited, Expired, Revoked, BadCertificate, InvitationUsed, InvitationFull,
         NeedsUpgrade,
     )

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from .base import SECOND, Conduit, Env, Timer
-from .errors import HandshakeCut, HandshakeError, HandshakeTimeout
+from .errors import HandshakeCut, HandshakeError, HandshakeTimeout, KeyInUse
 from .handshake import (
     BOOT_BYTES,
     CLIENT_VERSION,
@@ -36,6 +36,14 @@ class Refusal:
     error: HandshakeError
 
 
+KeyCheck = Callable[[Proven, Callable[[bool], None]], None]
+"""Calls back, now or later, with whether another process runs under the key of a peer."""
+
+
+def assume_unused(proven: Proven, done: Callable[[bool], None]) -> None:
+    done(False)
+
+
 class Opening:
     """Finds out who is at the other end of ``conduit``; then exactly one of ``on_link`` and ``on_refused``, later.
 
@@ -44,8 +52,8 @@ class Opening:
     link's own ``on_close``. The owner sets the link's callbacks inside ``on_link``.
     """
 
-    __slots__ = ("_admit", "_asked_ns", "_conduit", "_env", "_handshake", "_lanes", "_on_end", "_on_link",
-                 "_on_refused", "_rtt_ns", "_timer", "dialed", "is_committed")  # fmt: skip
+    __slots__ = ("_admit", "_asked_ns", "_check_key", "_conduit", "_env", "_handshake", "_lanes", "_on_end",
+                 "_on_link", "_on_refused", "_rtt_ns", "_timer", "dialed", "is_committed")  # fmt: skip
 
     def __init__(
         self, env: Env, conduit: Conduit, identity: Identity, mesh: Mesh, *, dialed: bool, on_demand: bool = False,
@@ -53,10 +61,11 @@ class Opening:
         on_end: Callable[[EstablishedLink, str], None] = ignore, admit: Callable[[Proven], str | None] = ignore,
         expected: NodeId | None = None, boot: bytes = bytes(BOOT_BYTES), insist: bool = False,
         timeout_ns: int = HANDSHAKE_TIMEOUT_NS, lanes: LanesConfig = DEFAULT, as_client: bool = False,
-        gate: Gate | None = None,
+        gate: Gate | None = None, check_key: KeyCheck = assume_unused,
     ) -> None:  # fmt: skip
         self._env, self._conduit, self.dialed, self._lanes = env, conduit, dialed, lanes
         self._on_link, self._on_refused, self._on_end, self._admit = on_link, on_refused, on_end, admit
+        self._check_key = check_key
         versions = (*VERSIONS, ON_DEMAND_VERSION) if on_demand else VERSIONS
         self._handshake = Handshake(
             identity, mesh, dialed=dialed, binding=conduit.binding, nonce=env.entropy(NONCE_BYTES), boot=boot,
@@ -99,21 +108,36 @@ class Opening:
             self._asked_ns = self._env.mono()
             self._conduit.send(reply)
             return
-        if not handshake.is_up:
-            proven = handshake.proven
-            assert proven is not None  # nothing to send and not up: it is ours to commit
-            self._rtt_ns = self._env.mono() - self._asked_ns
-            verdict = self._admit(proven)
-            if verdict is not None:
-                if verdict:
-                    self._refuse(handshake.decline(verdict))
-                else:
-                    self.abandon()
-                return
-            if self._timer is None:
-                return  # abandoned meanwhile
-            self._conduit.send(handshake.commit())
+        if handshake.is_up:
+            self._finish()
+            return
+        proven = handshake.proven
+        assert proven is not None  # nothing to send and not up: it is ours to commit
+        self._rtt_ns = self._env.mono() - self._asked_ns
+        check = assume_unused if proven.version == CLIENT_VERSION else self._check_key
+        check(proven, lambda is_in_use: self._decide(proven, is_in_use))
+
+    def _decide(self, proven: Proven, is_in_use: bool) -> None:
+        if self._has_ended():
+            return
+        if is_in_use:
+            self._refuse(KeyInUse(proven.peer))
+            return
+        verdict = self._admit(proven)
+        if verdict:
+            self._refuse(self._handshake.decline(verdict))
+        elif verdict is not None:
+            self.abandon()
+        elif not self._has_ended():
+            self._conduit.send(self._handshake.commit())
             self.is_committed = True
+            self._finish()
+
+    def _has_ended(self) -> bool:
+        return self._timer is None
+
+    def _finish(self) -> None:
+        handshake = self._handshake
         if handshake.is_up and self._stop():
             proven = handshake.proven
             assert proven is not None

@@ -67,11 +67,19 @@ class Retransfer(Transfer, tag=34):
         super().perform(store, dot, refs, stamp)
 
 
+class Inherit(Transfer, tag=35):
+    """Take ``amount`` rights from ``to``, a former log of the same writer. The row has it as a negative transfer."""
+
+    def perform(self, store: BoundedStore, dot: Dot, refs: Sequence[int], stamp: int) -> None:
+        row, former = store.latest(dot), refs[self.to]
+        row.sent = {**row.sent, former: row.sent.get(former, 0) - self.amount}
+
+
 class ForgetBounded(ForgetRows, tag=43):
     """Forget rows of a bounded counter that count no more."""
 
 
-@register(Grant, Transfer, Regrant, Retransfer, ForgetBounded)
+@register(Grant, Transfer, Regrant, Retransfer, Inherit, ForgetBounded)
 class BoundedStore(RowStore):
     """Escrow: an increment grants rights to its maker, a decrement spends rights its maker holds, rights move.
 
@@ -198,6 +206,14 @@ class Bounded(Number):
         """The current value, which is the sum of all rights. 0 if the counter does not exist."""
         store = self._doc.find(self._path, BoundedStore)
         return 0 if store is None else store.value(self._doc.actors)
+
+    def _inherit(self, former: str) -> None:
+        """Take all rights of an actor that writes no more, and whose operations are all here."""
+        if self._is_spent():
+            self._grant(0)
+        while amount := min(self.holders.get(former, 0), AMOUNT_MAX):
+            self._doc.seen(())
+            self._doc.write(Inherit(self._wire, amount, self._doc.refer(former)))
 
     def _grant(self, amount: int) -> None:
         self._doc.write((Regrant if self._is_spent() else Grant)(self._wire, amount))

@@ -11,6 +11,7 @@ from mesh.protocol.facts import (
     LogForked,
     MemberDown,
     MemberUp,
+    NodeRestored,
     PeerMisbehaved,
     PeerRefused,
     RightDenied,
@@ -53,6 +54,8 @@ class Recorder:
                 self._present.discard(member)
                 fields = {"name": self._name(member) or name, "member": member, "cause": cause}
                 self._limited("member.left", member, "", fields)
+            case NodeRestored():
+                self._log.add(event.name, event.fields())
             case RightDenied(caller, action, count):
                 self._limited(event.name, caller, action, event.fields(), count)
             case PeerRefused(address, reason, peer):

@@ -4,6 +4,9 @@ Their prefix does not identify them, since a program may use it too. A node lear
 through its context. These are the names that it can meet before that.
 """
 
+SCHEDULES = "mesh.schedules"
+RESTORED_AT = "restored"  # in that space: when a member last started from a backup, in milliseconds
+
 SPACES = frozenset(
     f"mesh.{name}" for name in ("a2a", "agents", "audiences", "bridges", "providers", "quotas", "schedules", "voters")
 )

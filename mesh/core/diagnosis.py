@@ -18,6 +18,9 @@ Row = Mapping[str, Any]
 
 JOIN = "give the address of a running node: --join HOST:PORT (gossamer status there shows it)"
 NEW_ISSUER = "start a node with the role admin, or invite one: gossamer invite NAME --key FILE --role admin"
+IS_COPY = (
+    "this node is a copy from a backup: it meets no member, runs no schedule, and uses no broker, database or etcd"
+)
 DELAYS_SHOWN = 8  # members that delay clean-up; the others are counted
 LAG_ENTRIES = 1000  # a voter with more entries to apply is reported; a guess, above what is under way in a busy group
 
@@ -51,6 +54,10 @@ OUTCOMES = {
         "it has a copy of this node's key, and only one can be a member: each needs its own data directory",
         "start it with another --data, or remove node.key and state.db from one of the two",
     ),
+    "key-in-use": (
+        "the link is refused, since one of the two has the key of a member that runs elsewhere",
+        "stop one of the processes with that key. To look into a backup: gossamer restore FILE --data DIR --as-copy",
+    ),
     "malformed": ("it does not use this protocol", "check that the port is a node's"),
     "handshake-timeout": ("it accepted the connection, but did not answer", "check whether it hangs or is overloaded"),
     "declined": ("it is a member, but does not accept the link now", "wait: this node tries again"),
@@ -64,6 +71,7 @@ REFUSALS = frozenset(
         "wrong-version",
         "bad-proof",
         "copied-key",
+        "key-in-use",
         "not-invited",
         "expired",
         "revoked",
@@ -97,7 +105,10 @@ def diagnose(
     others = [each for each in members if each["id"] != status["id"]]
     alive = [each for each in others if each["state"] == "alive"]
     away = [each for each in others if each["state"] in ("down", "suspect")]
-    findings = []
+    restored = [row for row in explained if row["kind"] == "restored"]
+    if any(row["is_copy"] for row in restored):
+        return [Finding("note", IS_COPY), *_noticed(explained)]
+    findings = [finding for row in restored for finding in _restored(row)]
     if alive:
         names = ", ".join(each["name"] for each in alive[:8]) + (" …" if len(alive) > 8 else "")
         findings.append(Finding("ok", f"{counted(len(alive), 'other member is', 'other members are')} alive: {names}"))
@@ -120,6 +131,12 @@ def diagnose(
     findings += _etcd(etcd, groups) if etcd else _voters(groups)
     findings += _joining(status.get("join_state", "joined"))
     return findings
+
+
+def _restored(row: Row) -> list[Finding]:
+    text = "this node was restored from a backup, and"
+    waits = [Finding("bad", f"{text} {wait['text']}", wait["remedy"]) for wait in row["waits"]]
+    return waits or [Finding("ok", f"{text} nothing waits because of that")]
 
 
 def _joining(state: str) -> list[Finding]:

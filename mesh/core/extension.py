@@ -178,7 +178,7 @@ class Context:
     ``name_of``, ``namespace``, ``on_rights``, ``principal``, ``private``, ``query``, ``reach_mesh``, ``require``,
     ``require_clearance``, ``require_open``, ``require_still_inside``, ``rights_changed``, ``root``, ``search``,
     ``sees_less_than_caller``, ``send``, ``skipped_s``, ``spans``, ``table``, ``title``, ``trust``, ``unheard``,
-    ``uptime_ms``, ``voters``, ``wait_for_mesh``, ``within``.
+    ``uptime_ms``, ``voters``, ``wait_for_mesh``, ``within``, ``is_copy``, ``restore``, ``save_restore``.
     """
 
     namespace: str | None = None  # the private one that it serves: see ``mesh/work/private/context.py``
@@ -206,6 +206,8 @@ class Context:
         self.entered: set[str] = set()  # those that it has been in since it started
         self.on_rights = Callbacks[Callable[[], object]]()  # see ``rights_changed``
         self.joining = runtime.joining
+        self.restore = runtime.restore  # None unless the data directory has come from a backup
+        self.is_copy = self.restore is not None and self.restore.is_copy
         self.search = Search(runtime, discovers=discovers or remembers, joins=joins)
         exits.callback(self.search.close)
         self._peers: dict[NodeId, Peer] | None = None
@@ -293,6 +295,11 @@ class Context:
     def table(self, name: str) -> Table:
         """Raw records on this node's disk, for a log that is written too often for a ``store``."""
         return Table(name, self._runtime.storage, self._runtime.spaces.journal)
+
+    def save_restore(self) -> None:
+        """Write the changed ``restore`` to disk, after all that was written before."""
+        assert self.restore is not None
+        self._runtime.spaces.keep([self.restore.record])
 
     def space(self, name: str) -> Space:
         """Shared state that ``node.spaces()`` does not list. Its name begins with "mesh."."""

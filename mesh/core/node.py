@@ -37,6 +37,7 @@ from mesh.messaging.content.received import Message, at_work, handling
 from mesh.messaging.content.spans import Spans, outside_spans
 from mesh.protocol.joining import DISCOVERY_S, JoinState
 from mesh.state.disk.memory import open_storage
+from mesh.state.disk.restore_mark import open_mark
 from mesh.state.replica.secret_change import META, belong, name_of
 from mesh.transport.address import (
     ALL_INTERFACES,
@@ -243,11 +244,15 @@ class CoreNode(SharedState, Messenger, Membership):
         await offloaded(env, partial(belong, storage, identity, mesh, self._data or "", env.entropy), Thread.DISK)
         incarnation = int.from_bytes(storage.get(META, b"incarnation") or b"\0", "big") + 1
         storage.commit([(META, b"incarnation", incarnation.to_bytes(8, "big"))])
+        restore = open_mark(storage, env)
+        is_copy = restore is not None and restore.is_copy
+        if is_copy:
+            self._stay_alone()
         self._registry.hooks.spans = Spans(env.mono, env.now, env.rng("spans"), self._config.spans_bytes_max)
         runtime = Runtime(
             env, identity, mesh, storage, self._config, name=self.name, incarnation=incarnation,
             durable=self._data is not None, tell=self._tell, dropped=self._dropped,
-            registry=self._registry, trust=trust, may_be_alone=self._may_be_alone,
+            registry=self._registry, trust=trust, may_be_alone=self._may_be_alone, restore=restore,
         )  # fmt: skip
         opened.callback(report, runtime.left_behind)
         opened.push_async_callback(runtime.close, leave=False)
@@ -260,7 +265,7 @@ class CoreNode(SharedState, Messenger, Membership):
         if not listener.addresses:
             raise OSError(errno.ENETDOWN, "no network interface of this machine is up, not even loopback (lo)")
         runtime.start(self._for_members(listener.addresses))
-        known = self._recall(storage)
+        known = [] if is_copy else self._recall(storage)
         await self._find(opened, env, mesh, identity, runtime, known)
         opened.push_async_callback(runtime.close)  # says goodbye, before the slow farewells of discovery
         if runtime.admission is not None:
@@ -299,6 +304,13 @@ class CoreNode(SharedState, Messenger, Membership):
             each.start()
         runtime.early = None
         runtime.delivery.begun.set()
+
+    def _stay_alone(self) -> None:
+        """A copy is often started with the arguments of its original. It neither searches nor announces itself."""
+        self._bootstrap = read_addresses(())
+        self._own_discoveries = []
+        self._discover = self._joins = False
+        self._may_be_alone = True
 
     def _end(self, runtime: Runtime) -> None:
         """Close the extensions. From here on calls raise ``Closed``, and readers end."""

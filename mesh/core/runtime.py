@@ -39,6 +39,7 @@ from mesh.core.admission import Admission
 from mesh.core.config import NodeConfig
 from mesh.core.delivery import Delivery
 from mesh.core.drain import Drain
+from mesh.core.second_process import SecondProcesses
 from mesh.core.serving import Serving
 from mesh.core.timers import Timers
 from mesh.messaging.calls.registry import Registry
@@ -59,6 +60,7 @@ from mesh.protocol.reasons import DropReason
 from mesh.protocol.stack import Stack
 from mesh.protocol.swim import TICK
 from mesh.state.base.services import Network, Services
+from mesh.state.disk.restore_mark import RestoreMark
 from mesh.state.holders.directory import SPACE as DIRECTORY
 from mesh.state.replica.fork_proof import hear
 from mesh.state.spaces import Spaces
@@ -67,6 +69,7 @@ from mesh.transport.base import MILLISECOND, SECOND, Env, Hint, Lane, Storage, T
 from mesh.transport.dialer import Dialer
 from mesh.transport.errors import KeyCopied, PeerFault, WrongVersion
 from mesh.transport.frame import KIND_TOPIC, is_signed_frame, kind_of
+from mesh.transport.handshake import BOOT_BYTES
 from mesh.transport.identity import Identity, Mesh, NodeId
 from mesh.transport.link import EstablishedLink, ignore
 from mesh.transport.offload import offloaded
@@ -105,6 +108,7 @@ class Runtime:
         "_queue",
         "_quiet_ns",
         "_recount",
+        "_second_processes",
         "_tell_node",
         "_timers",
         "_tunes",
@@ -125,6 +129,7 @@ class Runtime:
         "on_members",
         "refusing",
         "reported_drops",
+        "restore",
         "serving",
         "spaces",
         "stack",
@@ -150,6 +155,7 @@ class Runtime:
         registry: Registry,
         trust: Trust | None = None,
         may_be_alone: bool = True,
+        restore: RestoreMark | None = None,
     ) -> None:
         self.env, self.identity, self.mesh, self.storage = env, identity, mesh, storage
         self.trust, self.admission = trust, None if trust is None else Admission(self, trust)
@@ -178,6 +184,8 @@ class Runtime:
         self._busy = False
         self._members_version = 0
         self._recount: Timer | None = None  # members changed, and the state room is about to be told
+        self.restore = restore
+        boot = env.entropy(BOOT_BYTES)
         self.stack = Stack(
             identity,
             mesh,
@@ -187,17 +195,19 @@ class Runtime:
             incarnation=incarnation,
             durable=durable,
             is_guest=not (durable or may_be_alone),
+            boot=boot,
         )
         self.dialer = Dialer(
             env, identity, mesh, config=config.dialer,
             on_link=self._on_link, on_lost=self._on_lost, on_refused=self._on_refused, on_unreached=self._on_unreached,
             is_served=self.stack.overlay.serves, gate=self.admission.gate if self.admission else None,
+            boot=boot, is_isolated=restore is not None and restore.is_copy,
         )  # fmt: skip
         self.spaces = Spaces(
             services := Services(
                 env=env, identity=identity, mesh=mesh, storage=storage, config=config.state, tell=self.tell,
                 feed=self._on_space_event, send=self._ask, reach=self._report, on_fault=self._on_fault, trust=trust,
-                has_disk=durable,
+                has_disk=durable, restore=restore,
             )
         )  # fmt: skip
         if services.rights is not None and (guard := self.guard) is not None:
@@ -209,6 +219,12 @@ class Runtime:
             spaces=self.spaces, registry=registry, is_present=self.stack.is_present, called=self.stack.called,
             dial=self._dial, deliver=self._deliver, tell=self.tell, on_fault=self._on_fault, drop=drop,
         )  # fmt: skip
+        self._second_processes = SecondProcesses(
+            env, boot, self.stack.swim.table, self.dialer.links, send=self._send, post=self._report
+        )
+        self.dialer.check_key = self._second_processes.check
+        self.delivery.listeners.update(self._second_processes.listeners)
+        self.on_members.add(self._second_processes.review)
         self.dialer.on_seed = lambda member: self.feed(do.SeedFound(member))
         self.dialer.on_outdated = lambda peer: self.stack.swim.outdated.on_handshake(peer, env.mono())
         self._on_demand = self.delivery.out.link_soon
@@ -249,6 +265,7 @@ class Runtime:
             self.on_members.add(self._drain.on_members)
         seen_by_others: Handled = {
             IHave: self._on_ihave,
+            ProbeAck: self._on_probe_ack,
             Vector: self._on_vector,
             Digest: self._on_digest,
             Want: self._on_want,
@@ -302,6 +319,7 @@ class Runtime:
         self.serving.close()
         self.tunnel.close()
         self.dialer.close()
+        self._second_processes.close()
         self._drop.close()
         if self.guard is not None:
             self.guard.flush()
@@ -482,6 +500,7 @@ class Runtime:
     def _on_lost(self, link: EstablishedLink, cause: str) -> None:
         if link.fault is not None:
             self.tell(PeerMisbehaved(link.peer, link.fault.rule))
+        self._second_processes.review()
         self.serving.lost(link.peer)
         self.spaces.holders.lost(link.peer)
         if link.is_on_demand:
@@ -572,6 +591,10 @@ class Runtime:
             self.feed(do.Received(peer, message))
         elif isinstance(message, Probe):
             self._send(peer, ProbeAck(message.number))
+
+    def _on_probe_ack(self, peer: NodeId, message: ProbeAck) -> None:
+        self._second_processes.on_ack(peer, message.number)
+        self._receive(peer, message)
 
     def _on_ihave(self, peer: NodeId, message: IHave) -> None:
         self._receive(peer, self.topics.on_ihave(peer, message))

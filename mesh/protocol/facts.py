@@ -232,6 +232,15 @@ class LogForked(Fact):
 
 
 @dataclass(frozen=True, slots=True)
+class NodeRestored(Fact):
+    """This node has started on a directory that ``gossamer restore`` made. If it ``is_copy``, it meets no member."""
+
+    name: ClassVar[str] = "node.restored"
+    level: ClassVar[str] = "warning"
+    is_copy: bool
+
+
+@dataclass(frozen=True, slots=True)
 class LogRenewed(Fact):
     """This node starts a new log, since it cannot continue the old one, for example after a restored backup."""
 
@@ -392,6 +401,7 @@ __all__ = [
     "MemberSuspect",
     "MemberUp",
     "MessageDeadLettered",
+    "NodeRestored",
     "PartitionHealed",
     "PartitionSuspected",
     "PeerMisbehaved",

@@ -27,6 +27,7 @@ OLDEST_VERSION = 2  # that of 0.3; a node with an earlier one is refused
 RECORD_BYTES_MAX = 4096  # as in ``messages.Records``
 ADDRESSES_MAX = 32  # interfaces of one host: more are not advertised
 SHARED_MAX = 2048  # records that nodes in one process, as in a simulated world, read and check once; 8 MB at most
+BOOT_PREFIX_BYTES = 4
 INCARNATION_MAX = 1 << 62  # leaves room to refute; nobody lives that often
 
 Status: TypeAlias = Literal["", "stopping", "full"]
@@ -42,7 +43,8 @@ class _Body(msgspec.Struct, frozen=True, array_like=True, gc=False):
     version: Annotated[int, Meta(ge=1, lt=1 << 16)]
     durable: bool
     status: Any = ""  # a value of a newer version counts as none
-    is_guest: Any = False  # sent only if true
+    is_guest: Any = False  # left out if it is false and last
+    boot: Any = b""
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -65,6 +67,7 @@ class MemberRecord(msgspec.Struct, frozen=True):
     names: tuple[str, str]  # what people call it: its name and its short id
     up: MemberUp  # the event that it is alive
     is_guest: bool = False  # it has no disk, and may not be alone: such nodes are not the mesh for each other
+    boot: bytes = b""  # the beginning of that in its handshakes; empty without a disk, and from 0.3
 
     @property
     def rank(self) -> tuple[int, bool]:
@@ -83,7 +86,7 @@ def _is_signed(raw: bytes, node: NodeId, mesh_id: bytes, suite: Suite) -> bool:
 
 def sign(
     identity: Identity, mesh: Mesh, *, name: str, incarnation: int, left: bool, addresses: tuple[str, ...],
-    durable: bool, status: Status = "", is_guest: bool = False,
+    durable: bool, status: Status = "", is_guest: bool = False, boot: bytes = b"",
 ) -> MemberRecord:  # fmt: skip
     """This node's record. Raises ``ValueError`` on a name or an incarnation out of bounds; addresses past
     ``ADDRESSES_MAX`` are left out (the most useful come first)."""
@@ -93,7 +96,11 @@ def sign(
         raise ValueError(f"an incarnation is within 0..{INCARNATION_MAX}, got {incarnation}")
     kept = list(addresses[:ADDRESSES_MAX])
     fields = [bytes(identity.id), name, incarnation, left, kept, PROTOCOL_VERSION, durable, status]
-    body = _encoder.encode([*fields, True] if is_guest else fields)
+    if is_guest:
+        fields.append(True)
+    elif durable and boot:
+        fields += [False, boot[:BOOT_PREFIX_BYTES]]
+    body = _encoder.encode(fields)
     return decode(identity.id, body + identity.sign(PURPOSE, mesh.id, body))
 
 
@@ -132,4 +139,5 @@ def _read(raw: bytes) -> MemberRecord:
         (body.name, node.short),
         MemberUp(node, body.name, body.incarnation),
         body.is_guest is True,
+        body.boot if isinstance(body.boot, bytes) else b"",
     )

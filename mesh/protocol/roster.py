@@ -71,9 +71,11 @@ class Roster:
         durable: bool,
         members_max: int,
         is_guest: bool = False,
+        boot: bytes = b"",
     ) -> None:
         self._identity, self._mesh, self._name, self._durable = identity, mesh, name, durable
         self._is_guest = is_guest
+        self._boot = boot
         self._status: Status = ""
         self._record = self._sign(incarnation, left=False, addresses=())
         self.me = identity.id
@@ -107,6 +109,7 @@ class Roster:
             addresses=addresses,
             durable=self._durable,
             is_guest=self._is_guest,
+            boot=self._boot,
             status=self._status,
         )
 

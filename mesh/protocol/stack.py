@@ -81,11 +81,19 @@ class Stack:
 
     def __init__(
         self, identity: Identity, mesh: Mesh, config: StackConfig, rng: Random, *, name: str, incarnation: int = 1,
-        durable: bool = False, is_guest: bool = False,
+        durable: bool = False, is_guest: bool = False, boot: bytes = b"",
     ) -> None:  # fmt: skip
         self.me = identity.id
         self.swim = Swim(
-            identity, mesh, config.swim, rng, name=name, incarnation=incarnation, durable=durable, is_guest=is_guest
+            identity,
+            mesh,
+            config.swim,
+            rng,
+            name=name,
+            incarnation=incarnation,
+            durable=durable,
+            is_guest=is_guest,
+            boot=boot,
         )
         self.overlay = HyParView(self.me, config.hyparview, rng)
         self.logs = Logs(config.antientropy.claims_max)

@@ -111,6 +111,7 @@ class Swim:
         self, identity: Identity, mesh: Mesh, config: SwimConfig, rng: Random, *, name: str, incarnation: int,
         durable: bool,
         is_guest: bool = False,
+        boot: bytes = b"",
     ) -> None:  # fmt: skip
         self._config = config
         self.me = identity.id
@@ -121,6 +122,7 @@ class Swim:
             incarnation=incarnation,
             durable=durable,
             is_guest=is_guest,
+            boot=boot,
             members_max=config.members_max,
         )
         self.table = self._roster.table

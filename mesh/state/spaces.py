@@ -362,6 +362,43 @@ class Spaces:
         """Records of this node alone. ``check`` raises unless it may be used now."""
         return Store(name, self._services, check)
 
+    # -- after a restore ---------------------------------------------------------------------------------------------
+
+    def positions_of(self, node: NodeId) -> dict[str, dict[str, int]]:
+        """How far this node has the logs of ``node``, by stream and actor."""
+        positions: dict[str, dict[str, int]] = {}
+        for stream, replica in self._replicas.items():
+            for origin, log in replica.logs.items():
+                if origin.node == node and log.head.seq and self._audience.allows(node, stream):
+                    positions.setdefault(stream, {})[log.actor] = log.head.seq
+        return positions
+
+    def covers(self, stream: str, clock: dict[str, int]) -> bool:
+        """Whether this node has ``stream`` up to ``clock``, or does not need it."""
+        replica = self._replicas.get(stream)
+        if replica is None:
+            return self._is_elsewhere(stream)
+        own = replica.doc.clock
+        return all(own.get(actor, 0) >= seq for actor, seq in clock.items())
+
+    def inherit_rights(self) -> bool:
+        """Give this node the rights of its former logs in the program's bounded counters. False: that has to wait.
+
+        Raises what a write raises.
+        """
+        rights, me = self._services.rights, self._services.identity.id
+        for replica in self.of_program():
+            if rights is not None and not rights.writes(me, replica.title):
+                continue
+            for counter, actor in replica.doc._other_holders(str(me)):
+                # A member of 0.3 could not apply this operation, nor any that follows it.
+                if not self._writers.may_prune() or replica.writer.open_transaction is not None:
+                    return False
+                with replica.writer.resumed():
+                    counter._inherit(actor)
+            replica.writer.seal()
+        return True
+
     # -- rights ------------------------------------------------------------------------------------------------------
 
     def _on_statements(self, added: list[Signed]) -> None:

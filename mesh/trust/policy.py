@@ -18,7 +18,7 @@ OPEN_TO_READERS = frozenset({
     "mesh/records/3/list", "mesh/records/list", "mesh/blobs/list", "mesh/tasks/pending", "mesh/tasks/delayed",
     "mesh/archive/find", "mesh/archive/stays", "mesh/audit/heads", "mesh/trust/positions",
     # They concern only the sender.
-    "mesh/audit/witness", "mesh/search",
+    "mesh/audit/witness", "mesh/search", "mesh/boot", "mesh/boot/ask", "mesh/restore/positions",
     # They carry reads and writes, and their handlers check each.
     "mesh/records/3", "mesh/records", "mesh/blobs", "mesh/voters", "mesh/voters/request", "mesh/tasks/forward",
 })  # fmt: skip

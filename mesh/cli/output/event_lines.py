@@ -10,7 +10,7 @@ from mesh import Node
 from mesh.base.escaping import escape
 from mesh.cli.output.printer import EventLines
 from mesh.control.node_requests import Process, diagnosis
-from mesh.core.diagnosis import NEW_ISSUER, OUTCOMES, host_of, whom
+from mesh.core.diagnosis import IS_COPY, NEW_ISSUER, OUTCOMES, host_of, whom
 from mesh.integrations.brokers.events import (
     RouteEnded,
     RouteLost,
@@ -34,6 +34,7 @@ from mesh.protocol.facts import (
     MemberRevoked,
     MemberSuspect,
     MemberUp,
+    NodeRestored,
     PartitionHealed,
     PartitionSuspected,
     PeerRefused,
@@ -167,6 +168,12 @@ class EventPrinter:
             case StateLost():
                 count = fact.last - fact.first + 1
                 return f"writing to disk failed, and {count} of this node's writes were undone: {escape(fact.reason)}"
+            case NodeRestored():
+                return (
+                    IS_COPY
+                    if fact.is_copy
+                    else "this node was restored from a backup: `gossamer doctor` shows what waits"
+                )
             case LogRenewed():
                 return f"this node continues in a new log: {escape(fact.reason)}"
             case ClockUnset():

@@ -1,6 +1,7 @@
 """The tables and keys on disk.
 
     own     stream                     log id of this node's current log (8 bytes), written with its first frame
+                                       and followed by the id of the last restore, if any (``restore_mark.py``)
     frames  stream, origin, last seq   a signed frame, the very bytes; marked if under a former id
                                        (``secret_change.py``)
     base    stream                     signed snapshot of everything below the floors (``snapshot.py``), large ones in

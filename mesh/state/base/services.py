@@ -16,6 +16,7 @@ from mesh.state.base import visitors
 from mesh.state.base.early_frames import Allowance
 from mesh.state.base.rights import WriteRights
 from mesh.state.disk.journal import Journal
+from mesh.state.disk.restore_mark import RestoreMark
 from mesh.state.disk.sweeper import Sweeper
 from mesh.transport.base import SECOND, Env, Storage
 from mesh.transport.identity import Identity, Mesh, NodeId, Origin
@@ -59,6 +60,7 @@ class Services:
     trust: Trust | None = None  # in a mesh by invitation
     is_shut_out: Callable[[], bool] = lambda: False  # members refuse this node as revoked, which is no proof
     has_disk: bool = True
+    restore: RestoreMark | None = None
     visitor_numbers: Iterator[int] = field(init=False)  # for the ids of its logs; none if it has a disk
     may_prune: Callable[[], bool] = field(init=False)  # whether no member of release 0.3 needs the logs of visitors
     has_ended: Callable[[Origin], bool] = field(init=False)  # whether its writer has no disk, and is taken for gone
@@ -80,6 +82,10 @@ class Services:
         self.journal = Journal(self.env, self.storage, self.config)
         self.sweeper = Sweeper(self.env, self.storage, self.journal)
         self.early = Allowance(self.config.pending_frames_bytes_max)
+
+    @property
+    def restore_id(self) -> bytes:
+        return b"" if self.restore is None else self.restore.id
 
     @property
     def is_revoked(self) -> bool:

@@ -1,27 +1,37 @@
-"""The record by which a data directory knows that it was restored from a backup, or is a copy to look into."""
+"""The record by which a data directory knows that it was restored from a backup, or is a copy to look into.
+
+The mark stays for good. What must not be trusted after a restore is stored with the ``id`` of the mark: the name of the
+node's own log, the log of a voter, and open records of tasks. With any other id, it has come from the backup.
+"""
 
 from __future__ import annotations
 
-import os
-import time
 from contextlib import closing
 from pathlib import Path
 
 from msgspec import Struct, msgpack
 
-from mesh.transport.base import MILLISECOND, Records, Storage
+from mesh.base import voter_names
+from mesh.transport.base import MILLISECOND, Env, Put, Records, Storage
 
 TABLE = "restored"
 MARK = b"mark"
-ID_BYTES = 16
+ID_BYTES = 8
 
 
-class RestoreMark(Struct, array_like=True, frozen=True):
-    """One restore. ``id`` is random, so it differs between two restores of one file."""
+class RestoreMark(Struct, array_like=True):
+    """The last restore of a directory. Its first start sets ``id`` and ``at_ms``."""
 
-    id: bytes
-    at_ms: int
     is_copy: bool
+    id: bytes = b""
+    at_ms: int = 0
+    has_former_writes: bool = False  # it has fetched what it wrote after the backup, as far as any member has that
+    has_rights: bool = False  # its new logs have the rights of the former ones in bounded counters
+    has_rejoined_voters: bool = False  # it votes with a new log, or is no voter
+
+    @property
+    def record(self) -> Put:
+        return TABLE, MARK, msgpack.encode(self)
 
 
 def mark_restored(directory: Path, *, as_copy: bool = False) -> None:
@@ -29,13 +39,27 @@ def mark_restored(directory: Path, *, as_copy: bool = False) -> None:
     from mesh.state.disk.sqlite import SqliteStorage
 
     with closing(SqliteStorage(str(directory))) as storage:
-        write_mark(storage, RestoreMark(os.urandom(ID_BYTES), time.time_ns() // MILLISECOND, as_copy))
+        write_mark(storage, as_copy=as_copy)
 
 
-def write_mark(storage: Storage, mark: RestoreMark) -> None:
-    storage.commit([(TABLE, MARK, msgpack.encode(mark))])
+def write_mark(storage: Storage, *, as_copy: bool = False) -> None:
+    # The backup of a copy gives a copy, since its writes were never meant for the mesh.
+    former = read_mark(storage)
+    mark = RestoreMark(as_copy or (former is not None and former.is_copy))
+    # The id that it had offered to the voters may have voted since.
+    storage.commit([mark.record], [(voter_names.TABLE, b"o", b"p")])
 
 
 def read_mark(storage: Records) -> RestoreMark | None:
     raw = storage.get(TABLE, MARK)
     return None if raw is None else msgpack.decode(raw, type=RestoreMark)
+
+
+def open_mark(storage: Storage, env: Env) -> RestoreMark | None:
+    """Return the mark for a node that starts."""
+    mark = read_mark(storage)
+    if mark is not None and not mark.id:
+        mark.id = env.entropy(ID_BYTES)
+        mark.at_ms = env.now() // MILLISECOND
+        storage.commit([mark.record])
+    return mark

@@ -75,6 +75,8 @@ class Quorum:
 
     def load(self) -> None:
         """Who counted when this node last ran. Raises ``StorageFault``."""
+        if self._services.restore is not None and self._services.restore.is_copy:
+            return
         now = self._services.env.mono()
         for key, value in self._services.storage.scan(records.COUNTED, b""):
             node = NodeId(key)

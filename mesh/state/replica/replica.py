@@ -48,7 +48,7 @@ from mesh.state.replica.watch import Watch
 from mesh.state.replica.writer import Writer
 from mesh.transport.base import MILLISECOND, SECOND, Storage, StorageFault
 from mesh.transport.frame import SignedFrame, is_marked, parse, span_of
-from mesh.transport.identity import NodeId, Origin
+from mesh.transport.identity import LOG_BYTES, NodeId, Origin
 from mesh.trust.policy import SHUT_OUT, space_need
 from mesh.trust.privacy import of_space
 from mesh.trust.statements import is_own_space
@@ -101,7 +101,11 @@ class Replica:
         chained, loose, self._passed = state.read_frames()
         found = state.disk.get(records.OWN, self.state.key)
         self._is_new = found is None
-        origin = state.new_origin() if found is None else Origin.of(state.node, found)
+        if found is not None and found[LOG_BYTES:] == self.services.restore_id:
+            origin = Origin.of(state.node, found[:LOG_BYTES])
+        else:
+            # A log from a backup may have continued. Writing to it would give it a second history.
+            origin = state.new_origin()
         state.own = self.log(origin)
         self.doc = state.doc = self.load_document(folded)
         self.doc.guard = self.writer.check_writable

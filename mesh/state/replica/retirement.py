@@ -95,7 +95,8 @@ def tend(state: SpaceState, *, lead: bool, counted: Collection[NodeId], is_await
 
     state.is_tended = True
     try:
-        retire(state, state.node)
+        if state.restore is None or state.restore.has_former_writes:
+            retire(state, state.node)
         if ended := [actor for actor, first in state.ends.items() if state.seqs.get(actor, 0) == first - 1 > 0]:
             state.doc.retire(*ended)  # else garbage collection would wait for their answers
         for _ in state.doc.collect_garbage_in_steps(lead=lead, is_enough=is_enough, is_awaited=is_awaited):

@@ -119,6 +119,7 @@ class SpaceState:
         "pruned",
         "rebuilds",
         "refused",
+        "restore",
         "rights",
         "seqs",
         "spool",
@@ -158,6 +159,7 @@ class SpaceState:
         self.prune_logs_min = max(1, min(PRUNE_LOGS_MIN, self.config.origins_max // 4))
         self.may_prune = services.may_prune
         self.has_ended = services.has_ended
+        self.restore = services.restore
         self.seqs: dict[str, int] = {}
         self.forks: dict[str, int] = {}
         self.proofs: dict[Origin, Evidence] = {}

@@ -29,7 +29,7 @@ from mesh.state.replica.own_log import take_back
 from mesh.state.replica.rebuilding import go_on
 from mesh.state.replica.signer import Sealer
 from mesh.state.replica.undone import Undone
-from mesh.transport.base import MILLISECOND, StorageFault, Timer
+from mesh.transport.base import MILLISECOND, Put, StorageFault, Timer
 from mesh.transport.frame import SignedFrame, seal
 
 if TYPE_CHECKING:
@@ -99,7 +99,10 @@ class Writer:
             return
         self.check_home()
         self._kept = log
-        self._services.journal.append([(records.OWN, self._key, log.slot.origin.log)], saved=nothing, lost=self._unkept)
+        self._services.journal.append([self._name_record(log)], saved=nothing, lost=self._unkept)
+
+    def _name_record(self, log: Log) -> Put:
+        return records.OWN, self._key, log.slot.origin.log + self._services.restore_id
 
     def _unkept(self, fault: StorageFault) -> None:
         self._kept = None  # the next one who asks has it written again
@@ -169,7 +172,7 @@ class Writer:
         )  # fmt: skip
         puts = [(records.FRAMES, log.place_of(frame)[1], frame.raw)]
         if log.head.seq == 0:
-            puts.append((records.OWN, self._key, log.slot.origin.log))
+            puts.append(self._name_record(log))
         if log.unchecked:
             puts += log.unchecked.on_write()
         self._state.seqs[log.actor] = self._replica.grow(log, frame).seq

@@ -1,0 +1,148 @@
+"""What a restored node does before it spends its shares of bounded counters and quotas.
+
+It writes to new logs, which hold no rights. The former ones may have spent theirs after the backup, and a single member
+may be the only one to know. So it asks all members how far they have those logs, and fetches that first.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, TypeAlias
+
+import msgspec
+
+from crdt import CrdtError
+from mesh.base.errors import AccessDenied, MeshError, NoHandler
+from mesh.base.own_names import RESTORED_AT, SCHEDULES
+from mesh.core.extension import JOIN_S, Context, Extension
+from mesh.messaging.content.received import Message
+from mesh.protocol.facts import NodeRestored
+from mesh.state.disk.restore_mark import RestoreMark
+from mesh.transport.backoff import Backoff
+from mesh.transport.identity import NodeId
+from mesh.transport.upkeep import Upkeep
+
+POSITIONS = "mesh/restore/positions"
+ASK_S = 3.0
+AGAIN_S, AGAIN_MAX_S = 0.05, 2.0
+NAMES_SHOWN = 8
+
+Positions: TypeAlias = dict[str, dict[str, int]]  # by stream and actor: the last sequence number
+Wait: TypeAlias = tuple[str, str]  # what waits, and the remedy
+
+log = logging.getLogger("gossamer.node")
+
+
+class RestoreExtension(Extension):
+    """Answers restored members, and reports what waits on this node. Other extensions add to ``waits``."""
+
+    is_idle = True
+
+    def open(self, context: Context) -> None:
+        super().open(context)
+        self._spaces = context.node._running("a restore").spaces
+        self._compared: set[NodeId] = set()
+        self.waits: list[Callable[[], Wait | None]] = [self._wait_of_shares]
+        context.serve(POSITIONS, self._on_positions)
+
+    def start(self) -> None:
+        context = self.context
+        mark = context.restore
+        if mark is None:
+            return
+        if mark.is_copy or not mark.has_rights:
+            context.emit(NodeRestored(mark.is_copy))
+        if not mark.has_rights:
+            self._notify_schedules(mark)
+            # A mesh of one has its rights when the start returns.
+            self._advance(mark)
+            context.spawn(self._run(mark), "restore")
+        context.spawn(self._log_waits(), "report of a restore")
+
+    def _notify_schedules(self, mark: RestoreMark) -> None:
+        """The nodes that submit scheduled tasks need not be the restored ones."""
+        for context in (self.context, *self.context.private.values()):
+            if context.has_space(SCHEDULES):
+                with suppress(MeshError):
+                    context.space(SCHEDULES).register(RESTORED_AT).set(mark.at_ms)
+
+    async def _run(self, mark: RestoreMark) -> None:
+        context = self.context
+        backoff = Backoff(AGAIN_S, AGAIN_MAX_S, context.rng("backoff"))
+        await context.catch_up()
+        while self._context is context and not mark.has_rights:
+            await asyncio.gather(*(self._compare(member) for member in self._awaited() if context.is_present(member)))
+            self._advance(mark)
+            with Upkeep():
+                await asyncio.sleep(backoff.next_s())
+
+    def _awaited(self) -> list[NodeId]:
+        context = self.context
+        members = {*context.unheard()}
+        for member in context.voters():
+            peer = context.peers.get(member)
+            if peer is not None and (peer.has_disk or peer.is_present):
+                members.add(member)
+        return sorted(members - self._compared)
+
+    async def _on_positions(self, request: Message[None]) -> Positions:
+        return self._spaces.positions_of(request.sender)
+
+    async def _compare(self, member: NodeId) -> None:
+        try:
+            theirs = msgspec.convert(await self.context.query(member, POSITIONS, timeout=ASK_S), Positions)
+        except (NoHandler, AccessDenied):
+            theirs = {}  # it runs 0.3, so what joining fetches has to do
+        except (MeshError, msgspec.ValidationError):
+            return
+        if all(self._spaces.covers(stream, clock) for stream, clock in theirs.items()):
+            self._compared.add(member)
+
+    def _advance(self, mark: RestoreMark) -> None:
+        context = self._context
+        if context is None:
+            return
+        if not mark.has_former_writes:
+            joining = context.joining
+            if joining.patience_s or joining.state not in ("joined", "alone") or self._awaited():
+                return
+            mark.has_former_writes = True
+            context.save_restore()
+        with suppress(MeshError, CrdtError):  # a space takes no writes at present
+            if self._spaces.inherit_rights():
+                mark.has_rights = True
+                context.save_restore()
+
+    # -- for people --------------------------------------------------------------------------------------------------
+
+    def _wait_of_shares(self) -> Wait | None:
+        mark = self.context.restore
+        if mark is None or mark.has_rights:
+            return None
+        if mark.has_former_writes:
+            return "its shares of bounded counters are not usable yet", "upgrade all members of 0.3, and check its disk"
+        names = ", ".join(map(self.context.name_of, self._awaited()[:NAMES_SHOWN])) or "its mesh"
+        return (
+            f"its shares of quotas and bounded counters wait until it has compared its writes with {names}",
+            "start or restore the other members. If one is lost for good: gossamer retire NAME",
+        )
+
+    def _current_waits(self) -> list[Wait]:
+        return [wait for describe in self.waits if (wait := describe())]
+
+    def explain(self) -> list[dict[str, Any]]:
+        """Return the row for ``node.explain()``, if this node was restored."""
+        mark = self.context.restore
+        if mark is None:
+            return []
+        waits = [{"text": text, "remedy": remedy} for text, remedy in self._current_waits()]
+        return [{"kind": "restored", "is_copy": mark.is_copy, "at_ms": mark.at_ms, "waits": waits}]
+
+    async def _log_waits(self) -> None:
+        # Beside running members, nothing waits any more by then.
+        await asyncio.sleep(JOIN_S / 2)
+        for text, remedy in self._current_waits() if self._context else ():
+            log.warning("this node was restored from a backup, and %s: %s", text, remedy)

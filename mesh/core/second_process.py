@@ -1,0 +1,120 @@
+"""Refuses a second process with the key of a member, for as long as the first one answers.
+
+A handshake shows the *boot* of a process, which is drawn at its start. A new boot under a known key is a restart or a
+copied data directory, and only the first process can show which. So the handshake waits while that one is probed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from functools import partial
+
+from mesh.base.messages import LinkMessage, Note, Probe
+from mesh.protocol.members import MemberTable
+from mesh.transport.base import SECOND, Env, Timer
+from mesh.transport.handshake import Proven
+from mesh.transport.identity import NodeId
+from mesh.transport.link import EstablishedLink
+
+# A probe for a member without a link, which others relay. The answer is its body, followed by the boot.
+ASK, ANSWER = "mesh/boot/ask", "mesh/boot"
+NUMBER_BYTES = 6
+PROBE_NS = 2 * SECOND  # longer than a busy process takes, and well within the time for a handshake
+
+
+@dataclass(slots=True)
+class _Check:
+    """One probe, and the handshakes that wait for it. The dialer limits those."""
+
+    number: int
+    boot: bytes  # of the first process, or the beginning of that
+    link: EstablishedLink | None
+    timer: Timer
+    waiting: list[Callable[[bool], None]] = field(default_factory=list)
+
+
+class SecondProcesses:
+    """``boot`` is that of this process. ``send`` uses a link, and ``post`` any way to a member."""
+
+    def __init__(
+        self,
+        env: Env,
+        boot: bytes,
+        table: MemberTable,
+        links: Mapping[NodeId, EstablishedLink],
+        *,
+        send: Callable[[NodeId, LinkMessage], object],
+        post: Callable[[NodeId, LinkMessage], object],
+    ) -> None:
+        self._env = env
+        self._boot = boot
+        self._table = table
+        self._links = links
+        self._send = send
+        self._post = post
+        self._checks: dict[NodeId, _Check] = {}
+        self.listeners = {ASK: self._on_ask, ANSWER: self._on_answer}
+
+    def check(self, proven: Proven, done: Callable[[bool], None]) -> None:
+        """Call ``done``, now or later, with whether another process runs under the key of ``proven``."""
+        peer = proven.peer
+        boot = self._boot_of(peer)
+        if proven.boot.startswith(boot):
+            done(False)
+            return
+        check = self._checks.get(peer) or self._probe(peer, boot)
+        check.waiting.append(done)
+
+    def _boot_of(self, peer: NodeId) -> bytes:
+        """Return what is known of the boot of the process that runs as ``peer``. It is empty if none can be asked."""
+        if link := self._links.get(peer):
+            return link.boot
+        member = self._table.get(peer)
+        return member.record.boot if member is not None and member.state.is_present and self._links else b""
+
+    def _probe(self, peer: NodeId, boot: bytes) -> _Check:
+        nonce = self._env.entropy(NUMBER_BYTES)
+        timer = self._env.call_at(self._env.mono() + PROBE_NS, partial(self._end, peer, is_in_use=False))
+        check = self._checks[peer] = _Check(int.from_bytes(nonce), boot, self._links.get(peer), timer)
+        if check.link is not None:
+            self._send(peer, Probe(check.number))
+        else:
+            self._post(peer, Note(ASK, nonce))
+        return check
+
+    def _end(self, peer: NodeId, *, is_in_use: bool) -> None:
+        check = self._checks.pop(peer)
+        check.timer.cancel()
+        for done in check.waiting:
+            # The caller may be in the middle of changing links or members.
+            self._env.call_at(self._env.mono(), partial(done, is_in_use))
+
+    def on_ack(self, peer: NodeId, number: int) -> None:
+        check = self._checks.get(peer)
+        if check is not None and check.number == number:
+            self._end(peer, is_in_use=True)
+
+    def _on_ask(self, peer: NodeId, nonce: bytes) -> None:
+        self._post(peer, Note(ANSWER, nonce[:NUMBER_BYTES] + self._boot))
+
+    def _on_answer(self, peer: NodeId, body: bytes) -> None:
+        check = self._checks.get(peer)
+        if check is not None and check.number == int.from_bytes(body[:NUMBER_BYTES]):
+            # After a restart, the new process may have got the question over a link to another member.
+            self._end(peer, is_in_use=body[NUMBER_BYTES:].startswith(check.boot))
+
+    def review(self) -> None:
+        """Links or members have changed: stop waiting for the processes that have ended."""
+        for peer, check in list(self._checks.items()):
+            if check.link is not None:
+                has_ended = self._links.get(peer) is not check.link
+            else:
+                has_ended = not self._boot_of(peer).startswith(check.boot)
+            if has_ended:
+                self._end(peer, is_in_use=False)
+
+    def close(self) -> None:
+        for check in self._checks.values():
+            check.timer.cancel()
+        self._checks.clear()
