@@ -74,6 +74,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     for each in items:
         if each.get_closest_marker("services") and "services" not in config.option.markexpr:
             each.add_marker(pytest.mark.skip("it needs an outside server: `make test-services` runs it"))
+        if each.get_closest_marker("posix") and os.name != "posix":
+            each.add_marker(pytest.mark.skip("it needs a POSIX system"))
         takes_a_world = "world" in getattr(each, "fixturenames", ())
         if takes_a_world or (each.nodeid.startswith(PURE) and not each.nodeid.startswith(AS_PYTHON)):
             each.add_marker("pure")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import sysconfig
 import traceback
 from pathlib import Path
@@ -13,6 +14,7 @@ _STORIES = str(_HERE / "scenarios")
 _LIBRARY = (
     *(sysconfig.get_path(each) for each in ("stdlib", "purelib", "platlib")),
     *(str(_HERE.parent / each) for each in ("sim", "mesh", "transport", "crdt")),
+    str(Path(sys.base_exec_prefix, "DLLs")),  # Python's compiled modules on Windows
     "<frozen",
 )
 

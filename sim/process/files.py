@@ -109,7 +109,7 @@ def _lock_bytes(scheduler: Scheduler, original: Function, descriptor: int, mode:
 
     if mode in (_LOCKS.LK_LOCK, _LOCKS.LK_RLCK):
         for _ in range(LOCKING_TRIES):
-            with suppress(PermissionError):
+            with suppress(OSError):
                 original(descriptor, _LOCKS.LK_NBLCK, count)
                 break
             time.sleep(1.0)

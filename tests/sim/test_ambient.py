@@ -131,7 +131,8 @@ def test_a_step_without_end_is_ended_and_named(monkeypatch: pytest.MonkeyPatch) 
 
     with pytest.raises(NotSimulated, match="a step goes on and on"), World(1) as world:
         world.run(waits())
-    assert signal.getitimer(signal.ITIMER_VIRTUAL) == (0.0, 0.0)
+    assert not hasattr(signal, "getitimer") or signal.getitimer(signal.ITIMER_VIRTUAL) == (0.0, 0.0)
+    assert "gossamer-cpu-timer" not in [thread.name for thread in threading.enumerate()]
 
 
 def test_a_librarys_own_thread_lives_in_the_real_world() -> None:

@@ -85,6 +85,7 @@ def test_log_handlers_belong_to_one_process_and_write_what_it_logs(tmp_path):
     assert not log.handlers
 
 
+@pytest.mark.posix
 def test_each_host_has_its_own_time_zone():
     async def hour():
         return datetime.now().hour

@@ -149,6 +149,7 @@ def test_each_machine_has_a_monotonic_clock_that_a_power_cut_resets():
         assert world.run_in(a, read()) < first
 
 
+@pytest.mark.posix
 def test_signals_reach_handlers_of_both_kinds_and_not_the_real_process():
     seen = []
     real = signal.getsignal(signal.SIGHUP)
