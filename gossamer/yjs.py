@@ -10,7 +10,8 @@ require_ours("mesh", "crdt")
 try:
     from mesh.integrations.yjs.connection import Permit, Socket
     from mesh.integrations.yjs.document import text_offset
-    from mesh.integrations.yjs.rooms import RoomLimits, Rooms
+    from mesh.integrations.yjs.limits import RoomLimits
+    from mesh.integrations.yjs.rooms import Rooms
     from mesh.integrations.yjs.sockets import RoomRequest
 except ModuleNotFoundError as missing:
     missing.add_note("gossamer.yjs needs an extra: pip install 'gossamer[yjs]'")

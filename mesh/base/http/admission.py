@@ -6,30 +6,15 @@ import asyncio
 from collections import Counter, OrderedDict
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
-from dataclasses import dataclass
 from typing import Any
 
 from mesh.base.http.callers import Caller, Callers, IssuedTokens, bearer_token
+from mesh.base.http.limits import REQUEST_BYTES_MAX, Limits
 from mesh.base.http.tls import Certificates
 
+__all__ = ["REQUEST_BYTES_MAX", "Admission", "Limits", "Refused"]
+
 BUCKETS_MAX = 10_000  # callers whose rate is tracked; the least recent one is dropped first
-
-REQUEST_BYTES_MAX = 8 << 20  # holds the 4 MiB of a call as JSON, where a file takes a third more
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Limits:
-    """The limits of one gateway on the size, rate and number of requests. The defaults suit calls that take seconds."""
-
-    body_bytes_max: int = 4 << 20  # of one request. A gateway without ``limits`` takes 8 MiB, for a file of 4 MiB
-    requests_per_s: float = 50.0  # of one caller, on average
-    burst: int = 200  # of one caller, at once
-    open_max: int = 256  # requests and streams of one caller that are not answered yet
-    open_total_max: int = 2048  # unanswered requests and streams of all callers together
-
-    def __post_init__(self) -> None:
-        if min(self.body_bytes_max, self.requests_per_s, self.burst, self.open_max, self.open_total_max) <= 0:
-            raise ValueError(f"need limits above 0, got {self}")
 
 
 class Refused(Exception):

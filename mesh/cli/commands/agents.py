@@ -11,6 +11,7 @@ from typing import Any
 import click
 
 from mesh.cli.commands.nodes import up
+from mesh.cli.config.command import MemberCommand, current_configuration
 from mesh.cli.input.files import read_input, value_parameters
 from mesh.cli.input.options import PathName, client_of, command, node_options
 from mesh.cli.output.printer import Output, complain
@@ -23,7 +24,7 @@ _reload_option = click.Option(
 )
 
 
-@command(params=[click.Argument(["file"], type=PathName()), *up.params, _reload_option])
+@command(cls=MemberCommand, params=[click.Argument(["file"], type=PathName()), *up.params, _reload_option])
 def run(file: Path, is_reloaded: bool, **options: Any) -> int:
     """Run a node with the agents that FILE defines, or all agents of a crew (CREW.toml), until Ctrl-C.
 
@@ -46,6 +47,8 @@ def run(file: Path, is_reloaded: bool, **options: Any) -> int:
 
     show_logs(options["log_level"], options["log_format"])  # also for what the program logs while it is imported
     if file.suffix == ".toml":
+        if click.get_current_context().get_parameter_source("name") is click.core.ParameterSource.ENVIRONMENT:
+            options["name"] = None  # the crew's file names its nodes
         for only in ("a2a", "mcp"):
             if options[only] is not None:
                 raise click.UsageError(f"--{only} is for a single node, and a crew has several: leave it out")
@@ -55,7 +58,8 @@ def run(file: Path, is_reloaded: bool, **options: Any) -> int:
         from mesh.cli.process.reload import run as run_again
 
         names = [str(file)] if options["name"] is None else [str(file), options["name"]]
-        return asyncio.run(run_again(file, ["run", *_as_typed(options), "--", *names], options["grace"]))
+        arguments = ["run", *_as_typed(options), "--set=reload=false", "--", *names]
+        return asyncio.run(run_again(file, arguments, options["grace"]))
     if file.suffix == ".toml":
         from mesh.cli.process.crew import run as run_crew
 
@@ -89,7 +93,9 @@ def _as_typed(options: dict[str, Any]) -> list[str]:
     from mesh.base.urls.url import without_passwords
     from mesh.control.errors import Misused
 
-    typed, context = [], click.get_current_context()
+    context = click.get_current_context()
+    configuration = current_configuration()
+    typed = configuration.as_arguments() if configuration else []
     for each in up.params:
         name = each.name or ""
         is_given = context.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE

@@ -10,6 +10,7 @@ from click.core import ParameterSource
 
 from mesh.cli.commands.nodes import up
 from mesh.cli.commands.web import web_options
+from mesh.cli.config.command import MemberCommand, config_options
 from mesh.cli.input.options import PathName, command
 
 AS_IN_UP = (
@@ -18,9 +19,10 @@ AS_IN_UP = (
 )  # fmt: skip
 
 
-@command()
+@command(cls=MemberCommand)
 @click.argument("source")
 @click.argument("target")
+@config_options
 @click.option(
     "--rejected", metavar="URL", default=None, envvar="GOSSAMER_REJECTED",
     help="Send messages that cannot be used to this queue, stream or topic.",
@@ -49,7 +51,7 @@ def bridge(source: str, target: str, rejected: str | None, data: Path | None, **
     from mesh.cli.process.bridge import main
 
     show_logs(options.pop("log_level"), options.pop("log_format"))
-    is_typed = click.get_current_context().get_parameter_source("data") is ParameterSource.COMMANDLINE
+    is_typed = click.get_current_context().get_parameter_source("data") is not ParameterSource.ENVIRONMENT
     main(source, target, rejected, data if is_typed or not options["join"] else None, **options)
 
 

@@ -3,53 +3,64 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any, TypeVar
 
 import click
 
-from mesh.cli.input.options import PathName, client_of, command, invite_option, log_format_option, node_options
+from mesh.cli.config.command import MemberCommand, config_options
+from mesh.cli.input.options import (
+    PathName,
+    ServerOption,
+    client_of,
+    command,
+    invite_option,
+    log_format_option,
+    node_options,
+)
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 
 def gateway_options(function: F) -> F:
     """Add the options for the addresses of gateways, and for the authentication of their clients."""
+    detail = partial(click.option, cls=ServerOption, servers=("a2a", "mcp"))
     for option in (
-        click.option(
+        detail(
             "--proxy", "proxies", metavar="NETWORK", multiple=True,
             help="Trust the X-Forwarded headers of this IP address or network, besides loopback. May be repeated.",
         ),
-        click.option(
+        detail(
             "--public-url", metavar="URL", default=None,
             help="Where clients reach the gateways through a proxy, such as https://example.com/team.",
         ),
-        click.option(
+        detail(
             "--host", "hosts", metavar="NAME", multiple=True,
             help="A further host name that gateways without tokens accept. May be repeated.",
         ),
-        click.option("--no-auth", is_flag=True, help="Let in all who reach a gateway at another address."),
-        click.option(
+        detail("--no-auth", is_flag=True, help="Let in all who reach a gateway at another address."),
+        detail(
             "--client-ca", type=PathName(dir_okay=False), default=None,
             help="Who may call at gateways: all with a certificate that one of these authorities has signed.",
         ),
-        click.option(
+        detail(
             "--tls-key", type=PathName(dir_okay=False), default=None,
             help="Its private key, if that is in another file.",
         ),
-        click.option(
+        detail(
             "--tls-cert", type=PathName(dir_okay=False), default=None,
             help="Answer at gateways over TLS, with this certificate (PEM).",
         ),
-        click.option(
+        detail(
             "--tokens", type=PathName(dir_okay=False), default=None, envvar="GOSSAMER_TOKENS",
             help="Who may call at gateways: a file with a token a line.",
         ),
-        click.option(
+        detail(
             "--oidc", metavar="URL", default=None,
             help="Who may call at gateways: all with a token of this OpenID Connect provider.",
         ),
-        click.option(
+        detail(
             "--audience", default="gossamer", show_default=True, help="For whom tokens of that provider have to be."
         ),
         click.option("--mcp", metavar="HOST:PORT", default=None, help="Offer all agents to MCP clients there."),
@@ -59,7 +70,8 @@ def gateway_options(function: F) -> F:
     return function
 
 
-@command()
+@command(cls=MemberCommand)
+@config_options
 @gateway_options
 @click.option(
     "--secret-file", type=PathName(dir_okay=False), default=None, envvar="GOSSAMER_SECRET_FILE",

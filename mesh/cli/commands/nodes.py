@@ -13,6 +13,7 @@ from mesh.cli.commands.gateways import gateway_options
 from mesh.cli.commands.voters import consensus_of
 from mesh.cli.commands.web import web_options
 from mesh.cli.commands.yjs import yjs_options
+from mesh.cli.config.command import MemberCommand, config_options
 from mesh.cli.input.options import (
     GRACE_S,
     GRACE_VARIABLE,
@@ -28,13 +29,15 @@ from mesh.cli.output.printer import Output, complain, protect_stdout
 
 if TYPE_CHECKING:
     from mesh import Agent
+    from mesh.cli.config.settings import Settings
     from mesh.core.config import Profile
 
 LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
 
 
-@command()
+@command(cls=MemberCommand)
 @click.argument("name", required=False)
+@config_options
 @click.option("--mesh", default="default", show_default=True, help="Name of the mesh.")
 @click.option(
     "--secret-file", type=PathName(dir_okay=False), default=None, envvar="GOSSAMER_SECRET_FILE",
@@ -100,7 +103,7 @@ def up(
     advertise: str | None = None, archive: str | None = None, archive_calls: bool = False, archive_bodies: bool = False,
     mirror: tuple[str, ...] = (), audit: bool | None = None, invite: str | None = None, profile: Profile = "default",
     agents: tuple[Agent, ...] = (), log_format: str = "text", consensus: str | None = None, not_alone: bool = False,
-    **gateways: Any,
+    settings: Settings | None = None, **gateways: Any,
 ) -> None:  # fmt: skip
     """Run a node here until Ctrl-C, SIGTERM or `gossamer leave`.
 
@@ -123,6 +126,7 @@ def up(
     from mesh.transport.system import fetch_ahead
 
     fetch_ahead()
+    from mesh.cli.config.settings import DEFAULTS
     from mesh.cli.output.logs import show_logs
     from mesh.cli.process.crew_settings import NodeSettings
     from mesh.cli.process.gateways import Gateways
@@ -138,6 +142,7 @@ def up(
         grace_s=grace, web=WebOptions.take(gateways), gateways=Gateways(**gateways), crew=NodeSettings.take(),
         consensus=consensus, archive=archive, archive_calls="bodies" if archive_bodies else archive_calls,
         mirror=mirror, audit=audit, invite=invite, profile=profile, alone=not not_alone, yjs=yjs,
+        settings=settings or DEFAULTS,
     )  # fmt: skip
     if options.crew is not None and name in options.crew.leaving:
         from mesh.cli.process.crew_hand_over import run as hand_over

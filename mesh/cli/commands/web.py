@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 
 import click
 
-from mesh.cli.input.options import WEB_PREFIX, PathName, client_of, command, node_options
+from mesh.cli.input.options import WEB_PREFIX, PathName, ServerOption, client_of, command, node_options
 
 F = TypeVar("F", bound=Callable[..., Any])
 
@@ -31,9 +31,8 @@ def web_options(*, is_alone: bool = False) -> Callable[[F], F]:
     def add(function: F) -> F:
         for name, settings in reversed(_OPTIONS.items()):
             short = [f"--{name}"] if is_alone else []
-            function = click.option(*short, f"{WEB_PREFIX}-{name}", f"web_{name}".replace("-", "_"), **settings)(
-                function
-            )
+            names = (*short, f"{WEB_PREFIX}-{name}", f"web_{name}".replace("-", "_"))
+            function = click.option(*names, cls=ServerOption, servers=("web",), **settings)(function)
         return click.option(
             *(["--listen"] if is_alone else []),
             WEB_PREFIX,

@@ -7,11 +7,10 @@ from typing import Any
 import click
 
 from mesh.cli.commands.web import F
-from mesh.cli.input.options import YJS_PREFIX, PathName
+from mesh.cli.input.options import YJS_PREFIX, PathName, ServerOption
 
 _FILE: dict[str, Any] = {"type": PathName(dir_okay=False), "default": None}
 _OPTIONS: dict[str, dict[str, Any]] = {
-    "": {"metavar": "HOST:PORT", "help": "Serve Yjs rooms to y-websocket clients, at ws://HOST:PORT/ROOM."},
     "-origin": {"metavar": "URL", "multiple": True, "help": "A site whose pages may open rooms. May be repeated."},
     "-tokens": {**_FILE, "help": "Who may use the rooms: a file with a token a line."},
     "-tls-cert": {**_FILE, "help": "Serve the rooms over TLS, with this certificate (PEM)."},
@@ -23,5 +22,7 @@ _OPTIONS: dict[str, dict[str, Any]] = {
 
 def yjs_options(function: F) -> F:
     for suffix, settings in reversed(_OPTIONS.items()):
-        function = click.option(YJS_PREFIX + suffix, **settings)(function)
-    return function
+        function = click.option(YJS_PREFIX + suffix, cls=ServerOption, servers=("yjs",), **settings)(function)
+    return click.option(
+        YJS_PREFIX, metavar="HOST:PORT", help="Serve Yjs rooms to y-websocket clients, at ws://HOST:PORT/ROOM."
+    )(function)

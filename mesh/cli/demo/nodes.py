@@ -16,8 +16,9 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any
 
 import mesh
+from mesh.base.setting_names import VARIABLE_PREFIX
 from mesh.cli.commands.identity import new_secret
-from mesh.cli.input.options import GRACE_S, GRACE_VARIABLE
+from mesh.cli.input.options import GRACE_S
 from mesh.cli.process.stopping import stop_timeout_s
 from mesh.control.async_client import AsyncClient
 from mesh.control.errors import NoNode, Unanswered
@@ -138,10 +139,9 @@ class Cluster:
         self.mesh = "demo-" + hashlib.blake2b(secret.encode(), digest_size=4).hexdigest()
         root = str(Path(mesh.__file__).parent.parent)
         path = os.pathsep.join(each for each in (root, os.environ.get("PYTHONPATH")) if each)
+        inherited = {name: value for name, value in os.environ.items() if not name.startswith(VARIABLE_PREFIX)}
         # its own state folder: the user's commands do not see these nodes
-        self.environment = {**os.environ, "PYTHONPATH": path, "XDG_STATE_HOME": str(self.folder / "state")}
-        for name in ("GOSSAMER_DATA", "GOSSAMER_SECRET_FILE", GRACE_VARIABLE):
-            self.environment.pop(name, None)
+        self.environment = {**inherited, "PYTHONPATH": path, "XDG_STATE_HOME": str(self.folder / "state")}
         return self
 
     def add_node(self, name: str, program: Path | None = None, *options: str) -> NodeProcess:

@@ -69,6 +69,14 @@ class Seconds(click.FloatRange):
         return seconds
 
 
+class ServerOption(click.Option):
+    """An option that has an effect only beside one of ``servers``, the options that give an address."""
+
+    def __init__(self, *positional: Any, servers: tuple[str, ...], **named: Any) -> None:
+        super().__init__(*positional, **named)
+        self.servers = servers
+
+
 def node_options(function: F) -> F:
     """Add the options that select a running node and the output format."""
     function = click.option("--json", "as_json", is_flag=True, help="Print JSON.")(function)

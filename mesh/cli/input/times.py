@@ -29,26 +29,27 @@ def now_ms() -> int:
 
 def read_since(typed: str, now_ms: int | None = None) -> int:
     """Return the time of an age (90m, 1d12h) or of a date, in milliseconds since 1970. Raises ``BadParameter``."""
-    if (age_s := _duration_s(typed.strip().removesuffix(" ago"))) is None:
+    if (age_s := duration_s(typed.strip().removesuffix(" ago"))) is None:
         return _date_ms(typed, "--since")
     return max(0, (time.time_ns() // 1_000_000 if now_ms is None else now_ms) - round(1000 * age_s))
 
 
 def read_start(typed: str) -> dict[str, Any]:
     """Return the field of "task-submit" for a delay or a date. A number is seconds. Raises ``BadParameter``."""
-    delay_s = _duration_s(f"{typed}s" if re.fullmatch(r"[0-9.]{1,7}", typed) else typed.strip().removeprefix("in "))
+    delay_s = duration_s(f"{typed}s" if re.fullmatch(r"[0-9.]{1,7}", typed) else typed.strip().removeprefix("in "))
     return {"at_ms": _date_ms(typed, ["--at", "--delay"])} if delay_s is None else {"delay": delay_s}
 
 
 def read_duration_ms(typed: str, option: str) -> int:
     """Return a duration of a second to a hundred years. A number is seconds. Raises ``BadParameter``."""
-    seconds = _duration_s(f"{typed}s" if typed.isdigit() else typed.strip())
+    seconds = duration_s(f"{typed}s" if typed.isdigit() else typed.strip())
     if seconds is None or not 1 <= seconds <= 36_500 * UNITS_S["d"]:
         raise click.BadParameter(f"{typed!r} is no duration from 1s to 36500d; write 15m, 12h or 7d", param_hint=option)
     return round(1000 * seconds)
 
 
-def _duration_s(text: str) -> float | None:
+def duration_s(text: str) -> float | None:
+    """Return the seconds of a text such as 1d12h, or None if it is no duration."""
     text = text if text.endswith("M") else text.lower()  # which may be meant as months
     parts = _PART.findall(text)
     if parts and not _PART.sub("", text) and all(unit in UNITS_S for _, unit in parts):

@@ -21,6 +21,7 @@ from mesh.cli.input.options import client_of
 from mesh.cli.output.event_lines import EventPrinter
 from mesh.cli.output.printer import EventLines, complain
 from mesh.cli.process.gateway import check_invited, listen_address
+from mesh.cli.process.service import report_ready, report_stopping
 from mesh.cli.process.stopping import handle_signals
 from mesh.cli.process.up import OPEN_WARNING, ROOTS, UpOptions, read_secret, start_node, stop_node, surface
 from mesh.cli.process.up import main as run_until_left
@@ -28,7 +29,6 @@ from mesh.cli.process.web import WebOptions, open_page
 from mesh.control.data_directories import names_after
 from mesh.control.errors import ControlError, Misused, NoNode
 from mesh.control.server import ControlServer
-from mesh.core.config import NodeConfig
 from mesh.integrations.brokers.ends import Ends
 from mesh.integrations.brokers.errors import RouteStopped
 from mesh.integrations.brokers.via import digest
@@ -90,7 +90,7 @@ async def _start(options: UpOptions) -> Node:
         node = Node(
             options.name, mesh=options.mesh, secret=read_secret(options.secret_file), open=options.open,
             listen=options.listen, advertise=options.advertise, bootstrap=options.join, discovery=options.discovery,
-            config=NodeConfig(tune_interpreter=True),
+            config=options.node_config,
         )  # fmt: skip
         await node.start()
     except ValueError as wrong:
@@ -133,6 +133,7 @@ async def _run(options: UpOptions, lines: EventLines, *, ends: tuple[str, str, s
         route = node.bridge(ends[0], ends[1], rejected=ends[2])
         with suppress(TimeoutError, RouteStopped):  # else the events show what is wrong
             await route.ready(READY_S)
+        report_ready()
         lines.event(
             {"event": "ready", "id": str(node.id), "name": node.name, "mesh": node.mesh_name, "route": route.name,
              **({"web": page} if page else {})},
@@ -144,6 +145,7 @@ async def _run(options: UpOptions, lines: EventLines, *, ends: tuple[str, str, s
         if not options.json:
             tasks.append(asyncio.create_task(printer.explain_if_alone()))
         await asyncio.wait((ended, stopped), return_when=asyncio.FIRST_COMPLETED)
+        report_stopping()
         await route.stop(options.grace_s)
         counts = asdict(route.counts)
         text = ", ".join(f"{count} {outcome}" for outcome, count in counts.items())

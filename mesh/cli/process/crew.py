@@ -14,6 +14,7 @@ from random import Random
 import click
 import msgspec
 
+from mesh.base.setting_names import variable_of
 from mesh.cli.input.options import GRACE_S, GRACE_VARIABLE, WEB_PREFIX, YJS_PREFIX, Seconds
 from mesh.cli.output.logs import json_streams
 from mesh.cli.output.printer import complain
@@ -22,11 +23,13 @@ from mesh.cli.process import crew_data
 from mesh.cli.process.crew_file import Crew, Role, node_names, read_crew
 from mesh.cli.process.crew_settings import AGENT_VARIABLE, NODE_VARIABLE, AgentSettings, NodeSettings
 from mesh.cli.process.program import file_of
+from mesh.cli.process.service import report_ready, report_stopping
 from mesh.cli.process.stopping import handle_signals, stop_timeout_s
 from mesh.control.data_directories import folder_name, state_folder
 from mesh.control.errors import Misused
 from mesh.transport.address import join_address, read_advertised, split_address
 from mesh.transport.backoff import Backoff
+from mesh.transport.system.service_manager import child_environment, send_reload_signal
 
 __all__ = ["Crew", "Member", "Role", "read_crew", "run"]
 
@@ -34,6 +37,7 @@ DATA_VARIABLE = "GOSSAMER_DATA"
 RESTART_MIN_S, RESTART_MAX_S = 1.0, 30.0  # wait before a restart, doubled each time; a run of RESTART_MAX_S resets it
 LAST_LINES_S = 1.0  # for the output of a process that has ended: a child of it may keep the pipe open
 LINE_BYTES_MAX = 1 << 20  # of what a process prints
+STARTED_POLL_S = 0.2
 COLORS = (36, 33, 35, 32, 34, 31)
 
 
@@ -53,6 +57,7 @@ class Member:
         self._mark = f"\x1b[{color}m{name}\x1b[0m" if sys.stdout.isatty() and "NO_COLOR" not in os.environ else name
         self._stop_timeout_s = stop_timeout_s(grace_s)
         self._process: asyncio.subprocess.Process | None = None
+        self.has_ended_once = False
 
     async def run(self) -> None:
         """Start the process, and restart it according to its role. Cancelling this stops it gracefully."""
@@ -61,6 +66,7 @@ class Member:
         while True:
             began = loop.time()
             code = await self._run_once()
+            self.has_ended_once = True
             if self._role.restart == "never" or (code == 0 and self._role.restart == "on-failure"):
                 self._say(f"ended with exit code {code}")
                 return
@@ -114,6 +120,11 @@ class Member:
             self.kill()
             await process.wait()
 
+    def reload(self) -> None:
+        """Let the process read its configuration again."""
+        if self._process is not None and self._process.returncode is None:
+            send_reload_signal(self._process.pid)
+
     def kill(self) -> None:
         """Kill the process and all of its children."""
         if self._process is not None and self._process.returncode is None:
@@ -158,7 +169,7 @@ def members_of(
     listening = listen_options(listen, nodes, advertise)
     for at, (name, role) in enumerate(crew.agents.items()):
         environment = {
-            **os.environ, GRACE_VARIABLE: str(grace_s), **role.env, NODE_VARIABLE: nodes.encode(),
+            **child_environment(), GRACE_VARIABLE: str(grace_s), **role.env, NODE_VARIABLE: nodes.encode(),
             AGENT_VARIABLE: AgentSettings(name, crew.namespace, crew.callers(name), role.config).encode(),
         }  # fmt: skip
         try:
@@ -177,6 +188,8 @@ def members_of(
             own = [] if data is None or DATA_VARIABLE in role.env else [f"--data={data / folder_name(node)}"]
             is_first = node == nodes.staying[0]
             shared = [option for option in options if is_first or not option.startswith((WEB_PREFIX, YJS_PREFIX))]
+            if not is_first:  # also if the file or the environment has them
+                shared += [f"--set={server}=" for server in ("web", "yjs") if variable_of(server) not in role.env]
             command = [sys.executable, "-u", "-m", "mesh.cli", *verb, *shared, *own, *listening[node], "--", node]
             color = COLORS[at % len(COLORS)]
             yield Member(node, once if node in former else role, command, environment, color, own_grace_s)
@@ -195,16 +208,39 @@ async def run(
     )
     nodes = NodeSettings(str(folder), [node for each in names.values() for node in each], [*leaving], crew_name)
     members = list(members_of(crew, path, options, grace_s, data, nodes, leaving, listen, advertise))
+    directories = {
+        node: Path(role.env.get(DATA_VARIABLE) or folder / folder_name(node)).expanduser()  # noqa: ASYNC240
+        for name, role in crew.agents.items()
+        for node in names[name]
+    }
     with crew_data.linked(data, nodes.staying[0]) if data else nullcontext():
-        await _supervise(members, nodes.staying)
+        await _supervise(members, directories)
 
 
-async def _supervise(members: list[Member], staying: list[str]) -> None:
+async def _report_when_started(members: list[Member], directories: Mapping[str, Path]) -> None:
+    """The crew is ready when each node answers. One that fails is restarted, and does not hold up the others."""
+    members = [member for member in members if member.name in directories]
+
+    def reload() -> None:
+        for member in members:
+            if crew_data.is_running(directories[member.name]):  # the signal would end one that is starting
+                member.reload()
+
+    for member in members:
+        while not (member.has_ended_once or crew_data.is_running(directories[member.name])):  # noqa: ASYNC110
+            await asyncio.sleep(STARTED_POLL_S)
+    report_ready(reload)
+
+
+async def _supervise(members: list[Member], staying: Mapping[str, Path]) -> None:
     """Run the processes until those of ``staying`` have ended. A signal stops them, and a second one kills them."""
     running = [asyncio.create_task(each.run()) for each in members]
     awaited = [task for task, each in zip(running, members, strict=True) if each.name in staying]
+    starting = asyncio.create_task(_report_when_started(members, staying))
 
     def stop() -> None:
+        starting.cancel()
+        report_stopping()
         for each in running:
             if not each.cancelling():  # a second cancel would interrupt its graceful stop
                 each.cancel()

@@ -12,9 +12,11 @@ from typing import Any
 
 from mesh import MembersMissing
 from mesh.base.escaping import escape
+from mesh.cli.config.settings import DEFAULTS, Settings
 from mesh.cli.output.printer import EventLines, complain
 from mesh.cli.process.crew_data import is_running
 from mesh.cli.process.gateways import Gateways, prepare
+from mesh.cli.process.service import report_ready, report_stopping
 from mesh.cli.process.stopping import handle_signals
 from mesh.cli.process.up import UpOptions, start_node, stop_node, surface
 from mesh.cli.process.up import main as run_until_left
@@ -28,7 +30,13 @@ INVITATION = "invitation.json"  # in the gateway's data directory. It names the 
 
 
 def main(
-    invitation: dict[str, Any], secret_file: Path | None, *, as_json: bool, invite: str | None = None, **gateways: Any
+    invitation: dict[str, Any],
+    secret_file: Path | None,
+    *,
+    as_json: bool,
+    invite: str | None = None,
+    settings: Settings = DEFAULTS,
+    **gateways: Any,
 ) -> None:
     """Run a gateway node that joins with the settings of the node that gave the invitation."""
     wanted = Gateways(**gateways)
@@ -40,7 +48,7 @@ def main(
         name=None, beside=f"{invitation['name'].replace('.', '-')}-gateway", mesh=invitation["mesh"],
         secret_file=secret_file or (known and Path(known)), open=invitation["open"], listen=listen_address(invitation),
         join=tuple(invitation["addresses"]), discovery=invitation["discovery"], data=None, json=as_json, chaos=False,
-        gateways=wanted, invite=invite,
+        gateways=wanted, invite=invite, settings=settings, grace_s=settings.node.grace_s,
     )  # fmt: skip
     run_until_left(options, partial(_run, invitation=invitation))
 
@@ -83,7 +91,7 @@ async def _run(options: UpOptions, lines: EventLines, *, invitation: dict[str, A
     logging.getLogger("gossamer.facts").setLevel(logging.CRITICAL)  # the other node shows them
     over = asyncio.Event()
     handle_signals(over.set)
-    open_gateways = prepare(options.gateways)
+    open_gateways = prepare(options.gateways, options.settings.gateway)
     node, data = await start_node(options)
     beside = invitation["name"]
     try:
@@ -98,6 +106,7 @@ async def _run(options: UpOptions, lines: EventLines, *, invitation: dict[str, A
                 raise ControlError(why, "was its secret changed?") from None
             (data / INVITATION).write_text(json.dumps(invitation))
         async with open_gateways(node) as urls:
+            report_ready()
             lines.event(
                 {
                     "event": "ready",
@@ -112,5 +121,6 @@ async def _run(options: UpOptions, lines: EventLines, *, invitation: dict[str, A
             for kind, url in urls.items():
                 lines.say(f"{kind.upper()} clients: {url}")
             await over.wait()
+            report_stopping()
     finally:
         await stop_node(node, options, lines)

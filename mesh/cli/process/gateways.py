@@ -6,11 +6,13 @@ import logging
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from mesh import Node
+from mesh.base.http.limits import Limits
 from mesh.cli.output.printer import complain
 from mesh.control.errors import ControlError, Misused
 
@@ -77,7 +79,9 @@ class Gateways:
             raise ControlError(f"{failed.filename}: {failed.strerror}") from None
 
 
-def prepare(options: Gateways) -> Callable[[Node], AbstractAsyncContextManager[dict[str, str]]]:
+def prepare(
+    options: Gateways, limits: Limits | None = None
+) -> Callable[[Node], AbstractAsyncContextManager[dict[str, str]]]:
     """Import the requested gateways before the node starts, since that would block its loop for a second.
 
     Returns a function that opens them for a node, and yields their URLs by kind. Raises ``ControlError``.
@@ -92,7 +96,8 @@ def prepare(options: Gateways) -> Callable[[Node], AbstractAsyncContextManager[d
         async with AsyncExitStack() as opened:
             urls = {}
             for kind, gateway in kinds.items():
-                urls[kind] = (await opened.enter_async_context(_opened(gateway, node, kind, options, callers, tls))).url
+                endpoint = _opened(partial(gateway, limits=limits), node, kind, options, callers, tls)
+                urls[kind] = (await opened.enter_async_context(endpoint)).url
             yield urls
 
     return open_all

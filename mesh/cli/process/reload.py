@@ -13,7 +13,9 @@ from pathlib import Path
 
 from mesh.cli.output.printer import complain
 from mesh.cli.process.program import file_of, import_root
+from mesh.cli.process.service import report_ready, report_stopping
 from mesh.cli.process.stopping import handle_signals, stop_timeout_s
+from mesh.transport.system.service_manager import child_environment, send_reload_signal
 
 POLL_S = 0.3
 ENTRIES_MAX = 20_000  # files and folders that are looked at in each round, which takes about 50 ms
@@ -80,7 +82,10 @@ async def run(target: Path, arguments: Sequence[str], grace_s: float) -> int:
     """
     sources, over = Sources(target), asyncio.Event()
     safe_path = () if {"", str(Path.cwd())} & {*sys.path} else ("-P",)  # the child imports what this process would
-    environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": "1"}  # bytecode hides a second change within a second
+    environment = {
+        **child_environment(),
+        "PYTHONDONTWRITEBYTECODE": "1",
+    }  # bytecode hides a second change within a second
     process: asyncio.subprocess.Process | None = None
 
     def send(number: int) -> None:
@@ -88,7 +93,12 @@ async def run(target: Path, arguments: Sequence[str], grace_s: float) -> int:
             with suppress(ProcessLookupError):
                 process.send_signal(number)
 
+    def reload_child() -> None:
+        if process is not None and process.returncode is None:
+            send_reload_signal(process.pid)
+
     handle_signals(over.set, send)
+    report_ready(reload_child)
     complain(f"restarting whenever a Python file in {sources.folders[-1]} changes")
     while not over.is_set():
         process = await asyncio.create_subprocess_exec(
@@ -96,7 +106,9 @@ async def run(target: Path, arguments: Sequence[str], grace_s: float) -> int:
         )
         try:
             changed = await _next_change(sources, process, over)
-            if changed:
+            if not changed:
+                report_stopping()
+            else:
                 more = f" and {len(changed) - 1} more" if len(changed) > 1 else ""
                 complain(f"{os.path.relpath(changed[0])}{more} changed; restarting")  # noqa: ASYNC240
         finally:

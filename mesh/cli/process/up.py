@@ -19,11 +19,11 @@ from typing import Any, Literal
 
 from crdt.core.errors import CrdtError
 from mesh import Agent, Message, Node
-from mesh.base.audit_config import AuditConfig
 from mesh.base.errors import DataOfAnotherMesh, MeshError, NotAdmitted, UnknownDataFormat
 from mesh.base.escaping import escape
 from mesh.base.urls.errors import AdapterError
 from mesh.base.version import own_version
+from mesh.cli.config.settings import DEFAULTS, Settings
 from mesh.cli.output.event_lines import EventPrinter
 from mesh.cli.output.printer import EventLines, complain
 from mesh.cli.output.values import show
@@ -31,6 +31,7 @@ from mesh.cli.process.crew_data import is_running
 from mesh.cli.process.crew_joining import turn_to_start
 from mesh.cli.process.crew_settings import NodeSettings
 from mesh.cli.process.gateways import Gateways, prepare
+from mesh.cli.process.service import report_ready, report_stopping
 from mesh.cli.process.stopping import LINGER_S, exit_soon, handle_signals
 from mesh.cli.process.web import WebOptions, open_page
 from mesh.cli.process.yjs import YjsOptions, prepare_rooms
@@ -97,6 +98,13 @@ class UpOptions:
     invite: str | None = field(default=None, repr=False)
     profile: Profile = "default"
     alone: bool = True
+    settings: Settings = DEFAULTS
+
+    @property
+    def node_config(self) -> NodeConfig:
+        """The node's settings, with those that are also options."""
+        config = replace(self.settings.node, grace_s=self.grace_s)
+        return config if self.audit is None else replace(config, audit=replace(config.audit, enabled=self.audit))
 
 
 def read_secret(path: Path | None) -> str | None:
@@ -174,7 +182,7 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
                 None if is_named_by_key else full_name,
                 mesh=options.mesh, secret=secret, open=options.open, listen=options.listen,
                 advertise=options.advertise, bootstrap=options.join, discovery=options.discovery, data=str(data),
-                config=NodeConfig(tune_interpreter=True, audit=AuditConfig(enabled=options.audit)),
+                config=options.node_config,
                 consensus=options.consensus, archive=options.archive, profile=options.profile, alone=options.alone,
                 archive_calls=options.archive_calls, mirror=options.mirror, invite=options.invite,
             )  # fmt: skip
@@ -273,8 +281,8 @@ async def _run(
     handle_signals(over.set)
     if options.open:
         complain(OPEN_WARNING, "use --secret-file to choose who joins")
-    open_gateways = prepare(options.gateways)
-    open_rooms = prepare_rooms(options.yjs)
+    open_gateways = prepare(options.gateways, options.settings.gateway)
+    open_rooms = prepare_rooms(options.yjs, options.settings.yjs)
     node, data = await start_node(options)
     gc.freeze()
     gc.enable()
@@ -301,6 +309,7 @@ async def _run(
         if rooms_url := await gateways.enter_async_context(open_rooms(node)):
             urls = {**urls, "yjs": rooms_url}
         own.on_ready(data, node.metrics)
+        report_ready()
         reached_at = next(each.addresses for each in node.members() if each.id == node.id)
         lines.event(
             {"event": "ready", "id": str(node.id), "name": node.name, "mesh": node.mesh_name,
@@ -327,6 +336,7 @@ async def _run(
         over_ctrl_c = "\r" if lines.stdout.isatty() else ""
         lines.say(f"{over_ctrl_c}stopping; its state stays in {escape(str(data))}")
     finally:
+        report_stopping()
         own.on_stopping()
         if link is not None:
             link.unlink(missing_ok=True)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self
 
 from mesh.cli.input.options import WEB_PREFIX
 from mesh.cli.output.printer import Output, complain
+from mesh.cli.process.service import report_ready, report_stopping
 from mesh.cli.process.stopping import handle_signals
 from mesh.control.errors import ControlError, Misused
 from mesh.transport.address import is_loopback, read_address
@@ -125,5 +126,7 @@ async def serve_beside(options: WebOptions, data: Path, out: Output) -> None:
     over = asyncio.Event()
     handle_signals(over.set)
     async with open_page(options, lambda: data) as url:
+        report_ready()
         out.value({"event": "ready", "web": url, "data": str(data)}, f"page: {url}")
         await over.wait()
+        report_stopping()

@@ -8,10 +8,13 @@ from dataclasses import dataclass
 from importlib.util import find_spec
 from typing import ClassVar
 
+from mesh.base.http.limits import Limits
+from mesh.cli.config.settings import DEFAULTS
 from mesh.cli.input.options import YJS_PREFIX
 from mesh.cli.process.web import ServerOptions, listening, read_access
 from mesh.control.errors import ControlError, Misused
 from mesh.core.node import CoreNode
+from mesh.integrations.yjs.limits import RoomLimits
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -25,17 +28,21 @@ class YjsOptions(ServerOptions):
     origin: tuple[str, ...] = ()
 
 
-def prepare_rooms(options: YjsOptions) -> Callable[[CoreNode], AbstractAsyncContextManager[str | None]]:
+def prepare_rooms(
+    options: YjsOptions, limits: RoomLimits = DEFAULTS.yjs
+) -> Callable[[CoreNode], AbstractAsyncContextManager[str | None]]:
     """Return what serves the rooms of a node and yields their URL, or None without ``--yjs``."""
     if (address := options.address) is None:
         return lambda node: nullcontext()
     if find_spec("pycrdt") is None:
         raise ControlError("--yjs needs an extra", "pip install 'gossamer[yjs]'")
-    from mesh.cli.process.yjs_server import LIMITS, YjsServer
+    from mesh.cli.process.yjs_server import YjsServer
 
-    access = read_access(options, address, LIMITS)
+    # All clients may share one token, and reconnect at once. Their rechecks count as requests too.
+    rates = Limits(requests_per_s=limits.connections_max, burst=limits.connections_max)
+    access = read_access(options, address, rates)
     try:
-        server = YjsServer(access, options.origin)
+        server = YjsServer(access, options.origin, limits)
     except ValueError as wrong:
         raise Misused(f"--yjs-origin: {wrong}", "give the site that serves your editor") from None
     return lambda node: listening(server.serving(address, node), options, address)

@@ -9,27 +9,26 @@ from contextlib import asynccontextmanager, suppress
 from aiohttp import web
 
 from gossamer.root import MeshError
-from mesh.base.http.admission import Limits, Refused
+from mesh.base.http.admission import Refused
 from mesh.base.http.refusal_log import RefusalLog
 from mesh.core.node import CoreNode
 from mesh.integrations.yjs.connection import Permit, close_socket
+from mesh.integrations.yjs.limits import RoomLimits
 from mesh.integrations.yjs.rights import RoomRights
-from mesh.integrations.yjs.rooms import SPACE, RoomLimits, Rooms
+from mesh.integrations.yjs.rooms import SPACE, Rooms
 from mesh.integrations.yjs.sockets import AiohttpSocket, read_origins
 from mesh.integrations.yjs.wire import CloseCode
 from mesh.observe.web.access import Access
 from mesh.observe.web.server import serving_app
 
 RECHECK_S = 5.0  # how long a connection outlasts its token or grant
-ROOM_LIMITS = RoomLimits()
-# All clients may share one token, and reconnect at once. Their rechecks count as requests too.
-LIMITS = Limits(requests_per_s=ROOM_LIMITS.connections_max, burst=ROOM_LIMITS.connections_max)
 
 
 class YjsServer:
     """``origins`` are the sites whose pages may connect. Raises ``ValueError`` for an invalid one."""
 
-    def __init__(self, access: Access, origins: Iterable[str]) -> None:
+    def __init__(self, access: Access, origins: Iterable[str], limits: RoomLimits) -> None:
+        self._limits = limits
         self._access = access
         self._origins = read_origins(origins)
         self._refusals = RefusalLog()
@@ -38,7 +37,7 @@ class YjsServer:
     async def serving(self, address: str, node: CoreNode) -> AsyncIterator[str]:
         """Serve during the block, and yield the URL. Raises ``OSError`` if it cannot listen."""
         self._rights = RoomRights.of(node)
-        self._rooms = Rooms(node, limits=ROOM_LIMITS)
+        self._rooms = Rooms(node, limits=self._limits)
         app = web.Application()
         app.router.add_get("/{room:.*}", self._handle)
         # A handler that is cancelled when its client leaves would drop the edits that it has not read yet.
@@ -50,7 +49,7 @@ class YjsServer:
                     await self._rooms.close()
 
     async def _handle(self, request: web.Request) -> web.StreamResponse:
-        socket = AiohttpSocket(request, ROOM_LIMITS.room_bytes_max)
+        socket = AiohttpSocket(request, self._limits.room_bytes_max)
         try:
             checked = self._as_for_the_page(request)
             permit = await self._permit(checked)

@@ -6,7 +6,6 @@ import asyncio
 import inspect
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from dataclasses import astuple, dataclass
 from functools import partial
 from typing import Any, Self
 
@@ -21,6 +20,7 @@ from mesh.base.loggers import escaping_logger
 from mesh.core.node import CoreNode
 from mesh.integrations.yjs.connection import CLOSE_S, Connection, Permit, Socket, close_socket
 from mesh.integrations.yjs.document import initial_update
+from mesh.integrations.yjs.limits import RoomLimits
 from mesh.integrations.yjs.rights import RoomRights
 from mesh.integrations.yjs.room import AUTHORS, Room
 from mesh.integrations.yjs.sockets import AiohttpSocket, AsgiSocket, RoomRequest, is_own_page, read_origins
@@ -39,25 +39,6 @@ READY_S = 10.0  # for the first fetch of the space; y-websocket gives up after 3
 TICK_S = 10.0  # between keep-alive messages, and between unloads of idle rooms
 PRESENCE_QUEUE_MAX = 4096  # messages that wait to be published
 PRESENCE_S = 0.2  # between two states of a client on the mesh; a caret costs more bytes than a letter
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RoomLimits:
-    """The limits of ``Rooms`` on one node. The defaults are estimates.
-
-    These limits are fixed: a room's name has at most 256 bytes, and a room shows the presence of 1,024 clients, with 64
-    KiB each. At most 10,000 edits from Python wait for a failing disk. An ASGI server has its own limit for the size of
-    a message.
-    """
-
-    room_bytes_max: int = 16 << 20  # of one encoded document; a client's edit beyond that is refused
-    queue_bytes_max: int = 32 << 20  # that wait for one client; beyond that it has to reconnect
-    connections_max: int = 10_000  # clients of all rooms together
-    loaded_rooms_max: int = 10_000  # rooms that are in use at the same time
-
-    def __post_init__(self) -> None:
-        if min(astuple(self)) <= 0:
-            raise ValueError(f"need limits above 0, got {self}")
 
 
 class Rooms:
@@ -284,7 +265,8 @@ class Rooms:
         if len(self._loaded) >= self._limits.loaded_rooms_max:
             self._unload_idle()
         if len(self._loaded) >= self._limits.loaded_rooms_max:
-            raise TryAgain(f"{len(self._loaded)} rooms are in use: release some, or raise `loaded_rooms_max`")
+            remedy = "release some, or raise `loaded_rooms_max` (--set yjs.loaded_rooms_max=…)"
+            raise TryAgain(f"{len(self._loaded)} rooms are in use: {remedy}")
 
     def _unload_idle(self) -> None:
         for room in [room for room in self._loaded.values() if room.is_idle]:

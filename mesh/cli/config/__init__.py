@@ -1,0 +1,3 @@
+"""The configuration of a member: its flags, its environment and its TOML file."""
+
+__all__: list[str] = []

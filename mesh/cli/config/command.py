@@ -1,0 +1,101 @@
+"""The commands that start a member. Slow imports are deferred, so that help answers at once."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from mesh.cli.input.group import Command
+from mesh.cli.input.options import F, PathName
+from mesh.cli.output.printer import complain
+
+if TYPE_CHECKING:
+    from mesh.cli.config.configuration import Configuration
+
+EPILOG = """\
+Each option and setting is also a key of the file of --config, and an environment variable: --secret-file is
+secret_file and GOSSAMER_SECRET_FILE. Flags win over variables, and variables over the file. Paths in the file are
+relative to it. A variable separates several values by spaces. To turn off what is configured, write --set chaos=false,
+or --set web= for the default.
+
+With --config and without a terminal, SIGHUP applies the file's log_level, and names the changes that need a restart.
+"""
+
+_OWN_OPTIONS = ("config_file", "assignments")
+_CONFIGURATION = "gossamer.configuration"
+
+
+def config_options(function: F) -> F:
+    """Add the options that a ``MemberCommand`` reads itself."""
+    function = click.option(
+        "--set",
+        "assignments",
+        metavar="KEY=VALUE",
+        multiple=True,
+        help="Set any key of that file, such as state.blob_bytes_max=20GiB. May be repeated.",
+    )(function)
+    return click.option(
+        "--config",
+        "config_file",
+        type=PathName(dir_okay=False),
+        envvar="GOSSAMER_CONFIG",
+        help="TOML file with options and settings.",
+    )(function)
+
+
+class MemberCommand(Command):
+    """Its options also come from a file and the environment. If these have settings, its function gets ``settings``."""
+
+    def __init__(self, *positional: Any, **named: Any) -> None:
+        super().__init__(*positional, **named, epilog=EPILOG)
+
+    def options_by_key(self) -> dict[str, click.Parameter]:
+        """All that a configuration can set, apart from the settings."""
+        from mesh.cli.config.keys import key_of
+
+        return {
+            key_of(option): option for option in self.params if not (option.required or option.name in _OWN_OPTIONS)
+        }
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        try:
+            rest = super().parse_args(ctx, args)
+        except click.NoSuchOption as unknown:
+            self._suggest_assignment(ctx, unknown.option_name)
+            raise
+        if not ctx.resilient_parsing:
+            from mesh.cli.config.configuration import Configuration
+
+            file, assignments = map(ctx.params.pop, _OWN_OPTIONS)
+            configuration = Configuration(file, assignments, self.options_by_key(), _keys_of_all_commands(ctx))
+            configuration.apply(ctx)
+            ctx.meta[_CONFIGURATION] = configuration
+        return rest
+
+    def _suggest_assignment(self, ctx: click.Context, flag: str) -> None:
+        from mesh.cli.config.keys import Keys
+        from mesh.cli.config.sources import Entry
+
+        if key := Keys(()).find(Entry(flag.lstrip("-"), "", flag)):
+            raise click.UsageError(f"No such option '{flag}'. Did you mean '--set {key}=VALUE'?", ctx)
+
+    def invoke(self, ctx: click.Context) -> Any:
+        from mesh.cli.output.logs import show_logs
+
+        if ctx.params["log_format"] == "json":
+            show_logs(None, "json")  # the warnings are JSON too
+        for text, remedy in ctx.meta[_CONFIGURATION].warnings:
+            complain(text, remedy)
+        return super().invoke(ctx)
+
+
+def _keys_of_all_commands(ctx: click.Context) -> set[str]:
+    commands = getattr(ctx.find_root().command, "commands", {}).values()
+    return {key for command in commands if isinstance(command, MemberCommand) for key in command.options_by_key()}
+
+
+def current_configuration() -> Configuration | None:
+    """That of the running command, if it is a ``MemberCommand``."""
+    ctx = click.get_current_context(silent=True)
+    return None if ctx is None else ctx.meta.get(_CONFIGURATION)

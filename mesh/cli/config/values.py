@@ -1,0 +1,113 @@
+"""Converts a value of TOML, or a text, to the type of an option or a setting. All functions raise ``Misused``."""
+
+from __future__ import annotations
+
+import os
+import re
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
+
+import click
+
+from mesh.cli.config.sources import Entry
+from mesh.cli.input.options import Seconds
+from mesh.cli.input.times import duration_s
+from mesh.control.errors import Misused
+
+NUMBER_MAX = 1 << 62
+
+_SIZE = re.compile(r"([0-9.]+) *(?:([kmgt])(i?))?b?", re.IGNORECASE)
+
+
+def option_value(option: click.Parameter, entry: Entry) -> Any:
+    """The value that the command gets for ``option``."""
+    if isinstance(option, click.Option) and option.is_flag:
+        return truth_of(entry)
+    if option.multiple:
+        return tuple(_single_value(option, item) for item in _items_of(entry))
+    return _single_value(option, entry)
+
+
+def _single_value(option: click.Parameter, entry: Entry) -> Any:
+    value = entry.value
+    if option.name == "archive" and isinstance(value, bool):  # as in ``Node(archive=False)``
+        return None if value else "off"
+    if isinstance(option.type, Seconds):
+        value = _number_of(entry, "s")
+    elif type(value) not in (str, int):
+        raise Misused(f"{entry.place} must be one text", "write it in quotes")
+    text = str(value)
+    if re.search(r"[\0\b\t\f\r]", text) and entry.folder is not None:
+        raise Misused(f"{entry.place} has a control character", "write a path with backslashes in 'single quotes'")
+    if entry.folder is not None:
+        path = entry.folder / os.path.expanduser(text)  # noqa: PTH111 - stays as it is without a home
+        is_invite_file = option.name == "invite" and os.path.exists(path)  # noqa: PTH110 - any text, any length
+        if is_invite_file or isinstance(option.type, click.Path):
+            text = str(path)
+    try:
+        return option.type.convert(text, option, None)
+    except click.BadParameter as wrong:
+        raise Misused(f"{entry.place}: {wrong.message}", f"give what {option.opts[0]} takes") from None
+
+
+def setting_value(key: str, default: Any, annotation: str, entry: Entry) -> Any:
+    """The value for a field of a class of settings. Its unit is a word of its name."""
+    if annotation.startswith("bool"):
+        return truth_of(entry)
+    words = key.rpartition(".")[2].split("_")
+    unit = next((word for word in words if word in ("bytes", "per", "s", "ms")), "")
+    if isinstance(default, tuple):
+        numbers = tuple(float(_number_of(item, unit)) for item in _items_of(entry))
+        if len(numbers) != len(default):
+            raise Misused(f"{entry.place} needs {len(default)} numbers", f"the default is {list(default)}")
+        return numbers
+    number = _number_of(entry, unit)
+    if not annotation.startswith("int"):
+        return float(number)
+    if number != int(number):
+        raise Misused(f"{entry.place} cannot be {entry.value!r}", "give a whole number")
+    return int(number)
+
+
+def truth_of(entry: Entry) -> bool:
+    """Also takes yes, no, on, off, 1 and 0."""
+    try:
+        return bool(click.BOOL.convert(str(entry.value), None, None))
+    except click.BadParameter:
+        raise Misused(f"{entry.place} cannot be {entry.value!r:.80}", "give true or false") from None
+
+
+def _items_of(entry: Entry) -> list[Entry]:
+    """Outside a file, spaces or commas separate the items. A URL keeps the commas between its hosts."""
+    items = entry.value
+    if entry.folder is None:
+        if items.startswith("[") and items.endswith("]") and not re.fullmatch(r"\[[0-9a-f]*:[0-9a-f:.]+\]", items):
+            items = re.sub("[\"'],?", " ", items[1:-1])  # a list as in the file
+        items = [item for word in items.split() for item in ([word] if "://" in word else word.split(",")) if item]
+    return [replace(entry, value=item) for item in (items if isinstance(items, list) else [items])]
+
+
+def _number_of(entry: Entry, unit: str) -> float:
+    with suppress(ValueError, OverflowError):
+        number = _read_number(str(entry.value).strip(), unit)
+        if 0 <= number <= NUMBER_MAX:
+            return number
+    wanted = {
+        "bytes": "a number of bytes, or a size such as '512MiB' or '20GB'",
+        "s": "a number of seconds, or a time such as '90s' or '7d'",
+        "ms": "a number of milliseconds, or a time such as '250ms' or '2s'",
+    }
+    raise Misused(f"{entry.place} cannot be {entry.value!r:.80}", f"give {wanted.get(unit, 'a number from 0 up')}")
+
+
+def _read_number(text: str, unit: str) -> float:
+    if unit == "bytes" and (size := _SIZE.fullmatch(text)):
+        digits, prefix, is_binary = size.groups()
+        factor: int = (1024 if is_binary else 1000) ** ("kmgt".index(prefix.lower()) + 1 if prefix else 0)
+        return round(float(digits) * factor)
+    if unit in ("s", "ms"):
+        seconds = float(text.removesuffix("ms")) / 1000 if text.endswith("ms") else duration_s(text)
+        if seconds is not None:
+            return seconds if unit == "s" else round(seconds * 1000, 6)
+    return float(text)
