@@ -42,7 +42,8 @@ def declare_metrics(metrics: Metrics, runtime: Runtime) -> None:
     metrics.computed(
         "gauge",
         "members",
-        "Members that this node knows, itself included: alive, suspect, down, left or retired.",
+        "Members that this node knows, itself included: alive, suspect, down, left or retired. One without a disk "
+        "counts as retired when it is down and another member has its name.",
         ("state",),
         partial(_members, runtime),
     )
@@ -75,10 +76,15 @@ def declare_metrics(metrics: Metrics, runtime: Runtime) -> None:
 
 
 def _members(runtime: Runtime) -> dict[Labels, int]:
-    counts = Counter(
-        "retired" if not each.state.is_present and runtime.spaces.is_retired(each.record.node) else each.state.word
-        for each in runtime.stack.swim.table.by_name()
-    )
+    members = runtime.stack.swim.table.by_name()
+    present = {member.record.name for member in members if member.state.is_present}
+    counts = Counter[str]()
+    for member in members:
+        record = member.record
+        # Without a disk a process has a new key at each start, so the crashed member itself never returns.
+        is_replaced = member.state.word == "down" and not record.durable and record.name in present
+        is_retired = not member.state.is_present and runtime.spaces.is_retired(record.node)
+        counts["retired" if is_replaced or is_retired else member.state.word] += 1
     return {(state,): counts[state] for state in MEMBER_STATES}
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shlex
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
@@ -10,19 +11,23 @@ from mesh.core.extension import Context, Extension
 from mesh.core.metrics import Labels
 from mesh.integrations.connections.extension import AdaptersExtension
 from mesh.messaging.content.spans import outside_spans
+from mesh.trust.policy import Need
 
 if TYPE_CHECKING:
     from mesh.integrations.brokers.broker import Broker
     from mesh.integrations.brokers.ends import MeshEnd
     from mesh.integrations.brokers.route import Route
-    from mesh.integrations.brokers.table import RouteTable
+    from mesh.integrations.brokers.table import RouteReport, RouteTable
 
 SPACE = "mesh.bridges"
 ROUTES_MAX = 64  # of one node; each has its own connections
+DISMISS = Need(None, "dismiss routes")
 
 
 class BridgesExtension(Extension):
     """It drains before the extensions that its routes deliver to. Routes do not start again with the node."""
+
+    control = ("mesh.integrations.brokers.control",)
 
     def __init__(self) -> None:
         self._routes: dict[str, Route] = {}  # also those that have ended, until their place is needed
@@ -53,6 +58,14 @@ class BridgesExtension(Extension):
             "Messages in the queue or stream of a route that are not finished. Absent if the broker does not say.",
             ("route",),
             lambda: {(name,): route.lag for name, route in self._visible().items() if route.lag is not None},
+        )
+        context.metrics.computed(
+            "gauge",
+            "bridge_state",
+            "1 for the state of each route of the mesh: running, blocked or stopped. A route that has failed, or whose "
+            "node has crashed, is stopped until it runs again or is dismissed.",
+            ("route", "state"),
+            lambda: {(report.route, report.state): 1 for report in self.reports()},
         )
 
     def start(self) -> None:
@@ -103,14 +116,23 @@ class BridgesExtension(Extension):
     def is_idle(self) -> bool:
         return not any(each.is_running for each in self._routes.values())
 
+    def reports(self) -> list[RouteReport]:
+        """The routes that the caller may see. A bridge has no control socket, so each member shows those of all."""
+        in_use = [context for context in self._contexts() if context in self._tables or context.has_space(SPACE)]
+        return [report for context in in_use for report in self._table(context).reports()]
+
+    async def dismiss(self, route: str) -> None:
+        """Forget that ``route`` has stopped. Raises ``AccessDenied``."""
+        guard = self.context.guard
+        for context in self._contexts():
+            table = self._table(context)
+            if any(report.route == route for report in table.reports()):
+                context.require(DISMISS, None if guard is None else guard.actor)
+                table.dismiss(route)
+                await context.space(SPACE).flush()
+
     def _describe(self) -> list[dict[str, Any]]:
-        """A bridge has no control socket, so each member shows the routes of all."""
-        return [
-            {"kind": "route", "url": route, "state": "down" if row.problem else "up", "detail": f"on {peer.name}",
-             "problem": row.problem, "remedy": row.remedy}
-            for each in self._contexts()
-            for peer, route, row in self._table(each).rows()
-        ]  # fmt: skip
+        return [_as_adapter(report) for report in self.reports()]
 
     def _read_counts(self) -> dict[Labels, float]:
         counts = {name: asdict(each.counts) for name, each in self._visible().items()}
@@ -125,3 +147,19 @@ class BridgesExtension(Extension):
         for repair in self._repairs.values():
             repair.cancel()
         super().close()
+
+
+def _as_adapter(report: RouteReport) -> dict[str, Any]:
+    detail = f"on {report.node}"
+    remedy = report.remedy
+    if report.state == "stopped":
+        detail = f"it has stopped on {report.node}"
+        remedy += f". If it is no longer needed: gossamer routes --dismiss {shlex.quote(report.route)}"
+    return {
+        "kind": "route",
+        "url": report.route,
+        "state": "up" if report.state == "running" else "down",
+        "detail": detail,
+        "problem": report.problem,
+        "remedy": remedy,
+    }

@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Generator
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import asdict, replace
 from datetime import timedelta
 from typing import Any, Self
 
@@ -126,6 +126,7 @@ class Route:
         self._loops = [start_later(self._run(each), "route") for each in flow.loops()]
         while not flow.stopping.is_set():
             flow.show()
+            self._table.count(self.name, flow.lag, asdict(flow.counts))
             if namespace := self._table.lost_namespace:
                 flow.fail(f"this node was removed from the namespace {namespace!r}", "Run the route on a node inside")
             with suppress(TimeoutError):
@@ -137,7 +138,8 @@ class Route:
         for each in self._loops:
             each.cancel()
         await asyncio.wait(self._loops)
-        self._table.remove(self.name)
+        self._table.count(self.name, flow.lag, asdict(flow.counts), is_last=True)
+        self._table.remove(self.name, flow.error)
         await flow.close()
         if flow.error is not None:
             flow.context.emit(RouteEnded(self.name, flow.error.reason, flow.error.remedy))

@@ -31,6 +31,8 @@ def picture(members: Sequence[Mapping[str, Any]], reports: Mapping[str, Report])
     The condition is the member's state, except for "down". That becomes "retired"; or "crashed", if a member saw its
     host close the link and refuse a new one; or else "unreachable", since it may still run behind a cut. The
     round-trip time of a link is the mean of what its ends report.
+
+    A member without a disk counts as retired if a present one has its name, as after the restart of a bridge.
     """
     present = {each["id"] for each in members if each["state"] in ("alive", "suspect")}
     reports = {id: each for id, each in reports.items() if id in present}
@@ -44,7 +46,12 @@ def picture(members: Sequence[Mapping[str, Any]], reports: Mapping[str, Report])
     def condition(member: Mapping[str, Any]) -> str:
         if member["state"] != "down":
             return str(member["state"])
-        return "retired" if member["is_retired"] else "crashed" if member["id"] in ended else "unreachable"
+        is_replaced = member.get("has_disk") is False and any(
+            other["name"] == member["name"] for other in members if other["id"] in present
+        )
+        if member["is_retired"] or is_replaced:
+            return "retired"
+        return "crashed" if member["id"] in ended else "unreachable"
 
     return {
         "members": [{**each, "condition": condition(each), "reports": each["id"] in reports} for each in members],

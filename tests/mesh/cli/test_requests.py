@@ -23,11 +23,11 @@ ALLOWED = {
         request publish dead-letters redeliver pending-letters discard-letters drain blob-put consensus.etcd import""",
     "admin": "audit.read audit.heads",
     "writer": """blob-upload blob-delete* consensus.transact consensus.lease* voters.found voters.add voters.remove
-        voters.replace voters.choose voters.recover""",
+        voters.replace route-dismiss voters.choose voters.recover""",
     "reader": """status* members* explain* topology* findings* readiness* metrics* metrics-history* agent-metrics*
         agents* pools* watch-mesh* trace* traces* history* questions* task-list* client-list* spaces* subscribe
         blob-get* blob-list* consensus.read* consensus.watch* voters.list* voters.status* client-now* member-rights*
-        watch-agents* trust.statements* trust.cut trust.publish""",
+        watch-agents* routes* trust.statements* trust.cut trust.publish""",
     "by its fields": """get* keys* text* dump* digest* watch space-content* space-value* call call-stream explain-call*
         task-submit task-show* task-wish task-answer task-signal
         task-accept task-retry-from task-resolve task-watch* client-plan* client-submit client-read*
