@@ -17,7 +17,7 @@ from mesh.base.errors import NotAdmitted
 from mesh.base.messages import STATEMENTS_MAX, Statements
 from mesh.base.wire import encode
 from mesh.core.enrolment import CHARTER, SETTLED, STATEMENTS, UNCONFIRMED, is_unconfirmed
-from mesh.core.replicas import RIVALS_S, VACANCY_S, Replicas
+from mesh.core.replicas import VACANCY_S, Replicas
 from mesh.protocol.effects import Expel
 from mesh.protocol.facts import CertificateExpiring, InvitationReused, MemberRevoked
 from mesh.protocol.record import MemberRecord
@@ -108,8 +108,7 @@ class Admission:
             if self._neighbours():
                 self._settle()
         if self.trust.standings[self._me].is_replica and not self._stored and self._neighbours():
-            await asyncio.sleep(RIVALS_S)
-            self._replicas.check_own_start(name)
+            await self._replicas.check_own_start(name)
         self.gate.is_joining, self._is_kept = False, True
         self._store()
         unconfirmed = b"" if self._is_confirmed.is_set() else self.trust.standings[self._me].ticket

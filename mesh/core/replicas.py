@@ -7,6 +7,7 @@ A key that has joined may hold confirmed writes, so it is never refused for the 
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
@@ -19,8 +20,9 @@ from mesh.trust.trust import REPLICA_KEYS_MAX, Trust
 if TYPE_CHECKING:
     from mesh.core.runtime import Runtime
 
-VACANCY_S = 60.0  # a new replica waits this long for one that stops, or whose crash is not noticed yet
+VACANCY_S = 45.0  # a new replica waits this long for one that stops, or whose crash is not noticed yet
 RIVALS_S = 1.0  # for the news of replicas that join through other members at the same moment
+LOOKS_MAX = 10  # one that was admitted waits less for a crash to be noticed, since members already count on it
 
 
 class Replicas:
@@ -41,19 +43,22 @@ class Replicas:
             return InvitationFull
         return None
 
-    def check_own_start(self, name: str) -> None:
+    async def check_own_start(self, name: str) -> None:
         """Raise ``NotAdmitted`` if this new replica is one too many. Of those that join at once, the latest yield."""
         trust = self._trust
         invitation = trust.invitation_of(self._me)
         assert isinstance(invitation, ReplicaInvitation)
-        if not trust.may_be_called(self._me, name):
-            why = f"another member was invited as {name!r}"
-            raise NotAdmitted("invitation-used", why, "give this replica another name, or revoke that member")
-        others = [key for key in self._running(invitation) if key != self._me]
-        earlier = [key for key in others if (trust.joined_ms(key), key) < self._rank]
-        if len(earlier) >= invitation.replicas:
-            why = f"the invitation for {invitation.name!r} admits {invitation.replicas} at a time, and as many run"
-            raise NotAdmitted(InvitationFull.reason, why, InvitationFull.remedy)
+        for _ in range(LOOKS_MAX):
+            await asyncio.sleep(RIVALS_S)
+            if not trust.may_be_called(self._me, name):
+                why = f"another member was invited as {name!r}"
+                raise NotAdmitted("invitation-used", why, "give this replica another name, or revoke that member")
+            others = [key for key in self._running(invitation) if key != self._me]
+            earlier = [key for key in others if (trust.joined_ms(key), key) < self._rank]
+            if len(earlier) < invitation.replicas:
+                return
+        why = f"the invitation for {invitation.name!r} admits {invitation.replicas} at a time, and as many run"
+        raise NotAdmitted(InvitationFull.reason, why, InvitationFull.remedy)
 
     def explain(self, now_ms: int) -> Iterator[dict[str, Any]]:
         """Yield a row for each invitation whose replicas run."""
