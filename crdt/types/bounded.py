@@ -207,14 +207,6 @@ class Bounded(Number):
         store = self._doc.find(self._path, BoundedStore)
         return 0 if store is None else store.value(self._doc.actors)
 
-    def _inherit(self, former: str) -> None:
-        """Take all rights of an actor that writes no more, and whose operations are all here."""
-        if self._is_spent():
-            self._grant(0)
-        while amount := min(self.holders.get(former, 0), AMOUNT_MAX):
-            self._doc.seen(())
-            self._doc.write(Inherit(self._wire, amount, self._doc.refer(former)))
-
     def _grant(self, amount: int) -> None:
         self._doc.write((Regrant if self._is_spent() else Grant)(self._wire, amount))
 
@@ -233,6 +225,15 @@ class Bounded(Number):
         self._doc.target(self._path, BoundedStore)  # a clash of types is the better reason to refuse
         others = {actor: held for actor, held in self.holders.items() if actor != self._doc.actor}
         raise BoundExceeded(self.path, amount, rights, others)
+
+
+def inherit(counter: Bounded, former: str) -> None:
+    """Take all rights of an actor that writes no more, and whose operations are all here."""
+    if counter._is_spent():
+        counter._grant(0)
+    while amount := min(counter.holders.get(former, 0), AMOUNT_MAX):
+        counter._doc.seen(())
+        counter._doc.write(Inherit(counter._wire, amount, counter._doc.refer(former)))
 
 
 def bounded_paths(place: Store, above: tuple[Step, ...]) -> Iterator[tuple[Step, ...]]:

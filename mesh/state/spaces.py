@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable, Iterable, Sequence
 
+from crdt.types.bounded import inherit
 from mesh.base import own_names
 from mesh.base.dispatch import Handled
 from mesh.base.errors import Closed, SpaceDropped
@@ -395,7 +396,7 @@ class Spaces:
                 if not self._writers.may_prune() or replica.writer.open_transaction is not None:
                     return False
                 with replica.writer.resumed():
-                    counter._inherit(actor)
+                    inherit(counter, actor)
             replica.writer.seal()
         return True
 

@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 
 from crdt import Change, Counter, Document, Map, Text
 from crdt.core.causal import OPERATIONS
+from crdt.types.bounded import inherit
 
 Step = tuple[str, Callable[[Document], object], str]
 
@@ -216,6 +217,13 @@ def test_bytes_are_what_they_were() -> None:
         assert (name, made[-1].item().hex()) == (name, item)
     conceded = concede()
     assert [change.item().hex() for change in conceded] == CONCEDED
+    heir = Document("ann")
+    heir.bounded_counter("q").increment(4)
+    heir.renew("bob")
+    heir.on_change = made.append
+    inherit(heir.bounded_counter("q"), "ann")
+    assert made[-1].item().hex() == "9492000102919423a171040091a3616e6e"
+    assert Document.load(heir.snapshot(), actor="cyd").bounded_counter("q").holders == {"bob": 4}
     assert {type(op) for change in made + conceded for op in change.ops} == set(OPERATIONS.values()), (
         "an operation without a vector"
     )

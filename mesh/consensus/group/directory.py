@@ -13,7 +13,7 @@ from msgspec import DecodeError, msgpack
 
 from mesh.base.errors import MeshError
 from mesh.base.voter_names import SPACE
-from mesh.consensus.group.disk import LOST
+from mesh.consensus.group.disk import LOST, REJOINS
 from mesh.consensus.group.machine import GENERATION_BITS, GENERATION_STEP
 from mesh.consensus.group.wire import Charter, Report, Roster, node_of
 from mesh.core.extension import CHECK_MESH, UNREACHED, Context
@@ -72,7 +72,7 @@ class Directory:
     def problem(self, voter: bytes, report: Report | None) -> str:
         """Why ``voter`` takes no part, given the report of its node. Empty if it does."""
         if report is not None:
-            return report.problem if report.voter == voter or report.successor else LOST
+            return report.problem if report.voter == voter or report.successor or report.problem == REJOINS else LOST
         if self._context.is_revoked(node_of(voter)):
             return "was revoked"
         admission = self._context.admission
@@ -87,7 +87,7 @@ class Directory:
         known = [key for key, each in self.charters.items() if each.group == group]
         return charter.group != group and not charter.founders and bool(known) and {*known} <= {*charter.replaces}
 
-    def next_charter(self, group: str = "", founders: tuple[bytes, ...] = ()) -> Charter:
+    def next_charter(self, group: str = "", founders: tuple[bytes, ...] = (), *, is_restore: bool = False) -> Charter:
         """A charter that replaces all known ones. Without ``group`` it names a new one, after its founders: members
         that found the same voters at the same time then found the same group.
 
@@ -96,7 +96,9 @@ class Directory:
         """
         generation = max((each.generation + GENERATION_STEP for each in self.charters.values()), default=0)
         if generation and (now_s := self._context.now_ms() // 1000 - EPOCH_S) < CLOCK_MAX_S:
-            generation = max(generation, now_s)
+            # A whole step could lead beyond the time, and then to the same generation at each restore of one backup.
+            is_time_enough = is_restore and now_s > generation - GENERATION_STEP
+            generation = now_s if is_time_enough else max(generation, now_s)
         replaces = tuple(self.charters)
         return Charter(group or short_hash((founders, replaces))[:8], generation, replaces, founders)
 

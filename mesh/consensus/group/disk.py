@@ -23,6 +23,7 @@ from mesh.core.extension import Context
 
 PART_BYTES = 1 << 20
 DAMAGED, RESTORED, LOST = "has a damaged log", "was restored from a backup", "has lost its data"
+REJOINS = "was restored from a backup, and waits for the other voters"
 DISK_FAILS = "cannot write to its disk"
 
 
@@ -38,6 +39,7 @@ class Head(Struct, array_like=True):
     parts: int = 0
     seen: dict[bytes, tuple[int, int]] = {}
     problem: str = ""
+    restore: bytes = b""  # the id of the last restore before the log began
 
 
 def _key(kind: bytes, number: int) -> bytes:
@@ -50,6 +52,7 @@ class Disk:
     def __init__(self, context: Context) -> None:
         self._context = context
         self.table = context.table(TABLE)
+        self._restore = b"" if context.restore is None else context.restore.id
         self.offered = self.table.get(b"o")
         self._offer_saved = asyncio.Event()
         if self.offered is not None:
@@ -71,6 +74,8 @@ class Disk:
             serial += 1
         if serial != head.serial + 1:
             head.problem, stored.state = DAMAGED, HardState(head.state.term)
+        if self._restore and head.restore != self._restore:
+            head.problem = REJOINS
         return head, stored
 
     async def offer(self) -> bytes:
@@ -89,6 +94,7 @@ class Disk:
     def create(self, head: Head, snapshot: Snapshot, saved: Callable[[], None]) -> None:
         """Replace everything with a new log. The offer ends in the same commit, so no id begins empty twice."""
         self.offered = None
+        head.restore = self._restore
         self._write(head, Write(HardState(), snapshot, ()), [(b"o", b"p")], saved)
 
     def write(self, head: Head, write: Write, saved: Callable[[], None]) -> None:

@@ -18,10 +18,11 @@ from mesh.base.errors import Closed, MeshError
 from mesh.base.voter_names import NOTES, REQUESTS
 from mesh.consensus.group import wire
 from mesh.consensus.group.directory import Directory
-from mesh.consensus.group.disk import DISK_FAILS, LOST, Disk, Head
+from mesh.consensus.group.disk import DISK_FAILS, LOST, REJOINS, Disk, Head
 from mesh.consensus.group.events import VoterFailed, VotersChanged, VotersConflict
 from mesh.consensus.group.forwarder import Forwarder
 from mesh.consensus.group.machine import StateMachine
+from mesh.consensus.group.rejoin import rejoin
 from mesh.consensus.group.replica import Replica
 from mesh.consensus.group.sessions import ReplicatedState
 from mesh.consensus.group.voters import Voters
@@ -29,6 +30,7 @@ from mesh.consensus.group.wire import Charter, Note, Report, Roster, node_of
 from mesh.consensus.raft.interface import Stored
 from mesh.consensus.raft.wire import Config, Snapshot
 from mesh.core.extension import Context
+from mesh.core.restore_extension import RestoreExtension, Wait
 from mesh.protocol.facts import PeerMisbehaved
 from mesh.transport.identity import NodeId
 from mesh.transport.upkeep import Upkeep
@@ -38,6 +40,7 @@ T = TypeVar("T")
 TRANSFER_S = 2.0  # a node that stops waits at most this long for another leader
 QUIET_S, LINGER_S = 0.1, 0.5  # before that, it waits for such a pause between writes, but no longer than this
 PEEK_S = 1.0  # for the answer of one voter, beyond the wait that was asked for
+INDEX_BITS = 40  # of an index in the log, where it shares a number with the term
 AGAIN_S = 0.05
 
 _encode = msgpack.Encoder().encode
@@ -66,6 +69,12 @@ class Group:
         self._end_members = context.on_members(self._on_members)
         context.spawn(self._watch(), "voters")
         self._on_directory()
+        if context.is_copy:
+            if restored := self._restored:
+                self._take_over(restored, self.directory.next_charter(context.rng("voters").randbytes(4).hex()))
+        elif self._is_rejoining:
+            RestoreExtension.of(context.node).waits.append(self._describe_wait)
+            context.spawn(self._rejoin(), "restored voter")
 
     @property
     def is_founded(self) -> bool:
@@ -198,7 +207,13 @@ class Group:
     def _report(self, group: str) -> Report:
         if (replica := self.replica) is not None and self.directory.is_recovery_of(group, replica.head.charter):
             return Report(group, problem=replica.problem or "has begun a recovery", successor=replica.group)
-        return replica.report() if replica is not None and replica.group == group else Report(group)
+        if replica is not None and replica.group == group:
+            return replica.report()
+        if not self._is_rejoining or group != self.directory.group:
+            return Report(group)
+        # The group is younger than the backup. If all its logs are lost, the newest one of the former group has to do.
+        term, index = restored.report().last if (restored := self._restored) else (0, 0)
+        return Report(group, problem=REJOINS, last=(0, term << INDEX_BITS | index))
 
     async def _ask(self, node: NodeId, request: wire.Request, kind: type[T], timeout: float) -> T | None:
         """The answer of a member, or None if there is none in time."""
@@ -242,12 +257,42 @@ class Group:
             case wire.TakeOver():
                 if self._disk.table.fault:
                     return structs.replace(self._report(request.group), problem=DISK_FAILS)
+                replica = replica or self._restored
                 if replica is not None and request.group == self.directory.group:
                     self._take_over(replica, request.charter)
                 elif (own := self.replica) is not None and own.is_open:  # its disk may have refused the charter
                     self.directory.try_publish(own.head.charter, self._first_roster(own.raft.log.snapshot))
                 return self._report(request.group)
         return None
+
+    # -- after a restore
+
+    @property
+    def _is_rejoining(self) -> bool:
+        return self._context.restore is not None and not self._context.restore.has_rejoined_voters
+
+    @property
+    def _restored(self) -> Replica | None:
+        """The replica, if its log is from a backup."""
+        return self.replica if self.replica is not None and self.replica.head.problem == REJOINS else None
+
+    async def _rejoin(self) -> None:
+        context = self._context
+        await rejoin(context, self.directory, self.voters, self.replica.group if self.replica else "")
+        if self._is_closed or context.restore is None:
+            return
+        if self.directory.group and (restored := self._restored):
+            self._erase(restored)
+        context.restore.has_rejoined_voters = True
+        context.save_restore()
+
+    def _describe_wait(self) -> Wait | None:
+        if self._restored is None:
+            return None
+        return (
+            "it does not vote until the other voters have a leader, or all of them answer",
+            "start or restore them. If some are lost for good: gossamer voters recover",
+        )
 
     # -- the replica
 
@@ -322,14 +367,18 @@ class Group:
             ):
                 empty = ReplicatedState(self._new_machine()).snapshot()
                 self._create(voter, charter, Snapshot(1, 1, Config(charter.founders), empty))
-        if (replica := self.replica) is not None:
+        # A restored log may be needed for a recovery, even if it was replaced after the backup.
+        if (replica := self.replica) is not None and not self._restored:
             roster = directory.roster(replica.group)
             # A roster is committed. An older one may be from before this voter was added.
             if 0 < replica.listed_at < roster.index and replica.head.voter not in roster.names:
-                replica.close()
-                self.replica = None
-                self._disk.erase()
+                self._erase(replica)
         self._announce()
+
+    def _erase(self, replica: Replica) -> None:
+        replica.close()
+        self.replica = None
+        self._disk.erase()
 
     def _announce(self) -> None:
         directory, roster = self.directory, self.directory.roster(self.directory.group)

@@ -11,7 +11,7 @@ from typing import cast
 from msgspec import msgpack
 
 from mesh.consensus.group.directory import Directory
-from mesh.consensus.group.disk import DISK_FAILS, LOST, RESTORED, Disk, Head
+from mesh.consensus.group.disk import DISK_FAILS, LOST, REJOINS, RESTORED, Disk, Head
 from mesh.consensus.group.events import VoterFailed, VotersLeaderChanged
 from mesh.consensus.group.sessions import ReplicatedState
 from mesh.consensus.group.wire import (
@@ -200,7 +200,7 @@ class Replica:
     def _report_problem(self) -> None:
         if (problem := self.problem) != self._reported:
             self._reported, name = problem, self._context.node.name
-            if problem:
+            if problem and problem != REJOINS:
                 remedy = f"run `gossamer voters replace {name} {name}`" if self.head.problem else "free space on it"
                 self._context.emit(VoterFailed(problem, remedy))
 

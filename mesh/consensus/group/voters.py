@@ -14,7 +14,7 @@ from mesh.base.errors import AmbiguousName, UnknownMember
 from mesh.consensus.base.errors import ConsensusRefused, NoQuorum, no_quorum
 from mesh.consensus.group import wire
 from mesh.consensus.group.directory import Directory
-from mesh.consensus.group.disk import DISK_FAILS
+from mesh.consensus.group.disk import DISK_FAILS, REJOINS
 from mesh.consensus.group.status import Voter, VoterGroup
 from mesh.consensus.group.wire import Report, Roster, node_of
 from mesh.core.extension import Context
@@ -327,7 +327,8 @@ class Voters:
     async def _take_over(self, survey: Survey, force: bool, until: float) -> Recovery:
         """Have one voter continue alone, and wait until this member knows the new group."""
         first, directory = self._newest(survey, force), self._directory
-        charter = directory.next_charter(self._context.rng("voters").randbytes(4).hex())
+        is_restore = any(report.problem == REJOINS for report in survey.reports.values())
+        charter = directory.next_charter(self._context.rng("voters").randbytes(4).hex(), is_restore=is_restore)
         successor = survey.reports[first].successor or charter.group
         others = sorted(survey.reports.keys() - {first}, key=lambda it: (survey.reports[it].problem == DISK_FAILS, it))
         recovery = self._recovery = Recovery(survey.group, successor, first, [first, *others])

@@ -98,6 +98,9 @@ class RemoteSource:
     def holds_end(self) -> tuple[bool, bool]:
         return self.view.holds_end
 
+    def is_restored(self) -> bool:
+        return self.view.is_restored
+
     def missing(self) -> builtins.list[str]:
         return self.view.missing
 

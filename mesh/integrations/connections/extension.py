@@ -5,8 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
+from mesh.base.urls.errors import AdapterError
 from mesh.core.extension import Context, Extension
 from mesh.core.metrics import Count, Labels, Series
 
@@ -17,6 +18,11 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 LABELS = ("kind", "url")
+
+
+def _refuse_copy(url: Url) -> NoReturn:
+    """A copy would take the messages of its original, and overwrite its rows and its address."""
+    raise AdapterError("this node is a copy from a backup, and connects to no server", "Start it without this URL")
 
 
 class AdaptersExtension(Extension):
@@ -52,6 +58,8 @@ class AdaptersExtension(Extension):
         """
         from mesh.integrations.connections.supervisor import Supervisor
 
+        if self.context.is_copy:
+            create = _refuse_copy
         failures = self._failures.of(kind, str(url))
         made = Supervisor(kind, url, create, emit=self.context.emit, rng=self.context.rng("adapters"), count=failures)
         self._supervisors = [*self._in_use(), made]

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from mesh.base.errors import Closed
 from mesh.core.extension import Context, Extension
 from mesh.core.metrics import EMPTY
+from mesh.core.restore_extension import RestoreExtension, Wait
 from mesh.messaging.content.received import Request
 from mesh.storage.records import bystander
 from mesh.transport.identity import NodeId
@@ -36,6 +37,8 @@ class RecordsExtension(Extension):
         context.serve(ASK, self._answer)
         if context.namespace is None:
             context.listen(NOTICES, self._on_notices)
+        if context.restore is not None:
+            RestoreExtension.of(context.node).waits.append(self._describe_held)
         context.metrics.computed(
             "counter",
             "tasks_evicted_total",
@@ -82,6 +85,20 @@ class RecordsExtension(Extension):
             self._records.on_change.add(self.on_change)
             self.on_keeper(self._records.keeper)
         return self._records
+
+    def _describe_held(self) -> Wait | None:
+        if self._records is None:
+            return None
+        from mesh.storage.records.restored import has_ended
+
+        headers = [row.header for row in self._records.keeper.store.open.values() if row.header.is_restored]
+        count = sum(self.context.id in header.config.voters and not has_ended(header) for header in headers)
+        if not count:
+            return None
+        return (
+            f"it holds open tasks ({count}), which may have continued after the backup",
+            "start the other members, check `gossamer task list --held`, then: gossamer task resolve --accept --all",
+        )
 
     async def _answer(self, request: Request[bytes]) -> bytes:
         with suppress(Closed):

@@ -24,6 +24,7 @@ from mesh.storage.records.bulk_answers import BulkAnswers
 from mesh.storage.records.index import FIRST
 from mesh.storage.records.log import extended, refusal, truncated
 from mesh.storage.records.members import Members
+from mesh.storage.records.restored import RestoredRows
 from mesh.storage.records.store import RecordStore
 from mesh.storage.records.unique import shows_unused
 from mesh.storage.records.watches import Watches
@@ -50,6 +51,7 @@ from mesh.storage.records.wire import (
     Offer,
     Question,
     Read,
+    Resume,
     Row,
     Stays,
     Survey,
@@ -98,7 +100,10 @@ class Keeper:
         self._watches = watches
         self._has_old = has_old
         self.clock = KeeperClock(context, "mesh.records")
-        self.store = RecordStore(store, self._on_written, self._on_fault)
+        restored = None
+        if context.restore is not None:
+            restored = RestoredRows(context.restore.id, sole_keeper=members.me if context.is_copy else None)
+        self.store = RecordStore(store, self._on_written, self._on_fault, restored)
         self.bulk = BulkAnswers(self.store)
         self.on_change: Callable[[str], object] = lambda key: None  # a copy changed on disk, or was removed
         self.on_status: Callable[[str], object] = lambda key: None  # a copy was loaded, or may have been verified
@@ -147,7 +152,9 @@ class Keeper:
     def is_sound(self, key: str) -> bool:
         """Whether this node has a complete open copy with which nothing is known to be wrong."""
         row = self.store.open.get(key)
-        return row is not None and bool(row.header.head) and key not in self.doubted and key not in self.damaged
+        if row is None or row.header.is_restored:
+            return False
+        return bool(row.header.head) and key not in self.doubted and key not in self.damaged
 
     def may_continue(self, key: str) -> bool:
         """Whether a task may continue from this copy, with a majority or after the wait of a minority."""
@@ -211,7 +218,7 @@ class Keeper:
         assert not isinstance(question, Read)
         return await self._answer_for_copy(question)
 
-    async def _answer_for_copy(self, question: Append | Commit | Claim | Note | Withdraw | Fetch) -> Answer:
+    async def _answer_for_copy(self, question: Append | Commit | Claim | Note | Withdraw | Fetch | Resume) -> Answer:
         row = self.store.open.get(question.key) or await self.store.row(question.key)
         if isinstance(question, Fetch):
             return self._on_fetch(row, question)
@@ -226,6 +233,11 @@ class Keeper:
                 return self._on_claim(row, question.ballot)
             case Note():
                 return self._on_note(row, question)
+            case Resume():
+                if row.header.is_restored:
+                    self.store.put(row, replace(row.header, is_restored=False))
+                    self.on_behind(question.key)
+                return DONE
             case Withdraw(unless_claimed=True) if row.header.promised:
                 return Answer(Code.FENCED)
             case Withdraw():
@@ -372,7 +384,7 @@ class Keeper:
         if code is not None:
             return Answer(code)
         # One keeper is enough for a provisional writer, so no other would stop it from continuing an outdated copy.
-        if new.lines[0].term.is_provisional and not self.may_continue(new.key):
+        if new.lines[0].term.is_provisional and (row.header.is_restored or not self.may_continue(new.key)):
             return Answer(Code.UNVERIFIED)
         if await self.extend(row, new.after, new.after_term, new.lines, new.head) is None:
             # Unlike a leader in Raft, a writer holds no log to send earlier lines from.

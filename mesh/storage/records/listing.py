@@ -21,6 +21,7 @@ from mesh.storage.records.index import END, FIRST, PAGE, ended_ms_of, key_of
 from mesh.storage.records.keeper import Keeper
 from mesh.storage.records.labels import Query, decode_query, label_of
 from mesh.storage.records.log import copies_in, is_committed, is_obsolete, rank
+from mesh.storage.records.restored import is_held
 from mesh.storage.records.wire import FIND_NOTHING, Header, decode_headers, encode
 from mesh.transport.identity import NodeId
 
@@ -43,6 +44,7 @@ class Listed:
     provisional: set[str]  # the keys of those whose last line may still be replaced
     silent: list[NodeId]  # members that may have further records
     has_old: bool  # one of the members stores records of format 2
+    held: set[str]  # the keys of those that are held after a restore
 
 
 @dataclass(slots=True)
@@ -119,7 +121,8 @@ class Listing:
         unheard = [member for member in present if member not in received.heard]
         successors = [member for member in self._keeper.successors() or () if member not in present]
         silent = [NodeId(member) for member in dict.fromkeys(unheard + successors + self._members.away())]
-        return Listed(headers, provisional, silent, received.has_old)
+        held = {header.key for header in headers if is_held(header, received.copies.get(header.key, {}))}
+        return Listed(headers, provisional, silent, received.has_old, held)
 
     async def _ask(self, member: bytes, query: Query, received: _Received) -> None:
         """Add the list of one member to ``received``. If that fails, the member is not among those ``heard``."""

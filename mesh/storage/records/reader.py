@@ -18,6 +18,7 @@ from mesh.storage.records.log import (
     rank,
     same_log,
 )
+from mesh.storage.records.restored import is_held
 from mesh.storage.records.watches import Watches
 from mesh.storage.records.wire import CREATED, Answer, Code, Header, Kind, Read, Term, Watch
 from mesh.transport.identity import NodeId
@@ -49,6 +50,7 @@ class Reader:
         self.header = header
         self.seq = 0
         self.term = CREATED
+        self.is_held = False  # at the last ``poll``; see ``restored``
         self._sources: list[bytes] = []  # members whose copy is ``header``
         self._answers: Answers = {}  # of the last ``poll``
         self._incarnations: list[int] | None = None  # of the keepers at the last ``poll``
@@ -75,6 +77,7 @@ class Reader:
         if other.header.key == self.header.key and progress(other.header) >= progress(self.header):
             self.header = other.header
             self._sources = other._sources
+            self.is_held = other.is_held
 
     def assume_current(self) -> None:
         """Move to the end of ``header`` without asking a keeper. The caller has just written or claimed it."""
@@ -103,6 +106,7 @@ class Reader:
             if best is None or is_doubted(best.config, answers):
                 raise self._why_unreadable(best, answers)
         self._answers = answers
+        self.is_held = is_held(best, copies_in(answers))
         self._incarnations = incarnations
         # Unread lines can only come from a copy in reach, even if that is worse than the header seen before.
         if exact or self.is_behind or rank(best) >= rank(self.header):
@@ -231,9 +235,11 @@ class Reader:
         members = self._members
         before = self.header
         # One keeper is not enough after keepers came or went: it may be the one that has missed lines.
-        if self._incarnations != members.incarnations(before.config) and not self._is_left_to_repair():
+        have_changed = self._incarnations != members.incarnations(before.config) and not self._is_left_to_repair()
+        was_held = self.is_held
+        if have_changed or was_held:
             await self.poll()
-            if progress(self.header) != progress(before):
+            if progress(self.header) != progress(before) or self.is_held != was_held:
                 return True
         keepers = before.config.members
         if members.me in keepers:

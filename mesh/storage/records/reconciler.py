@@ -24,7 +24,8 @@ from mesh.storage.records.log import (
     rank,
     same_log,
 )
-from mesh.storage.records.wire import CREATED, Answer, Code, Fetch, Header, Read, Row
+from mesh.storage.records.restored import may_release
+from mesh.storage.records.wire import CREATED, Answer, Code, Fetch, Header, Read, Resume, Row
 
 ABANDONED_S = 60.0  # a record whose creator has not sent its last lines is kept for this long
 SILENT_TRIES = 3  # a keeper that is present and does not answer delays the verification for this many rounds
@@ -67,8 +68,8 @@ class Reconciler:
             # Right after a start no other member is present, so this copy would pass for the best.
             await self._context.wait_for_mesh()
         keepers = () if row is None else row.header.config.members
-        if keepers and not any(map(self._members.is_present, keepers)):
-            # This is a kept copy. Its keepers may have handed the record to any member since.
+        if row is not None and (row.header.is_restored or not any(map(self._members.is_present, keepers))):
+            # This is a restored or a kept copy. Its keepers may have handed the record to any member since.
             hints = self._members.present()
         answers = await self._client.survey(key, [me, *hints, *keepers], from_all=True)
         copies = copies_in(answers)
@@ -208,7 +209,7 @@ class Reconciler:
         assert theirs is not None and answer.term is not None
         config_before = None if row is None else row.header.config
         if row is None:
-            row = Row(Header(theirs.key, theirs.config), [])
+            row = Row(Header(theirs.key, theirs.config, is_restored=theirs.is_restored), [])
         head = theirs.head if is_last else b""
         row = await keeper.extend(row, after, answer.term, answer.lines, head)
         if row is None:
@@ -264,12 +265,18 @@ class Reconciler:
         is_partly_fetched = mine.seq < mine.config.seq
         is_current = not is_partly_fetched and all(rank(copy) <= rank(mine) for copy in copies.values())
         is_waiting = key in keeper.unverified and self._should_wait_for(key, silent)
+        lacks_keeper = mine.is_restored and not all(map(self._members.is_retired, silent))
+        if lacks_keeper:
+            # The return of an absent keeper causes another round.
+            is_waiting = any(map(self._members.is_present, silent))
+        elif mine.is_restored and is_current and may_release(mine, copies):
+            await keeper.ask([Resume(key)], self._context.id)
         if key in keeper.doubted or key in keeper.unverified:
             if is_majority(mine.config, copies):
                 keeper.doubted.discard(key)
             # Only the answers of all keepers would prove that no vote was forgotten. After the wait a majority has to
             # do, or a plain restart would block the record for as long as another keeper is down.
-            if is_current and not is_waiting and is_majority(mine.config, [me, *heard]):
+            if is_current and not is_waiting and not lacks_keeper and is_majority(mine.config, [me, *heard]):
                 keeper.unverified.discard(key)
                 self._silent_tries.pop(key, None)
             keeper.on_status(key)

@@ -65,6 +65,7 @@ from mesh.storage.records.wire import (
     Place,
     Question,
     Read,
+    Resume,
     Time,
     Withdraw,
     decode_answers,
@@ -535,6 +536,15 @@ class Records:
             if code_of(keeper, answers) in LACKING:
                 self._client.send(keeper, Fetch(header.key, header.config.keepers))
         return 0
+
+    async def resume(self, header: Header) -> None:
+        """Let the task of a restored record continue. Raises ``NoQuorum`` if a keeper that holds it cannot write."""
+        self._context.require(WRITE_RECORDS)
+        copies = copies_in(await self._client.survey(header.key, header.config.members, from_all=True))
+        holders = [member for member, copy in copies.items() if copy.is_restored]
+        answers = await self._client.poll(holders, Resume(header.key))
+        if missing := [member for member in holders if code_of(member, answers) is Code.REFUSED]:
+            raise self.no_quorum(header.id, missing, "to continue a held task", may_take_effect=True)
 
     async def note(self, header: Header, name: str, body: bytes) -> bytes:
         """Leave a note in the header, and return what is under that name: an earlier note stays.

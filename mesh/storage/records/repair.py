@@ -246,6 +246,10 @@ class Repair:
                 # In the other two cases the record may have moved to a member that this copy does not name.
                 if has_keeper_returned or key in self._keeper.unverified or self._members.missing(config):
                     self._check(key)
+        if self._context.restore is not None:
+            for key, row in self._store.open.items():
+                if row.header.is_restored and any(map(self._members.is_retired, row.header.config.voters)):
+                    self._check(key)
         self._sealed.on_members(returned)
         # A reader may have left its watch on a keeper that has failed.
         self._watches.wake_all()
@@ -446,7 +450,8 @@ class Repair:
 
     def _may_move(self, header: Header) -> bool:
         # A claim would fence a creator that is still sending pages. New keepers would give a doubted copy a majority.
-        return bool(header.head) and header.key not in self._keeper.doubted
+        # And they would pass for witnesses that a restored copy lacks nothing.
+        return bool(header.head) and header.key not in self._keeper.doubted and not header.is_restored
 
     async def _change_keepers(self, header: Header) -> None:
         writer = self._writer(header)

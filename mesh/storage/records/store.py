@@ -25,6 +25,7 @@ from mesh.storage.records.bystander import SUCCESSORS_KEY
 from mesh.storage.records.index import SealedIndex, entry_of, key_of
 from mesh.storage.records.log import stamp_of
 from mesh.storage.records.marks import key_sum
+from mesh.storage.records.restored import RestoredRows
 from mesh.storage.records.wire import Header, Line, Row, decode_line, decode_row, encode, id_of
 from mesh.storage.write_buffer import REMOVED, WriteBuffer
 
@@ -52,7 +53,10 @@ class RecordStore:
         store: Store,
         on_written: Callable[[list[str]], object],
         on_fault: Callable[[StorageFault], object],
+        restored: RestoredRows | None = None,
     ) -> None:
+        self._encode_open: Callable[[Row], bytes] = encode if restored is None else restored.encode
+        self._decode_open: Callable[[bytes], Row] = decode_row if restored is None else restored.decode
         self._store = store
         self._on_written = on_written
         self._on_fault = on_fault
@@ -74,7 +78,7 @@ class RecordStore:
 
     async def load(self) -> None:
         """Read the open records. Damaged ones are left out, and come back from other keepers."""
-        rows = {row.header.key: row async for row in self._rows("o/")}
+        rows = {row.header.key: row async for row in self._rows("o/", self._decode_open)}
         with suppress(StorageFault):
             self.successors = await self._store.get(SUCCESSORS_KEY, [])
         with suppress(StorageFault):
@@ -128,11 +132,11 @@ class RecordStore:
         """Yield the sealed records on disk, without damaged ones."""
         return self._rows(f"c/{prefix}")
 
-    async def _rows(self, prefix: str) -> AsyncIterator[Row]:
+    async def _rows(self, prefix: str, decode: Callable[[bytes], Row] = decode_row) -> AsyncIterator[Row]:
         scan = self._store.scan(prefix)
         try:
             async for _, value in scan:
-                yield decode_row(value)
+                yield decode(value)
         except StorageFault:
             self.unreadable.update(disk_key.partition("/")[2] for disk_key in scan.damaged)
 
@@ -176,7 +180,7 @@ class RecordStore:
         if header.is_sealed:
             self._seal(before, row)
         else:
-            self.buffer.set(f"o/{key}", encode(row))
+            self.buffer.set(f"o/{key}", self._encode_open(row))
             self._keep_open(row)
         if before is not None and not before.lines:
             self._remove_lines(key, header.seq, before.header.seq)

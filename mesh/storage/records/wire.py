@@ -123,6 +123,7 @@ class Header(Struct, array_like=True, frozen=True, gc=False):
     notes: dict[str, bytes] = {}  # see ``Records.note``
     size: Number = 0  # the bytes of the bodies of its lines, also of those that were replaced
     kept_since_ms: int = 0  # what that clock showed when ``until_ms`` was computed; 0 if 0.3 did that
+    is_restored: bool = False  # see ``restored``
 
     @property
     def id(self) -> str:
@@ -305,6 +306,12 @@ class Many(Struct, array_like=True, frozen=True, tag=16, gc=False):
         return Line(regular_term(self.ballot), Kind.CONFIG, encode(self.config))
 
 
+class Resume(Struct, array_like=True, frozen=True, tag=17, gc=False):
+    """Treat your restored copy like any other. A person has decided that its task continues."""
+
+    key: Key
+
+
 # The results for a copy that does not match its mark.
 DIFFERENT = -1  # it is missing, or has other entries
 OUT_OF_STEP = -2  # it seems to differ only in changes of keepers
@@ -329,6 +336,7 @@ Question: TypeAlias = (
     | Lacks
     | Survey
     | Many
+    | Resume
 )
 
 

@@ -22,7 +22,7 @@ from crdt.core.errors import InvalidValue
 from crdt.types.counter import AMOUNT_MAX, whole
 from mesh.base.durations import positive_seconds
 from mesh.base.errors import Closed, MeshError
-from mesh.core.extension import Context
+from mesh.core.extension import Context, wait_while
 from mesh.core.node import CoreNode
 from mesh.core.stale_handles import require_current
 from mesh.state.space import Space
@@ -44,6 +44,7 @@ ASK_S = 1.0  # how long one holder may take to answer, and the rights to arrive
 VAIN_MAX = 3  # one call asks at most this many holders that do not answer, or that had nothing to give lately
 LATELY_S = 5.0  # guess: a node that refuses call after call asks all holders about this often
 AGAIN_S, AGAIN_MAX_S = 0.05, 2.0  # a caller that waits for units looks again after this long, doubled each time
+RESTORED_S = 3.0  # a restored node that reaches all members has compared its writes by then
 FOREVER_NS = 1 << 62
 
 log = logging.getLogger("gossamer.agents")
@@ -220,10 +221,15 @@ class Quota:
                 if self.free < units and await self.reclaimer.run():
                     await self._ask_holders(units)
         if (free := self.free) < units:
-            raise self._context.joining.explained(QuotaExceeded(self.key, units, free, self._holders(), self._name_of))
+            error = QuotaExceeded(self.key, units, free, self._holders(), self._name_of)
+            if self._lacks_former_writes():
+                error.args = (f"{error}. This node was restored, and its share waits: see `gossamer doctor`",)
+            raise self._context.joining.explained(error)
 
     async def _catch_up(self) -> None:
         await self._context.catch_up(SPACE)
+        if self._lacks_former_writes():
+            await wait_while(self._lacks_former_writes, RESTORED_S)
         self.settle()
 
     def _name_of(self, node: NodeId) -> str:
@@ -322,8 +328,12 @@ class Quota:
                 ledger.claim(False, actor)  # left over from a crash
         # A node gets a new log after a disk fault or a retirement. It may still be using the rights of its former one.
         former = [actor for actor in ledger.holders if node_of(actor) == me and actor != self._quotas.space.actor]
-        if former and self._usage.held <= ledger.counter.rights:
+        if former and self._usage.held <= ledger.counter.rights and not self._lacks_former_writes():
             ledger.abandon(former, revoke=False)
+
+    def _lacks_former_writes(self) -> bool:
+        """Whether this node was restored, and does not know yet what it has used since the backup."""
+        return self._context.restore is not None and not self._context.restore.has_former_writes
 
     def _settle_overdraft(self) -> None:
         before, self._overdraft = self._overdraft, max(0, -self.ledger.balance)

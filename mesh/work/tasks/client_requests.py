@@ -45,6 +45,7 @@ class View(msgspec.Struct, array_like=True):
     missing: list[str]
     notes: bytes
     entries: list[bytes] | None
+    is_restored: bool = False
 
 
 class Reader:
@@ -93,7 +94,16 @@ class Reader:
     def view(self, entries: list[bytes] | None = None) -> View:
         source = self.source
         notes = values.encode(source.notes) if source.notes else b""
-        return View(self.name, self.pages, source.is_behind, source.holds_end(), source.missing(), notes, entries)
+        return View(
+            self.name,
+            self.pages,
+            source.is_behind,
+            source.holds_end(),
+            source.missing(),
+            notes,
+            entries,
+            source.is_restored(),
+        )
 
 
 def _plain(view: View) -> Any:

@@ -116,7 +116,7 @@ class Engine(Reasons):
         """Run the tasks of an agent here, and submit those that have a schedule."""
         namespace = runner.agent.namespace
         for function in self.worker.add(runner):
-            if function.cron is not None:
+            if function.cron is not None and not self._context.is_copy:
                 schedule = Schedule(self._context, self.store.records.clock, namespace, function, self)
                 work = self.spawn(schedule.run(), f"schedule of {function.name}")
                 self._schedules[work] = namespace

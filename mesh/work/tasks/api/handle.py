@@ -494,6 +494,7 @@ class TaskHandle(Generic[Result]):
         With ``accept``, a task that is held after a deploy continues with the new code, and needs no ``step``. Its
         recorded calls keep their outcomes, and new ones run, also a ``once`` that was only renamed. A task that has
         failed in the block of a lock, or is held there, continues with the recorded results under a new lease.
+        One that is held after a restore continues from the backup, with its children.
 
         Raises ``NotUncertain``, ``TaskOver`` or ``NoQuorum``, and ``ValueError`` for more than one choice.
         """

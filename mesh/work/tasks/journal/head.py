@@ -30,6 +30,16 @@ State: TypeAlias = Literal[
 ENDED: frozenset[State] = frozenset({"completed", "failed", "canceled", "rejected"})
 WAITING: frozenset[State] = frozenset({"scheduled", "paused", "waiting_input", "waiting_auth", "retrying"})
 
+RESTORED = (
+    "it is held, since it was restored from a backup, and may have continued after that. Check its effects. Then "
+    "cancel it, or continue it with `gossamer task resolve {id} --accept`, which can repeat a `once`"
+)
+
+
+def restored_state(state: State) -> State:
+    """Return the state to show for an open task that is held after a restore. Its questions can still be answered."""
+    return state if state in ("paused", "waiting_input", "waiting_auth") else "pending"
+
 
 class Head(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     """The summary of a task, with which it can be listed and assigned without reading its journal.
@@ -80,6 +90,7 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     unsettled: bytes = b""  # the fingerprint of the arguments, while the key is not settled
     is_resumable: bool = False
     parked: Parked | None = None
+    is_held: bool = False  # it continues when a person accepts that; ``left`` has the reason
 
 
 decode_head = msgspec.msgpack.Decoder(Head).decode

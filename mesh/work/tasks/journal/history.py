@@ -73,6 +73,7 @@ class History:
                 return True
             if self._end is not None or self.status.is_provisional:
                 self._check_end(source)
+            self.status.is_restored = source.is_restored() and not self.status.is_over
             return False
 
     def _reading_lock(self) -> asyncio.Lock:

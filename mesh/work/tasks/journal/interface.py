@@ -51,6 +51,9 @@ class Source(Protocol):
     def holds_end(self) -> tuple[bool, bool]:
         """Return whether the last entry read may be shown as the end, and whether that end is provisional."""
 
+    def is_restored(self) -> bool:
+        """Whether a keeper holds the task, because its copy is from a backup."""
+
     def missing(self) -> list[str]:
         """Describe each keeper that is needed for a majority and cannot vote."""
 

@@ -178,7 +178,7 @@ class Status:
     ``digests``, ``is_backing_off``, ``is_queued``, ``retry_text``, ``overdue``, ``paces``, ``held_from``,
     ``is_resumable``, ``inbox``, ``awaited_signals``, ``child_questions``, ``refused_answers``, ``read_questions``,
     ``asking``, ``first_question``, ``next_question``, ``find_question``, ``origin_of``, ``answer_to``,
-    ``leases``, ``parked``, ``is_repeatable``,
+    ``leases``, ``parked``, ``is_repeatable``, ``is_restored``,
     ``defaults``, ``call_records``, ``cancel_positions``, ``checkpoint_position``,
     ``is_withheld``, ``onces``, ``results``, ``is_key_settled``, ``key_obstacle``, ``may_lose_key``.
     """
@@ -267,6 +267,7 @@ class Status:
     is_final: bool = False
     """Whether the task has ended and can no longer be retried."""
     is_provisional: bool = False
+    is_restored: bool = False  # it is held after a restore; its keepers know that, and the journal does not
     """Whether only a minority of the keepers has recorded the end, so that it may still be replaced."""
 
     # -- queries -----------------------------------------------------------------------------------------------------

@@ -510,6 +510,8 @@ class Assigner:
         # A node that has just started has not heard of all members, and would take a healthy owner for dead.
         if head.owner and self._members.is_expected(node_id(head.owner)):
             return True
+        if task.header.is_restored and head.request != "cancel":
+            return True
         if not self._records.keeper.may_continue(key):
             return True
         if not self._members.missing(config):
@@ -536,7 +538,8 @@ class Assigner:
             is_committed=task.is_committed,
             still_silent=sum(self._fate_of(node_id(former)) != "alive" for former in former_owners),
             is_delayed=is_delayed,
-            can_run=can_run,
+            # The clean-up of a restored task could undo work that has succeeded after the backup.
+            can_run=can_run and not task.header.is_restored,
             is_early=task.is_early,
             is_exposed=self._context.namespace is None and self._context.is_private(head.namespace),
         )

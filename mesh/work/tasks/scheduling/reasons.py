@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from mesh.transport.identity import NodeId
 from mesh.work.agents.records import AgentRecord
-from mesh.work.tasks.journal.head import ENDED, State
+from mesh.work.tasks.journal.head import ENDED, RESTORED, State, restored_state
 from mesh.work.tasks.journal.status import Status
 from mesh.work.tasks.scheduling.assigner import node_id
 from mesh.work.tasks.scheduling.queue import Kind
@@ -42,6 +42,8 @@ class Reasons:
 
     def state_of(self, status: Status) -> State:
         """Return the state of a task, corrected by what this node knows of its owner."""
+        if status.is_restored:
+            return restored_state(status.state)
         _, owner = status.epoch
         is_released = status.state == "pending"
         return self._state(status.state, owner, is_released, status.request.do, status.parked is not None)
@@ -72,6 +74,8 @@ class Reasons:
         return f"{reason}; {blocked}" if reason else blocked
 
     def _reason(self, status: Status) -> str:
+        if status.is_restored:
+            return RESTORED.format(id=status.id)
         request = status.request
         start_ms = status.task.start_ms or 0
         match self.state_of(status):

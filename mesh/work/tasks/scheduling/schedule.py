@@ -14,6 +14,7 @@ from zlib import crc32
 from mesh.base.clock_steps import is_unset
 from mesh.base.errors import MeshError, StorageFault
 from mesh.base.loggers import escaping_logger
+from mesh.base.own_names import RESTORED_AT, SCHEDULES
 from mesh.core.extension import Context
 from mesh.storage.errors import KeepersUnreachable
 from mesh.storage.records.clock import SharedClock
@@ -24,7 +25,7 @@ from mesh.work.tasks.api.handle import TaskHandle
 from mesh.work.tasks.journal.errors import KeyTaken, UnknownTask
 from mesh.work.tasks.journal.wire import id_of
 
-SPACE = "mesh.schedules"
+SPACE = SCHEDULES
 MAKE_UP_AFTER_S = 5.0  # a node that is late hears from the others before it makes up for anything
 AGAIN_S = 5.0  # after a submission has failed
 CHECK_EVERY_S = 30.0  # no sleep is longer, since clocks are set and machines are suspended
@@ -148,7 +149,12 @@ class Schedule:
     async def _submit_or_skip(self, due_ms: int, now_ms: int) -> None:
         """Submit the run of ``due_ms``, unless the one before has not ended."""
         previous_ms = self._get(self._run_key) or self._get(self._last_key)
-        if previous_ms is None or previous_ms == due_ms or not await self._is_active(previous_ms):
+        if due_ms <= (self._get(RESTORED_AT) or 0) <= now_ms + AHEAD_MS:
+            if previous_ms is not None:
+                self._set(self._run_key, previous_ms)
+            text = "the run of %s at %s is left out: a member was restored from a backup since, so it may have run"
+            log.warning(text, self._last_key, when(due_ms))
+        elif previous_ms is None or previous_ms == due_ms or not await self._is_active(previous_ms):
             # This comes first. After a crash in between, the next run would otherwise overlook this one and overlap it.
             self._set(self._run_key, due_ms)
             await self._submit(due_ms, now_ms)

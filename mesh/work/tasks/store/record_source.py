@@ -147,6 +147,9 @@ class RecordSource:
         is_shown = self._records.members.minority_wait_s(header.config) == 0
         return is_shown, True
 
+    def is_restored(self) -> bool:
+        return self.reader.is_held
+
     def missing(self) -> list[str]:
         members = self._records.members
         header = self.reader.header

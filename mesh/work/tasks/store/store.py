@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import builtins
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from msgspec.structs import replace
@@ -24,8 +25,9 @@ from mesh.transport.identity import NodeId
 from mesh.transport.upkeep import Upkeep
 from mesh.trust.policy import WRITE_RECORDS, Need
 from mesh.work.tasks.journal.audit_entries import audit_command
-from mesh.work.tasks.journal.entries import Answered, Command, KeySearch, Requested, Submitted, encode
-from mesh.work.tasks.journal.head import Head, decode_head
+from mesh.work.tasks.journal.entries import Accepted, Answered, Command, KeySearch, Requested, Submitted, encode
+from mesh.work.tasks.journal.head import ENDED, RESTORED, Head, decode_head, restored_state
+from mesh.work.tasks.journal.history import History
 from mesh.work.tasks.journal.interface import Source, Write, prepare
 from mesh.work.tasks.journal.status import Status
 from mesh.work.tasks.store.failed_tasks import FailedTasks
@@ -229,7 +231,11 @@ class TaskStore:
             # A task that was imported between the two requests would be in neither answer.
             listed = await self.records.listing.ask_all(query)
         tasks = [
-            ListedTask(header.id, decode_head(header.head), is_provisional=header.key in listed.provisional)
+            ListedTask(
+                header.id,
+                _shown_head(header, header.key in listed.held),
+                is_provisional=header.key in listed.provisional,
+            )
             for header in listed.headers
         ]
         is_truncated = 0 < query.limit <= len(tasks)
@@ -404,8 +410,25 @@ class TaskStore:
             source = await self._find(origin.task)
             command = replace(command, name=origin.name)
         assert isinstance(source, RecordSource)
-        await self._decide(source.reader.header, command, what)
+        if isinstance(command, Accepted) and source.is_restored():
+            await self._resume(source, command, what)
+        else:
+            await self._decide(source.reader.header, command, what)
         audit_command(self.audit, status, command)
+
+    async def _resume(self, source: RecordSource, command: Accepted, what: str) -> None:
+        """Continue a task that is held after a restore. Its children come first, so that this can be repeated."""
+        root = self._store_of(self._context.root)
+        parent = History(root, source.reader.header.id, source.again())
+        await parent.refresh()
+        for child in parent.status.children:
+            if child.state not in ENDED:
+                with suppress(UnknownRecord, KeepersUnreachable):
+                    history = History(root, child.id)
+                    child_source = await history.refresh()
+                    if history.status.is_restored:
+                        await root.command(child_source, history.status, command, what)
+        await self.records.resume(source.reader.header)
 
     async def _decide(self, header: Header, command: Command, what: str) -> None:
         journal = self.journal(header, is_owner=False)
@@ -456,6 +479,13 @@ class TaskStore:
             return False
         finally:
             journal.close()
+
+
+def _shown_head(header: Header, is_restored: bool) -> Head:
+    head = decode_head(header.head)
+    if not is_restored or head.state in ENDED:
+        return head
+    return replace(head, state=restored_state(head.state), left=RESTORED.format(id=header.id), is_held=True)
 
 
 def _first_lines(id: str, submitted: Write) -> tuple[Bodies, bytes]:
