@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from mesh.consensus.base.backend import Backend
+from mesh.consensus.base.errors import ConsensusRefused
 from mesh.consensus.extension import ConsensusExtension
 from mesh.consensus.recipes.service import Service
 from mesh.core.extension import Context, Extension
@@ -55,6 +56,8 @@ def _backend(context: Context) -> Backend:
         from mesh.consensus.embedded.backend import EmbeddedBackend
 
         return EmbeddedBackend(door.group)
+    if context.is_copy:
+        raise ConsensusRefused("this node is a copy from a backup, and does not use etcd. Ask a member of the mesh")
     from mesh.consensus.etcd.backend import EtcdBackend
 
     return EtcdBackend(door.url, context.mesh.name)
