@@ -105,7 +105,7 @@ OLD_PATHS = {
     "mesh.cli.gateways": "mesh.cli.process.gateways",
     "mesh.cli.grant_commands": "mesh.cli.commands.grants",
     "mesh.cli.group": "mesh.cli.input.group",
-    "mesh.cli.guard": "mesh.cli.process.guard",
+    "mesh.cli.guard": "mesh.transport.system.guard",
     "mesh.cli.held_command": "mesh.cli.process.held_command",
     "mesh.cli.history_command": "mesh.cli.commands.history",
     "mesh.cli.identity": "mesh.cli.commands.identity",

@@ -78,8 +78,8 @@ CORE_NEVER = frozenset(
 
 # The world beside ``Env``: clocks, randomness, threads. Only its two implementations hold the door.
 DOORS = (
-    "mesh/cli/process/guard.py", "mesh/work/tasks/execution/step_program.py",
-    "mesh/cli/process/held_command.py",  # they supervise real processes, and never run in a world
+    "mesh/control/connection.py",  # a command waits for real nodes to meet
+    "mesh/cli/process/held_command.py",  # supervises a real process, and never runs in a world
     "transport/system/*", "transport/system_env.py", "transport/threads.py", "transport/host_names.py", "sim/*",
     "transport/switch_interval.py", "mesh/core/function_threads.py",
     "mesh/core/reserved_loop.py",  # for threads of the program

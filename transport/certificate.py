@@ -6,18 +6,16 @@ The certificate proves nothing by itself and is not meant to. Its hash goes into
 
 from __future__ import annotations
 
-import contextlib
 import datetime
 import hashlib
-import os
 import ssl
-import tempfile
-from collections.abc import Iterator
 
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import NameOID
+
+from .system.memory_file import as_file
 
 # No clock: a node with a wrong one must still be reachable. RFC 5280 4.1.2.5: 99991231235959Z is "no end".
 _NOT_BEFORE = datetime.datetime(2000, 1, 1)
@@ -49,7 +47,7 @@ def server_context() -> tuple[ssl.SSLContext, bytes]:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.num_tickets = 0  # nothing is resumed, so two writes less per conduit
-    with _as_file(private + certificate.public_bytes(serialization.Encoding.PEM)) as path:
+    with as_file(private + certificate.public_bytes(serialization.Encoding.PEM)) as path:
         context.load_cert_chain(path)
     return context, binding_of(certificate.public_bytes(serialization.Encoding.DER))
 
@@ -61,33 +59,3 @@ def client_context() -> ssl.SSLContext:
     context.verify_mode = ssl.CERT_NONE
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     return context
-
-
-@contextlib.contextmanager
-def _as_file(content: bytes) -> Iterator[str]:
-    """``ssl`` loads keys from files only: one in memory if possible, else a 0600 one that is removed at once."""
-    with contextlib.ExitStack() as cleanup:
-        descriptor, path = _memory_file(cleanup) or _temporary_file(cleanup)
-        os.write(descriptor, content)
-        yield path
-
-
-def _memory_file(cleanup: contextlib.ExitStack) -> tuple[int, str] | None:
-    """None on macOS, in a Python that was built for an old C library, and in a sandbox without the call or /proc."""
-    create = getattr(os, "memfd_create", None)
-    if create is None:
-        return None
-    try:
-        descriptor = create("gossamer-tls")
-    except OSError:
-        return None
-    cleanup.callback(os.close, descriptor)
-    path = f"/proc/self/fd/{descriptor}"
-    return (descriptor, path) if os.access(path, os.R_OK) else None
-
-
-def _temporary_file(cleanup: contextlib.ExitStack) -> tuple[int, str]:
-    descriptor, path = tempfile.mkstemp(prefix="gossamer-")  # mkstemp makes it 0600
-    cleanup.callback(os.unlink, path)
-    cleanup.callback(os.close, descriptor)
-    return descriptor, path

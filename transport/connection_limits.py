@@ -19,6 +19,7 @@ from collections.abc import Callable, Sequence
 
 from .process_forks import hold
 from .sockets import abort, tune_socket
+from .system.network import close_quietly
 from .tasks import start_later
 
 UPGRADE_S = 5.0  # guess: TLS and HTTP upgrade take 2 round trips; 5 s is the slowest usable link
@@ -88,7 +89,7 @@ class Door:
                     await asyncio.sleep(_PAUSE_S)
                 continue
             self.counts["accepted"] += 1
-            tune_socket(hold(accepted))
+            tune_socket(hold(close_quietly(accepted)))
             entry = _Pending(accepted, self._loop.time())
             self._silent[entry] = None
             entry.timer = self._loop.call_later(UPGRADE_S, self._evict, entry, "slow")

@@ -11,12 +11,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ipaddress
-import os
 import socket
 import threading
 from collections import deque
 from collections.abc import Callable
 from typing import Any, NamedTuple
+
+from .system import at_fork
 
 THREADS_MAX = 2  # so that one silent server does not hold up the names that another one knows
 ASKED_MAX = 256  # names that wait: more than a node dials at once
@@ -132,5 +133,4 @@ def _places(found: list[tuple[Any, ...]]) -> list[Place]:
 
 
 NAMES = Names()
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=NAMES.forget)
+at_fork(NAMES.forget)

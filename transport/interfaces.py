@@ -14,6 +14,7 @@ from typing import TypeAlias
 INTERFACES_MAX = 32
 # Interfaces that mostly lead to containers of this very host, where every host has the same address.
 _VIRTUAL = ("docker", "br-", "veth", "virbr", "vmnet", "vboxnet", "cni", "flannel", "podman", "lxc", "lxd")
+_VIRTUAL_ADAPTERS = ("Hyper-V Virtual", "VirtualBox", "VMware Virtual")  # the same, as Windows names them
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,8 +51,11 @@ def system_interfaces() -> list[Interface]:
     """
     import ifaddr  # here, not above: ctypes costs 10 ms that a mere import of this package should not
 
+    from .system.network import name_and_scope
+
     found: list[Interface] = []
     for adapter in ifaddr.get_adapters():
+        name, scope = name_and_scope(adapter)
         for ip in adapter.ips:
             text = ip.ip if isinstance(ip.ip, str) else ip.ip[0]
             try:
@@ -61,8 +65,8 @@ def system_interfaces() -> list[Interface]:
             if parsed.is_unspecified or parsed.is_multicast:
                 continue
             scoped = parsed.version == 6 and parsed.is_link_local
-            host = f"{parsed}%{adapter.name}" if scoped else str(parsed)
-            found.append(Interface(adapter.name, adapter.index or 0, host, parsed.version))
+            host = f"{parsed}%{scope}" if scoped else str(parsed)
+            found.append(Interface(name, adapter.index or 0, host, parsed.version))
     return usable(found)
 
 
@@ -75,7 +79,7 @@ def usable(found: Iterable[Interface]) -> list[Interface]:
 
 
 def _rank(each: Interface) -> tuple[bool, bool, bool, int, int]:
-    virtual = each.name.startswith(_VIRTUAL)
+    virtual = each.name.startswith(_VIRTUAL + _VIRTUAL_ADAPTERS)
     return each.is_loopback, virtual, each.is_link_local, each.version, each.index
 
 

@@ -13,6 +13,7 @@ import hashlib
 import re
 import unicodedata
 from collections.abc import Callable
+from contextlib import suppress
 from typing import TypeAlias
 
 import nacl.pwhash.argon2id
@@ -77,6 +78,19 @@ def text_of(raw: bytes) -> str:
     return raw.decode("utf-16" if marked else "utf-8-sig")
 
 
+def _undo_code_page(text: str) -> str:
+    """``Path.read_text()`` decodes by a legacy code page on Windows, also a file that has a byte-order mark."""
+    if not text[:1].isascii():
+        for page in range(1250, 1259):
+            with suppress(UnicodeError):
+                raw = text.encode(f"cp{page}")
+                if raw.startswith(codecs.BOM_UTF8):
+                    return text_of(raw)
+                if raw.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) and 0 in raw:
+                    return text_of(raw + b"\n" * (len(raw) % 2))  # ``strip`` may have taken half of a line end
+    return text
+
+
 def spelled(secret: str | bytes) -> bytes:
     """What counts of a secret, however its file was saved or its letters were typed.
 
@@ -85,7 +99,7 @@ def spelled(secret: str | bytes) -> bytes:
     and a byte-order mark do not count; bytes that are no text stay as they are.
     """
     if isinstance(secret, str):
-        text = secret.removeprefix("\ufeff")
+        text = _undo_code_page(secret).removeprefix("\ufeff")
     else:
         try:
             text = text_of(secret)

@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
-import os
 import socket
 from collections.abc import Sequence
 
 from .host_names import NAMES, Names, Place
 from .process_forks import hold
+from .system.network import allow_restart
 
 BACKLOG = 256  # accepted by the kernel and not yet by us
 UNSENT_BYTES = 256 << 10  # kernel send queue: deep enough for a LAN, shallow enough that control overtakes soon
@@ -60,8 +60,7 @@ def _listen(family: int, address: tuple[object, ...]) -> socket.socket:
     listener = hold(socket.socket(family, socket.SOCK_STREAM))
     try:
         listener.setblocking(False)
-        if os.name == "posix":  # on Windows it would let others steal the port
-            listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        allow_restart(listener)
         if family == socket.AF_INET6:
             listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         listener.bind(address)

@@ -5,13 +5,13 @@ It changes settings of the whole process, so a node uses it only with ``NodeConf
 
 from __future__ import annotations
 
-import os
 import sys
 import threading
 from collections.abc import Callable
 from typing import TypeVar
 
 from .full_collections import FullCollections
+from .system import at_fork
 
 T = TypeVar("T")
 
@@ -66,5 +66,4 @@ def _switch_every(seconds: float) -> None:
 
 
 SHARING = _Sharing()
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=SHARING.in_child)
+at_fork(SHARING.in_child)

@@ -28,7 +28,7 @@ from .keyfile import KEY_FILE, load_or_create_seed
 from .process_forks import let_go
 from .spool import Spool, Spools
 from .switch_interval import SHARING
-from .system import at_fork, memory_bytes
+from .system import at_fork, memory_bytes, result_of
 from .system.program_end import LastingExecutor, at_program_end
 from .tasks import start_later
 from .threads import Worker
@@ -89,7 +89,7 @@ class LoopThread:
             raise Forked
         under_way = asyncio.run_coroutine_threadsafe(work(), self._loop)
         try:
-            return under_way.result()
+            return result_of(under_way)
         finally:
             under_way.cancel()
 

@@ -8,7 +8,6 @@ see ``transport.connection_limits`` for what happens before the upgrade, ``trans
 from __future__ import annotations
 
 import asyncio
-import errno
 import socket
 import ssl
 from collections.abc import Callable, Coroutine, Mapping, Sequence
@@ -29,6 +28,7 @@ from .interfaces import Interfaces, system_interfaces
 from .listener import PATH, WebSocketListener
 from .process_forks import hold
 from .sockets import open_listeners, tune_socket
+from .system.network import close_quietly
 from .tasks import start_later
 
 LET_GO_S = 0.25  # guess: how long a dial that was called off may still be connecting, behind the scenes,
@@ -226,7 +226,7 @@ def _scoped(address: tuple[Any, ...]) -> tuple[Any, ...]:
 def _socket_for(place: tuple[Any, ...]) -> socket.socket:
     """To dial ``place``, a row of ``getaddrinfo``."""
     family, kind, protocol, _, _ = place
-    return hold(socket.socket(family, kind, protocol))
+    return hold(close_quietly(socket.socket(family, kind, protocol)))
 
 
 class _Connector(aiohttp.TCPConnector):
@@ -312,10 +312,10 @@ def _fault_of(failed: Exception) -> tuple[DialFault, str]:
         case aiohttp.InvalidURL():
             return DialFault.INVALID, detail
         case aiohttp.ClientConnectorError():
-            match failed.os_error.errno:
-                case errno.ECONNREFUSED:
+            match failed.os_error:  # by class: the numbers differ between loops
+                case ConnectionRefusedError():
                     return DialFault.REFUSED, "nobody listens there"
-                case errno.ECONNRESET | errno.EPIPE:
+                case ConnectionResetError(errno=int()) | BrokenPipeError():
                     return DialFault.TLS, "hung up during the TLS handshake"
                 case _:
                     return DialFault.UNREACHABLE, detail

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import gc
-import os
 import pickle
 import subprocess
 import sys
@@ -18,11 +17,11 @@ from types import SimpleNamespace
 from typing import IO, Any, TypeVar
 
 from .spool import COPY_BYTES, Spool, Spools
+from .system.processes import DETACHED, lower_priority
 
 T = TypeVar("T")
 
 _START = "import sys; sys.path[:] = sys.argv[1:]; from mesh.transport.worker_process import serve; serve()"
-_NICER = 10  # than the program it helps: whoever waits for it can wait
 
 
 class Helper:
@@ -49,7 +48,7 @@ class Helper:
     def _ask(self, function: Callable[..., T], arguments: tuple[Any, ...]) -> T:
         command = [sys.executable, "-c", _START, *map(str, sys.path)]
         pipe, nowhere = subprocess.PIPE, subprocess.DEVNULL
-        with subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=nowhere, start_new_session=True) as process:
+        with subprocess.Popen(command, stdin=pipe, stdout=pipe, stderr=nowhere, **DETACHED) as process:
             self._process = process
             if self._has_ended:
                 process.kill()
@@ -78,8 +77,7 @@ def is_python(executable: str | None) -> bool:
 def serve() -> None:
     """In the process: read what to call, answer with what it returns."""
     gc.disable()  # it ends before that would pay
-    with contextlib.suppress(AttributeError, OSError):
-        os.nice(_NICER)
+    lower_priority()
     spool = pickle.load(sys.stdin.buffer)
     function, arguments = _receive(sys.stdin.buffer, spool)
     _send(function(*arguments), sys.stdout.buffer)

@@ -6,6 +6,8 @@ import click
 
 from gossamer.bench.__main__ import BENCHES, run
 from mesh.cli.input.group import Command
+from mesh.control.errors import Misused
+from mesh.transport.system.processes import HAS_UNIX_SIGNALS
 
 
 @click.command("bench", cls=Command)
@@ -18,6 +20,8 @@ def command(names: tuple[str, ...], as_json: bool) -> int:
     """
     if unknown := [each for each in names if each not in BENCHES]:
         raise click.UsageError(f"there is no bench {unknown[0]!r}; there are: {', '.join(BENCHES)}")
+    if not HAS_UNIX_SIGNALS:
+        raise Misused("`gossamer bench` needs the signals and process counters of Unix", "run it on Linux, or in WSL")
     return run(names or tuple(BENCHES), as_json=as_json)
 
 

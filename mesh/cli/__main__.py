@@ -9,7 +9,6 @@ import errno
 import os
 import signal
 import sys
-from contextlib import suppress
 
 OK, FAILED, USAGE, INTERRUPTED = 0, 1, 2, 130  # and 3: no node (``errors.NoNode``)
 # Errors of writing to standard output, apart from a broken pipe. Other system errors name a file.
@@ -19,6 +18,7 @@ UNWRITABLE = frozenset((errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EIO, errn
 def run(arguments: list[str] | None = None) -> int:
     """Run one command and return its exit code: 0 success, 1 failure, 2 wrong usage, 3 no node, 130 interrupted."""
     from mesh.cli.output.printer import complain
+    from mesh.transport.system.console import is_closed_pipe
 
     stdout = sys.stdout
     try:
@@ -35,6 +35,9 @@ def run(arguments: list[str] | None = None) -> int:
         _discard_output()  # the reader (head, less) closed the pipe; click then replaces stdout, and exits with 1
         return OK
     except OSError as failed:
+        if is_closed_pipe(failed):
+            _discard_output()
+            return OK
         if failed.errno in UNWRITABLE and failed.filename is None:
             _discard_output()
             complain(f"standard output cannot be written: {failed.strerror}", "only the printing failed")
@@ -52,7 +55,7 @@ def _run(arguments: list[str] | None) -> int:
     from mesh.control.errors import ControlError
 
     try:
-        code = gossamer.main(arguments, prog_name="gossamer", standalone_mode=False)
+        code = gossamer.main(arguments, prog_name="gossamer", standalone_mode=False, windows_expand_args=False)
         return code if isinstance(code, int) else OK
     except getattr(click.exceptions, "NoArgsIsHelpError", ()) as help_wanted:  # up to click 8.1 it is printed already
         click.echo(help_wanted.format_message())
@@ -76,16 +79,21 @@ def _discard_output() -> None:
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
 
 
+def _prepare_streams() -> None:
+    from mesh.transport.system.console import prepare_output
+
+    for name in ("stdout", "stderr"):
+        stream = getattr(sys, name) or open(os.devnull, "w")  # noqa: SIM115, PTH123 - ``>&-``: there is none
+        prepare_output(stream)
+        setattr(sys, name, stream)
+
+
 def main() -> None:
     """``gossamer`` of the installed package."""
     if os.getpid() == 1:  # in a container: the kernel gives process 1 no signal that it has no handler for
         signal.signal(signal.SIGTERM, lambda number, _: os._exit(128 + number))
-    for name in ("stdout", "stderr"):
-        stream = getattr(sys, name) or open(os.devnull, "w")  # noqa: SIM115, PTH123 - ``>&-``: there is none
-        with suppress(AttributeError):
-            stream.reconfigure(errors="backslashreplace")  # an encoding that lacks a character is no reason to fail
-        setattr(sys, name, stream)
     try:
+        _prepare_streams()
         code = run()
     except KeyboardInterrupt:  # while it was still being imported
         code = INTERRUPTED

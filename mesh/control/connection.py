@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import select
+import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
@@ -182,7 +182,7 @@ def _any(found: list[dict[str, Any]]) -> Client:
     for _ in range(MEET_LOOKS):
         if {status["id"] for status in found} <= {member["id"] for member in client.ask("members", wait=5.0)}:
             return client
-        select.select([], [], [], MEET_LOOK_S)
+        time.sleep(MEET_LOOK_S)
     return _only(found)
 
 

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 
 from mesh.control.errors import ControlError, Misused, NoNode
+from mesh.transport.system.local_socket import is_socket
+from mesh.transport.system.paths import follow_link, make_link, quote_reserved, state_home
+from mesh.transport.system.private_files import make_private_folder
 
-IS_WINDOWS = os.name == "nt"
 SOCKET = "control.sock"
-SOCKET_PATH_BYTES_MAX = 100  # of sockaddr_un's 104 (macOS) to 108 (Linux)
+_LINKS_MAX = 2  # from the folder of a crew to its first node, and from there to a spare folder
 _RUNNING = ".running"  # links to data directories elsewhere, so that a command finds their nodes too
 _SAFE = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.")
 
@@ -22,14 +24,9 @@ def state_folder() -> Path:
     if chosen.is_absolute():  # the specification forbids a relative one: it would depend on the working directory
         return chosen / "gossamer"
     try:
-        home = Path.home()
+        return state_home() / "gossamer"
     except RuntimeError:
         raise ControlError("this user has no home folder to keep nodes in", "set HOME, or use --data DIR") from None
-    if sys.platform == "darwin":
-        return home / "Library" / "Application Support" / "gossamer"
-    if sys.platform == "win32":
-        return Path(os.environ.get("LOCALAPPDATA") or home / "AppData" / "Local") / "gossamer"
-    return home / ".local" / "state" / "gossamer"
 
 
 def data_directory(mesh: str, name: str) -> Path:
@@ -43,6 +40,7 @@ def folder_name(name: str) -> str:
         each if each in _SAFE else "".join(f"%{byte:02x}" for byte in each.encode("utf-8", "surrogatepass"))
         for each in name
     )
+    quoted = quote_reserved(quoted)
     return f"%{ord(quoted[0]):02x}{quoted[1:]}" if quoted.startswith(".") else quoted or "%"
 
 
@@ -55,51 +53,33 @@ def names_after(host_name: str) -> Iterator[str]:
 
 
 def socket_of(data: Path) -> Path:
-    """Return the control socket of the node with this data directory, following the link or file of ``refer``."""
+    """Return the control socket of the node with this data directory, following links."""
     path = data / SOCKET
-    if path.is_symlink():
-        return Path(os.path.realpath(path))
-    return Path(os.fsdecode(path.read_bytes())) if path.is_file() else path
-
-
-def refer(data: Path, socket: Path) -> None:
-    """Point this data directory to ``socket``: by a link or, if the file system has none, by a file."""
-    path = data / SOCKET
-    try:
-        path.symlink_to(socket)
-    except OSError:
-        path.write_bytes(os.fsencode(socket))
+    for _ in range(_LINKS_MAX):
+        if path.is_symlink() or not is_socket(path):
+            path = follow_link(path)
+    return path
 
 
 def announce(data: Path) -> Path | None:
     """Register a data directory outside the state folder. Returns the link, to be removed when the node stops."""
+    from mesh.transport.system.processes import is_running
+
     resolved = data.resolve()
     try:
         folder = state_folder()
         if resolved.is_relative_to(folder.resolve()):
             return None
         link = folder / _RUNNING / str(os.getpid())
-        link.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+        make_private_folder(link.parent)
         for other in link.parent.iterdir():
-            if other.name.isdigit() and not _is_alive(int(other.name)):
+            if other.name.isdigit() and not is_running(int(other.name)):
                 other.unlink(missing_ok=True)  # of a node that was killed
         link.unlink(missing_ok=True)
-        link.symlink_to(resolved)
+        make_link(link, resolved)
     except (OSError, ControlError):
         return None  # only a convenience: --data still finds the node
     return link
-
-
-def _is_alive(pid: int) -> bool:
-    if IS_WINDOWS:  # there ``os.kill`` sends Ctrl-C instead of probing
-        return True
-    try:
-        os.kill(pid, 0)
-    except ProcessLookupError:
-        return False
-    except PermissionError:
-        return True
-    return True
 
 
 def used_directories(mesh: str | None = None) -> list[Path]:
@@ -124,7 +104,13 @@ def stopped_directory(node: Path, mesh: str | None, absent: NoNode) -> Path:
 
 def data_directories() -> list[Path]:
     """Data directories where a node may run: those with a control socket, running or left over. In order of path."""
-    return sorted({path.parent.resolve() for path in (*_find(f"*/*/{SOCKET}"), *_find(f"{_RUNNING}/*/{SOCKET}"))})
+    found = {path.parent for path in _find(f"*/*/{SOCKET}")}
+    for link in _find(f"{_RUNNING}/*"):
+        with suppress(OSError):  # its node has just stopped
+            data = follow_link(link)
+            if (data / SOCKET).exists():
+                found.add(data)
+    return sorted({data.resolve() for data in found})
 
 
 def _find(pattern: str) -> list[Path]:

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import shutil
-import socket
-import tempfile
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
 from mesh.control import legacy
-from mesh.control.data_directories import SOCKET, SOCKET_PATH_BYTES_MAX, refer
+from mesh.control.data_directories import SOCKET
 from mesh.control.link_session import changed
 from mesh.control.node_requests import Leave, Process
 from mesh.control.requests import Head
@@ -22,6 +19,10 @@ from mesh.control.session import WINDOW, Channel, Kind, Session, pack, unpack
 from mesh.control.socket_session import HELLO, LENGTH, REQUEST_BYTES_MAX, frame
 from mesh.core.node import CoreNode
 from mesh.transport.process_forks import hold
+from mesh.transport.system.files import remove
+from mesh.transport.system.local_server import serve_locally
+from mesh.transport.system.local_socket import Listener, spare_folder
+from mesh.transport.system.paths import make_link
 from mesh.transport.tasks import start_later
 
 CLIENTS_MAX = 512  # concurrent connections: enough for a shell loop with &; further ones are answered with Busy
@@ -61,39 +62,26 @@ class ControlServer:
     async def start(self) -> None:
         """Listen. The node must hold the data directory already: a socket found there is a left-over."""
         path = self._data / SOCKET
-        path.unlink(missing_ok=True)
-        if len(os.fsencode(path)) <= SOCKET_PATH_BYTES_MAX:
-            try:
-                await self._listen(path)
-                return
-            except OSError:  # shared folders (SMB, some virtual machines') hold no sockets
-                path.unlink(missing_ok=True)
-        short = min(tempfile.gettempdir(), "/tmp", key=len)  # TMPDIR may be as long
-        self._elsewhere = Path(tempfile.mkdtemp(prefix="gossamer-", dir=short))
-        await self._listen(self._elsewhere / SOCKET)
-        refer(self._data, self._elsewhere / SOCKET)
-
-    async def _listen(self, path: Path) -> None:
-        listening = hold(socket.socket(socket.AF_UNIX))
-        before = os.umask(0o177)  # so that no other user can connect, not even for a moment
+        remove(path)
         try:
-            listening.bind(os.fspath(path))
-            listening.listen(CLIENTS_MAX)
-        except OSError:
-            listening.close()
-            raise
-        finally:
-            os.umask(before)
-        self._server = await asyncio.start_unix_server(self._accept, sock=listening, backlog=CLIENTS_MAX)
+            self._listener = Listener(path, CLIENTS_MAX)
+        except OSError:  # the path is too long, or a shared folder (SMB, some virtual machines') holds no sockets
+            remove(path)
+            self._elsewhere = spare_folder()
+            self._listener = Listener(self._elsewhere / SOCKET, CLIENTS_MAX)
+            make_link(path, self._elsewhere / SOCKET)
+        listening = hold(self._listener.socket)
+        self._server = await serve_locally(listening, self._listener.token, self._accept, CLIENTS_MAX)
 
     async def stop(self) -> None:
         """Answer no more, and remove the socket. Commands that asked the node to leave continue to wait."""
         if self._server is None:
             return
+        self._listener.withdraw()
         self._server.close()
         running = self._responder.running.values()
         await self._end_sessions(but=[channel.session for channel, request in running if isinstance(request, Leave)])
-        (self._data / SOCKET).unlink(missing_ok=True)
+        remove(self._data / SOCKET)
         if self._elsewhere is not None:
             shutil.rmtree(self._elsewhere, ignore_errors=True)  # a clean-up of /tmp may have removed it
         self._server = None

@@ -1,4 +1,4 @@
-"""A client's session over the control socket: a unix socket in the data directory, for the owner alone.
+"""A client's session over the control socket: a ``local_socket`` in the data directory, for the owner alone.
 
 Each message follows four bytes with its length. The client begins with ``HELLO``, and the node answers
 ``{"ok": true}`` or ``{"error": KIND, "text": …}``. Every release can read these, and earlier ones answer "Malformed".
@@ -7,8 +7,6 @@ Each message follows four bytes with its length. The client begins with ``HELLO`
 from __future__ import annotations
 
 import errno
-import os
-import socket
 import struct
 from contextlib import suppress
 from pathlib import Path
@@ -18,6 +16,7 @@ from gossamer.root import ValueRefused
 from mesh.control import data_directories, legacy
 from mesh.control.errors import ConnectionLost, ControlError, NoNode, Refused, Unanswered
 from mesh.control.session import MESSAGE_BYTES_MAX, Channel, Kind, Session, pack, unpack
+from mesh.transport.system import local_socket
 
 REQUEST_BYTES_MAX = 5 << 20  # above the 4 MiB that the arguments of a call may have
 LENGTH = struct.Struct(">I")
@@ -41,7 +40,7 @@ class SocketSession(Session):
 
     def __init__(self, data: Path, timeout: float) -> None:
         super().__init__()
-        self.socket = socket.socket(socket.AF_UNIX)
+        self.socket = local_socket.new_socket()
         self.socket.settimeout(timeout)
         self.on_close = self.socket.close
         self._data = data
@@ -51,7 +50,7 @@ class SocketSession(Session):
     def connect(self) -> None:
         """Raises ``NoNode`` if no node listens."""
         try:
-            self.socket.connect(os.fspath(data_directories.socket_of(self._data)))
+            local_socket.connect(self.socket, data_directories.socket_of(self._data))
         except BlockingIOError:  # its backlog is full
             raise Unanswered.in_time() from None
         except OSError as failed:
@@ -128,7 +127,7 @@ class SocketSession(Session):
         self.socket.sendall(raw)
 
     async def _read(self, count: int) -> bytes:
-        return self.socket.recv(count)
+        return local_socket.receive(self.socket, count)
 
 
 def _unreadable(why: object) -> Unanswered:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import inspect
-import os
 import sys
 import threading
 from collections.abc import Callable, Coroutine, Mapping, Sequence
@@ -22,7 +21,7 @@ from typing import Any, NamedTuple, TypeVar, cast
 
 from mesh.core.blocking import Blocking, is_loop_bound, live_object
 from mesh.core.node import CoreNode
-from mesh.transport.system import LoopThread
+from mesh.transport.system import LoopThread, at_fork
 
 IDLE_S = 30.0  # a thread without work ends after this time; a guess
 
@@ -226,8 +225,7 @@ class _Threads(Executor):
 
 
 _THREADS = _Threads()
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_THREADS.forget)
+at_fork(_THREADS.forget)
 
 
 class RunningLoop(LoopThread):

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from queue import SimpleQueue
 from typing import Any
 
-from mesh.transport.system import LoopThread
+from mesh.transport.system import LoopThread, result_of
 
 Calls = SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None]  # None ends the reservation
 
@@ -49,7 +49,7 @@ def run_reserved(thread: LoopThread, function: Callable[[], Any]) -> Any:
     """Call ``function`` on the reserved loop, and return its result."""
     result: Future[Any] = Future()
     _reserved.loops[thread._loop].put((function, result))
-    return result.result()
+    return result_of(result)
 
 
 def _serve(calls: Calls) -> None:

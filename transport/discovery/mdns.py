@@ -21,6 +21,7 @@ from ..identity import NodeId
 from ..interfaces import Interface, Interfaces, system_interfaces
 from ..offload import offloaded
 from ..process_forks import hold
+from ..system.network import ignore_unreachable
 from ..tasks import start_later
 from .lan_multicast_core import is_voice
 
@@ -158,6 +159,7 @@ class MulticastDns:
             engine: Any = zeroconf.zeroconf.engine
             for each in (*getattr(engine, "readers", ()), *getattr(engine, "senders", ())):
                 held.append(hold(_Socket(each)))  # both are private: without them a forked process keeps these open
+                ignore_unreachable(held[-1].fileno())
             self._state = "announced"
             while self._usable(announcement) == self._interfaces:
                 with contextlib.suppress(TimeoutError):

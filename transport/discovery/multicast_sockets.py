@@ -8,27 +8,25 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import socket
 import struct
-import sys
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from typing import Any
 
 from ..interfaces import Interface
 from ..process_forks import hold
+from ..system.network import bind_to_group, ignore_unreachable, membership_v4
 
 GROUP_V4 = "239.255.71.83"  # site-local scope, kept on the link by its ttl of 1; "GS" in ASCII
 GROUP_V6 = "ff02::6753"  # link-local scope
-# Linux: deliver only groups joined by this very socket, not by any on the host. Not in the socket module.
-_IP_MULTICAST_ALL, _IPV6_MULTICAST_ALL = 49, 29
 
 
 class Side(ABC):
     """The two sockets of one IP version."""
 
     family: socket.AddressFamily
+    group: str
     ears: socket.socket
     voice: socket.socket
 
@@ -42,8 +40,7 @@ class Side(ABC):
         """Make, bind and read both. Raises ``OSError``; ``close`` is due all the same."""
         self.ears, self.voice = self._socket(), self._socket()
         self._tune()
-        _share_port(self.ears)
-        self.ears.bind(self._ears_address())
+        bind_to_group(self.ears, self.group, self.port)
         self.voice.bind(("", 0))
         loop = asyncio.get_running_loop()
         for each in (self.ears, self.voice):
@@ -72,10 +69,6 @@ class Side(ABC):
         """Undo ``join``; the system may have done so already."""
 
     @abstractmethod
-    def _ears_address(self) -> tuple[str, int]:
-        """Where the group is heard."""
-
-    @abstractmethod
     def _tune(self) -> None:
         """Set what both sockets need before they are bound."""
 
@@ -83,11 +76,13 @@ class Side(ABC):
         made = hold(socket.socket(self.family, socket.SOCK_DGRAM))
         self._sockets.append(made)
         made.setblocking(False)
+        ignore_unreachable(made.fileno())
         return made
 
 
 class SideV4(Side):
     family = socket.AF_INET
+    group = GROUP_V4
 
     def ask(self, interface: Interface, datagram: bytes) -> None:
         # By address, not by index: then that address is the datagram's source, and what the other end dials.
@@ -102,22 +97,16 @@ class SideV4(Side):
             self.ears.setsockopt(socket.IPPROTO_IP, socket.IP_DROP_MEMBERSHIP, self._membership(interface))
 
     def _membership(self, interface: Interface) -> bytes:
-        if interface.index and os.name == "posix":  # by number: the address may be gone when the group is left
-            return socket.inet_aton(GROUP_V4) + bytes(4) + struct.pack("@i", interface.index)
-        return socket.inet_aton(GROUP_V4) + socket.inet_aton(interface.host)
-
-    def _ears_address(self) -> tuple[str, int]:
-        return ("" if os.name == "nt" else GROUP_V4, self.port)
+        return membership_v4(GROUP_V4, interface.host, interface.index)
 
     def _tune(self) -> None:
         self.voice.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_TTL, 1)
         self.voice.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_LOOP, 1)
-        if sys.platform == "linux":
-            self.ears.setsockopt(socket.IPPROTO_IP, _IP_MULTICAST_ALL, 0)
 
 
 class SideV6(Side):
     family = socket.AF_INET6
+    group = GROUP_V6
 
     def ask(self, interface: Interface, datagram: bytes) -> None:
         self.voice.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_IF, struct.pack("@I", interface.index))
@@ -133,17 +122,11 @@ class SideV6(Side):
     def _membership(self, interface: Interface) -> bytes:
         return socket.inet_pton(socket.AF_INET6, GROUP_V6) + struct.pack("@I", interface.index)
 
-    def _ears_address(self) -> tuple[str, int]:
-        return ("::", self.port)
-
     def _tune(self) -> None:
         for each in (self.ears, self.voice):
             each.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         self.voice.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, 1)
         self.voice.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP, 1)
-        if sys.platform == "linux":
-            with contextlib.suppress(OSError):  # since Linux 4.20
-                self.ears.setsockopt(socket.IPPROTO_IPV6, _IPV6_MULTICAST_ALL, 0)
 
 
 class _Ears(asyncio.DatagramProtocol):
@@ -155,10 +138,3 @@ class _Ears(asyncio.DatagramProtocol):
 
     def error_received(self, exc: Exception) -> None:
         """ICMP's news of an earlier answer that met nobody: the asker left, and nothing is to be done."""
-
-
-def _share_port(ears: socket.socket) -> None:
-    """Let every node of this host bind it. Linux needs no REUSEPORT for that, which would bar other users' nodes."""
-    ears.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-    if sys.platform not in ("linux", "win32"):
-        ears.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)

@@ -12,9 +12,14 @@ import sys
 import threading
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any
+from types import BuiltinFunctionType
+from typing import TYPE_CHECKING, Any, TypeVar
+
+if TYPE_CHECKING:
+    from concurrent.futures import Future
 
 if sys.platform == "win32":
     import ctypes
@@ -23,7 +28,11 @@ if sys.platform == "win32":
 else:
     import resource
 
-__all__ = ["aside", "at_fork", "fetch_ahead", "host_name", "memory_bytes", "uptime_s"]
+__all__ = ["aside", "at_fork", "fetch_ahead", "host_name", "memory_bytes", "result_of", "uptime_s"]
+
+T = TypeVar("T")
+
+INTERRUPT_POLL_S = 0.2  # on Windows, Ctrl-C interrupts no wait for a lock or a socket
 
 
 def host_name() -> str:
@@ -73,6 +82,15 @@ def aside(work: Callable[[], object]) -> Callable[[float], None]:
     thread = threading.Thread(target=work, daemon=True)
     thread.start()
     return thread.join
+
+
+def result_of(future: Future[T]) -> T:
+    """Wait for ``future`` in a way that Ctrl-C interrupts."""
+    if sys.platform == "win32" and isinstance(time.monotonic, BuiltinFunctionType):  # not in virtual time
+        while threading.current_thread() is threading.main_thread() and not future.done():
+            with suppress(TimeoutError):
+                future.exception(INTERRUPT_POLL_S)
+    return future.result()
 
 
 def __getattr__(name: str) -> Any:

@@ -26,6 +26,7 @@ _READ_DATA, _WRITE_DAC, _WRITE_OWNER, _GENERIC_ALL = 0x1, 0x4_0000, 0x8_0000, 0x
 _MAY_READ = _READ_DATA | _WRITE_DAC | _WRITE_OWNER | _GENERIC_ALL | win32.GENERIC_READ
 _TOKEN_QUERY, _TOKEN_USER = 0x8, 1
 _FILE_OBJECT = 1
+_DESCRIPTOR_BYTES_MAX = 1 << 16
 _OWNER, _DACL, _PROTECTED_DACL = 0x1, 0x4, 0x8000_0000
 _ALLOWED, _INHERIT_ONLY = 0, 0x8
 _SHARE_ALL, _CREATE_NEW = 0x7, 1
@@ -65,6 +66,12 @@ def create_folder(path: Path) -> None:
 def restrict(path: Path) -> None:
     with _owner_only(path) as attributes:
         win32.SetFileSecurity(str(path), _DACL | _PROTECTED_DACL, attributes.descriptor)
+
+
+def copy(source: Path, target: Path) -> None:
+    descriptor = ctypes.create_string_buffer(_DESCRIPTOR_BYTES_MAX)
+    win32.GetFileSecurity(str(source), _DACL, descriptor, len(descriptor), byref(DWORD()))
+    win32.SetFileSecurity(str(target), _DACL, descriptor)
 
 
 def strangers(descriptor: int) -> Strangers:

@@ -1,11 +1,16 @@
-"""Locks and renames files. Windows can neither rename nor delete a file that is open, so close it first."""
+"""Opens, locks and renames files. Windows can neither rename nor delete a file that is open, so close it first."""
 
 from __future__ import annotations
 
 import errno
 import os
+import select
 import sys
 import time
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from io import FileIO
 from pathlib import Path
 from typing import IO, BinaryIO
 
@@ -80,6 +85,55 @@ def rename_new(source: Path, target: Path) -> None:
             source.unlink()
 
 
+def remove(path: Path) -> None:
+    """Delete a file if it exists, also if another process reads it for a moment."""
+    if sys.platform == "win32":
+        _when_closed(partial(path.unlink, missing_ok=True))
+    else:
+        path.unlink(missing_ok=True)
+
+
+@contextmanager
+def folder_lock(folder: Path) -> Iterator[None]:
+    """Lock a folder against other callers of this function. Raises ``BlockingIOError`` at once if one holds it."""
+    if sys.platform == "win32":
+        with (folder / ".lock").open("ab") as file:
+            lock(file)
+            try:
+                yield
+            finally:
+                unlock(file)
+    else:
+        with ExitStack() as held:
+            descriptor = os.open(folder, os.O_RDONLY)
+            held.callback(os.close, descriptor)
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            held.callback(fcntl.flock, descriptor, fcntl.LOCK_UN)
+            yield
+
+
+def open_device(path: Path, *, wait: bool) -> FileIO:
+    """Open a pipe or device for writing. Without ``wait``, a FIFO without a reader raises ``BlockingIOError``."""
+    if sys.platform == "win32":
+        return FileIO(os.open(path, os.O_WRONLY | os.O_BINARY), "w")
+    else:
+        try:
+            return FileIO(os.open(path, os.O_WRONLY | os.O_NOCTTY | (0 if wait else os.O_NONBLOCK)), "w")
+        except OSError as failed:
+            if not wait and failed.errno == errno.ENXIO:
+                raise BlockingIOError(errno.EAGAIN, "the FIFO has no reader yet", str(path)) from None
+            raise
+
+
+def wait_until_writable(file: FileIO, timeout_s: float) -> None:
+    if sys.platform == "win32":
+        time.sleep(timeout_s)
+    else:
+        waiting = select.poll()
+        waiting.register(file, select.POLLOUT)
+        waiting.poll(timeout_s * 1000)
+
+
 def sync_folder(folder: Path) -> None:
     """Make the renames in ``folder`` durable. On Windows each of them has been written through."""
     if sys.platform != "win32":
@@ -93,13 +147,16 @@ def sync_folder(folder: Path) -> None:
 if sys.platform == "win32":
 
     def _move(source: Path, target: Path, flags: int) -> None:
-        for pause_s in (*_RETRY_PAUSES_S, None):
-            try:
-                win32.MoveFile(str(source), str(target), flags | _WRITE_THROUGH)
-            except OSError as error:
-                if pause_s is None or not isinstance(error, PermissionError):
-                    error.filename = str(target)
-                    raise
-                time.sleep(pause_s)
-            else:
+        try:
+            _when_closed(partial(win32.MoveFile, str(source), str(target), flags | _WRITE_THROUGH))
+        except OSError as error:
+            error.filename = str(target)
+            raise
+
+    def _when_closed(change: Callable[[], object]) -> None:
+        for pause_s in _RETRY_PAUSES_S:
+            with suppress(PermissionError):
+                change()
                 return
+            time.sleep(pause_s)
+        change()

@@ -11,6 +11,7 @@ import contextlib
 import os
 import stat
 import sys
+from io import FileIO
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
@@ -30,11 +31,15 @@ class Exposure(NamedTuple):
 
 def create_private(path: Path) -> BinaryIO:
     """A new file, open for writing, that was never readable by others. Raises ``FileExistsError`` and ``OSError``."""
+    return os.fdopen(create_private_descriptor(path), "wb")
+
+
+def create_private_descriptor(path: Path) -> int:
+    """As ``create_private``, without a file object."""
     if sys.platform == "win32":
-        descriptor = access_lists.create_file(path)
+        return access_lists.create_file(path)
     else:
-        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
-    return os.fdopen(descriptor, "wb")
+        return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
 
 
 def make_private_folder(path: Path) -> None:
@@ -56,6 +61,21 @@ def make_private(path: Path) -> None:
         access_lists.restrict(path)
     else:
         path.chmod(0o600)
+
+
+def copy_access(source: Path, status: os.stat_result, file: FileIO) -> None:
+    """Give ``file`` the rights of ``source``, which has this ``status``, as far as the user and the disk allow."""
+    if sys.platform == "win32":
+        with contextlib.suppress(OSError):
+            access_lists.copy(source, Path(file.name))
+    else:
+        descriptor = file.fileno()
+        for user, group in ((-1, status.st_gid), (status.st_uid, -1)):
+            with contextlib.suppress(OSError):
+                os.fchown(descriptor, user, group)
+        has_group = os.fstat(descriptor).st_gid == status.st_gid  # another group must not get the rights of that one
+        with contextlib.suppress(OSError):
+            os.fchmod(descriptor, status.st_mode & (0o777 if has_group else 0o707))
 
 
 def drop_group_access(descriptor: int) -> None:
@@ -86,6 +106,16 @@ def find_exposure(path: Path, descriptor: int) -> Exposure | None:
         if mode & (_GROUP | _OTHERS):
             return Exposure(f"other users can read it (mode {mode:04o})", f"chmod 600 {path}", not mode & _OTHERS)
     return None
+
+
+def how_to_hide(path: Path) -> str | None:
+    """The command that takes a file away from other users, if they can read it."""
+    if sys.platform == "win32":
+        with path.open("rb") as file:
+            exposure = find_exposure(path, file.fileno())
+        return None if exposure is None else exposure.remedy
+    else:
+        return f"chmod 600 {path}" if path.stat().st_mode & 0o044 else None
 
 
 def can_be_private(path: Path) -> bool:

@@ -11,6 +11,7 @@ import click
 
 from mesh.cli.input.options import PathName, client_of, command, node_options
 from mesh.cli.output.printer import Output
+from mesh.transport.system.private_files import create_private
 
 if TYPE_CHECKING:
     from mesh.control.connection import Client
@@ -57,10 +58,9 @@ def _put(client: Client, namespace: str, file: Path, copies: int, keep: float | 
     with ExitStack() as opened:
         if file == STDIN or _is_stream(file):  # the node needs a file, because it reads the data twice
             source = sys.stdin.buffer if file == STDIN else opened.enter_context(file.open("rb"))
-            spool = opened.enter_context(tempfile.NamedTemporaryFile(prefix="gossamer-"))
-            shutil.copyfileobj(source, spool)
-            spool.flush()
-            file = Path(spool.name)
+            file = Path(opened.enter_context(tempfile.TemporaryDirectory(prefix="gossamer-")), "blob")
+            with create_private(file) as spool:
+                shutil.copyfileobj(source, spool)
         path = str(file.expanduser().absolute())
         stored = client.ask("blob-put", wait=PUT_WAIT_S, path=path, copies=copies, keep=keep, namespace=namespace)
     out.value(stored, stored["ref"])

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import codecs
 import sys
+from collections.abc import Iterable
 from functools import partial
 from pathlib import Path
 from typing import Any, Unpack
@@ -13,7 +15,9 @@ from mesh.base.escaping import escape
 from mesh.cli.commands.state import Done
 from mesh.cli.input.options import PathName, client_of, command, node_options, space_option, write_options
 from mesh.cli.output.printer import Output, complain
+from mesh.cli.output.values import ascii_json
 from mesh.control.errors import ControlError, Misused, NoNode, Refused
+from mesh.transport.system.console import keeps_unicode
 
 IMPORT_WAIT_S = 86_400.0  # for a file of any size
 KEYS_SHOWN = 20
@@ -37,7 +41,13 @@ def export(space: str, data: Path | None, mesh: str | None, as_json: bool) -> No
         _export_directory(stopped_directory(data, mesh, absent), space)
         return
     with client:
-        sys.stdout.buffer.writelines(client.stream("export", space=space))
+        _print_json(client.stream("export", space=space))
+
+
+def _print_json(parts: Iterable[bytes]) -> None:
+    if not keeps_unicode(sys.stdout):
+        parts = (ascii_json(text).encode() for text in codecs.iterdecode(parts, "utf-8"))
+    sys.stdout.buffer.writelines(parts)
 
 
 def _export_directory(directory: Path, space: str) -> None:
@@ -57,7 +67,7 @@ def _export_directory(directory: Path, space: str) -> None:
         ) from None
     except MeshError as failed:
         raise ControlError(str(failed)) from None
-    sys.stdout.buffer.write(text.encode())
+    _print_json([text.encode()])
     if not stored.is_whole:
         raise ControlError(
             f"{directory} has damaged records, so this export may be incomplete",

@@ -10,6 +10,7 @@ from click.core import ParameterSource
 from mesh.cli.input.group import Command
 from mesh.cli.input.options import Seconds, node_options
 from mesh.cli.output.printer import Output, complain
+from mesh.control.errors import Misused
 
 _HELP = """{first}
 
@@ -82,13 +83,18 @@ def _holding(kind: str, ttl_s: float, first: str) -> click.Command:
         from functools import partial
 
         from mesh.cli.input.own_client import own_client
-        from mesh.cli.process.held_command import HeldCommand
         from mesh.consensus.base.errors import LockTimeout
+        from mesh.transport.system.processes import HAS_UNIX_SIGNALS
 
         if no_wait and timeout is not None:
             raise click.UsageError("--no-wait and --timeout cannot be combined")
         if words and token is not None:
             raise click.UsageError("--break and COMMAND cannot be combined")
+        if words and not HAS_UNIX_SIGNALS:
+            raise Misused(
+                f"`gossamer {kind}` runs no COMMAND on Windows, where it cannot stop one safely if the lease is lost",
+                f"use client.{kind}(NAME) in a Python program",
+            )
         with own_client(data, mesh) as client:
             if not words:
                 with client as blocking:
@@ -102,6 +108,8 @@ def _holding(kind: str, ttl_s: float, first: str) -> click.Command:
                 ]
                 Output(json=as_json).table(rows, ("name", "state", "token"))
                 return 0
+            from mesh.cli.process.held_command import HeldCommand
+
             lock = partial(getattr(client, kind), name, ttl=ttl, timeout=0 if no_wait else timeout)
             try:
                 return asyncio.run(HeldCommand(name, words, ttl).run(client, lock))

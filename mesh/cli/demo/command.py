@@ -4,9 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import shutil
-import signal
 import sys
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
@@ -21,7 +19,10 @@ from mesh.cli.demo.failover import failover
 from mesh.cli.demo.nodes import Cluster, NodeProcess, eventually
 from mesh.cli.input.group import Command
 from mesh.cli.output.printer import Output, complain
+from mesh.cli.process.stopping import handle_signals
 from mesh.control.errors import ControlError
+from mesh.transport.system.paths import relative
+from mesh.transport.system.processes import KILLED
 
 WAIT_S = 60.0  # time limit of a condition: it usually takes under a second, but 7 s on a busy machine
 WRITES_BEFORE_KILL = 60  # acknowledged increments before the process is killed
@@ -78,7 +79,7 @@ def _as_typed() -> str:
     found = shutil.which("gossamer")
     if program.name != "gossamer" or (found and program.exists() and Path(found).samefile(program)):
         return "gossamer"
-    return os.path.relpath(program)
+    return relative(program)
 
 
 async def run_chapters(reporter: Reporter, cluster: Cluster) -> None:
@@ -264,7 +265,7 @@ async def _kill_while_writing(node: NodeProcess) -> int:
     finally:
         code = await node.kill()
         await writing
-    if code != -signal.SIGKILL:
+    if code != KILLED:
         raise StepFailed(f"{node.name} was not killed but ended with {code}")
     return acknowledged
 
@@ -301,8 +302,8 @@ async def play(out: Output) -> None:
     """Run the demo on a temporary cluster. Raises ``ControlError`` if a step fails."""
     task = asyncio.current_task()
     assert task is not None
-    with contextlib.suppress(NotImplementedError):
-        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+    loop = asyncio.get_running_loop()
+    handle_signals(task.cancel, lambda _: loop.call_soon_threadsafe(task.cancel))
     reporter = Reporter(out)
     reporter.say("Three real nodes on this machine: real sockets, TLS, signatures and disks.")
     async with Cluster() as cluster:

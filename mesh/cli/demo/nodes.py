@@ -7,7 +7,6 @@ import hashlib
 import json
 import os
 import shutil
-import signal
 import sys
 import tempfile
 from collections.abc import Callable
@@ -22,6 +21,8 @@ from mesh.cli.input.options import GRACE_S
 from mesh.cli.process.stopping import stop_timeout_s
 from mesh.control.async_client import AsyncClient
 from mesh.control.errors import NoNode, Unanswered
+from mesh.transport.system.private_files import create_private
+from mesh.transport.system.processes import Child
 from mesh.transport.tasks import start_later
 
 if TYPE_CHECKING:
@@ -38,31 +39,31 @@ class NodeProcess:
     def __init__(self, name: str, cluster: Cluster, program: Path | None = None, options: tuple[str, ...] = ()) -> None:
         self.name, self.data, self.id, self.program, self._options = name, cluster.folder / name, "", program, options
         self._cluster = cluster
-        self._process: asyncio.subprocess.Process | None = None
+        self._child: Child | None = None
         self._reading: asyncio.Task[None] | None = None
 
     async def start(self, *options: str) -> dict[str, Any]:
         """Start the process with further ``options``, and return its ready event. Raises ``Unanswered`` if it ends."""
         command = ["up"] if self.program is None else ["run", str(self.program)]
         with (self._cluster.folder / f"{self.name}.err").open("ab") as errors:
-            self._process = await asyncio.create_subprocess_exec(
+            self._child = await Child.start(
                 sys.executable, "-m", "mesh.cli", *command, self.name, "--json", "--chaos",
                 "--mesh", self._cluster.mesh, "--secret-file", str(self._cluster.secret_file),
                 "--listen", "127.0.0.1:0", "--data", str(self.data), *self._options, *options,
                 stdin=asyncio.subprocess.DEVNULL, stdout=asyncio.subprocess.PIPE, stderr=errors,
-                env=self._cluster.environment, start_new_session=True,
+                env=self._cluster.environment,
             )  # fmt: skip
-        assert self._process.stdout is not None
+        assert self._child.process.stdout is not None
         try:
             async with asyncio.timeout(ANSWER_WAIT_S):
-                line = await self._process.stdout.readline()
+                line = await self._child.process.stdout.readline()
         except TimeoutError:
             raise Unanswered(f"{self.name} was not ready within {ANSWER_WAIT_S} s") from None
         if not line:
             raise Unanswered(f"{self.name} ended instead of getting ready", self.stderr_tail())
         ready: dict[str, Any] = json.loads(line)
         self.id = ready["id"]
-        self._reading = start_later(_drain(self._process.stdout), f"output of {self.name}")
+        self._reading = start_later(_drain(self._child.process.stdout), f"output of {self.name}")
         return ready
 
     async def ask(self, do: str, /, **fields: Any) -> Any:
@@ -79,22 +80,22 @@ class NodeProcess:
         """How this node sees the members: name -> state."""
         return {each["name"]: each["state"] for each in await self.ask("members")}
 
-    def send_signal(self, number: int) -> None:
-        """Send a signal to the process, if it runs."""
-        if self._process is not None and self._process.returncode is None:
-            self._process.send_signal(number)
+    def set_frozen(self, is_frozen: bool) -> None:
+        """Suspend or resume the process, if it runs."""
+        if self._child is not None:
+            self._child.set_frozen(is_frozen)
 
     async def kill(self) -> int:
-        """``kill -9``. The return code: minus the signal that ended it."""
-        assert self._process is not None
-        self._process.kill()
+        """``kill -9``. Returns the return code."""
+        assert self._child is not None
+        self._child.kill()
         return await self._ended()
 
     async def leave(self) -> int:
-        """Stop the process with SIGTERM. Returns its return code, which is -9 if it had to be killed."""
-        if self._process is None:
+        """Stop the process gracefully. Returns its return code, which is ``KILLED`` if it had to be killed."""
+        if self._child is None:
             return 0
-        self.send_signal(signal.SIGTERM)
+        self._child.request_stop()
         try:
             async with asyncio.timeout(LEAVE_WAIT_S):
                 return await self._ended()
@@ -102,8 +103,8 @@ class NodeProcess:
             return await self.kill()
 
     async def _ended(self) -> int:
-        assert self._process is not None
-        code = await self._process.wait()
+        assert self._child is not None
+        code = await self._child.process.wait()
         if self._reading is not None:
             await self._reading
         return code
@@ -111,7 +112,7 @@ class NodeProcess:
     def stderr_tail(self) -> str:
         """Return the last lines of its standard error."""
         path = self._cluster.folder / f"{self.name}.err"
-        lines = path.read_text(errors="replace").splitlines() if path.exists() else []
+        lines = path.read_text(encoding="utf-8", errors="replace").splitlines() if path.exists() else []
         return "\n".join(lines[-LINES_MAX:])
 
 
@@ -134,8 +135,8 @@ class Cluster:
         self.folder = Path(tempfile.mkdtemp(prefix="gossamer-demo-"))
         secret = new_secret()
         self.secret_file = self.folder / "secret"
-        self.secret_file.touch(mode=0o600)
-        self.secret_file.write_text(secret + "\n")
+        with create_private(self.secret_file) as file:
+            file.write(f"{secret}\n".encode())
         self.mesh = "demo-" + hashlib.blake2b(secret.encode(), digest_size=4).hexdigest()
         root = str(Path(mesh.__file__).parent.parent)
         path = os.pathsep.join(each for each in (root, os.environ.get("PYTHONPATH")) if each)
@@ -158,8 +159,8 @@ class Cluster:
             await asyncio.shield(ending)
         except asyncio.CancelledError:  # a second Ctrl-C: kill the processes
             for each in self.nodes:
-                if each._process is not None and each._process.returncode is None:
-                    each._process.kill()
+                if each._child is not None:
+                    each._child.kill()
             await ending
             raise
         finally:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import signal
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
@@ -68,7 +67,7 @@ class Playground:
         async with self._turn:
             if self._faults.get(node.name) == "killed":
                 await self._start(node)
-            node.send_signal(signal.SIGSTOP if fault == "frozen" else signal.SIGCONT)
+            node.set_frozen(fault == "frozen")
             self._faults.pop(node.name, None)
             if fault:
                 self._faults[node.name] = fault
@@ -103,7 +102,7 @@ class Playground:
     def thaw(self) -> None:
         """Let frozen nodes continue, so that they can stop."""
         for each in self._nodes.values():
-            each.send_signal(signal.SIGCONT)
+            each.set_frozen(False)
 
 
 async def play(address: str, out: Output) -> None:

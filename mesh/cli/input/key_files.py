@@ -8,6 +8,7 @@ from pathlib import Path
 from mesh.cli.input.arguments import text_of
 from mesh.cli.output.printer import complain
 from mesh.control.errors import ControlError, Misused
+from mesh.transport.system.private_files import create_private_descriptor, how_to_hide, make_private_folder
 from mesh.trust.admin_key import AdminKey
 from mesh.trust.invite import PREFIX, Invite
 from mesh.trust.key_text import TEXT_CHARS_MAX
@@ -43,21 +44,21 @@ def read_key(path: Path, mesh: str | None = None, *, is_spare: bool = False) -> 
         raise Misused(f"{path} is not the spare key", "`gossamer admin create` wrote that to a second file")
     if mesh not in (None, key.mesh):
         raise Misused(f"{path} is the key of the mesh {key.mesh!r}, not of {mesh!r}", "leave out --mesh")
-    if os.name == "posix" and path.is_file() and path.stat().st_mode & 0o044:
-        complain(f"other users can read {path}", f"chmod 600 {path}")
+    if path.is_file() and (remedy := how_to_hide(path)):
+        complain(f"other users can read {path}", remedy)
     return key
 
 
 def write_key(path: Path, key: AdminKey) -> None:
     """Create the file for its owner alone. Raises ``ControlError`` if it exists, and ``OSError``."""
-    path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
+    make_private_folder(path.parent)
     try:
-        handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        handle = create_private_descriptor(path)
     except FileExistsError:
         raise ControlError(f"{path} exists, and a key is never overwritten", "name another file") from None
     title = "spare key" if key.is_spare else "administrator's key"
     try:
-        with os.fdopen(handle, "w") as file:
+        with os.fdopen(handle, "w", encoding="utf-8") as file:
             file.write(f"# gossamer {title}: anyone who can read this file controls the mesh\n{key.text}\n")
             file.flush()
             os.fsync(handle)

@@ -12,7 +12,6 @@ import io
 import json
 import logging
 import math
-import os
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
@@ -24,6 +23,7 @@ from mesh.base.loggers import FIELDS
 from mesh.messaging.content.received import at_work, handling
 from mesh.messaging.content.spans import ACTIVE, current_parent
 from mesh.protocol.facts import Fact, PeerRefused
+from mesh.transport.system import at_fork
 
 ECS_VERSION = "8.11.0"
 BEGINNING = '{"@timestamp":'
@@ -110,7 +110,7 @@ class JsonStream(io.TextIOBase):
         self.is_repeat: Callable[[str], bool] = lambda text: False
         self._begun: dict[Printer, str] = {}  # lines without their end
         self._is_forked = False
-        os.register_at_fork(after_in_child=self._on_fork)
+        at_fork(self._on_fork)
 
     def _on_fork(self) -> None:
         self._begun, self._is_forked = {}, True

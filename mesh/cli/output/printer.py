@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import shutil
-import stat
 import sys
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -12,6 +10,8 @@ from typing import Any, TextIO
 
 from mesh.base.escaping import escape, escape_lines
 from mesh.cli.output.values import show, show_lines, to_json
+from mesh.transport.system.console import is_same_output
+from mesh.transport.system.console import protect_stdout as protect_stdout
 
 STYLES = {"alive": "green", "suspect": "yellow", "down": "red", "left": "dim"}  # of a member's state, on a terminal
 
@@ -92,13 +92,6 @@ def say(text: str, *, err: bool = False) -> None:
     print(escape_lines(text), file=sys.stderr if err else sys.stdout, flush=True)
 
 
-def protect_stdout() -> None:
-    """A secret is about to be printed. If it goes to a file, only the owner may read that."""
-    with suppress(OSError, AttributeError):  # no standard output, or no such thing on this system
-        if stat.S_ISREG(os.fstat(1).st_mode):
-            os.fchmod(1, 0o600)
-
-
 def complain(text: str, remedy: str = "") -> None:
     """One line on standard error: what went wrong, then what to do."""
     line = wrap(f"gossamer: {escape(text)}" + (f" — {escape(remedy)}" if remedy else ""), sys.stderr)
@@ -133,7 +126,7 @@ class EventLines:
         self._stderr = sys.stderr
         self.stdout, stderr = _file(sys.stdout, sys.__stdout__), _file(sys.stderr, sys.__stderr__)
         self._out = self._errors = Writer(self.stdout, self._dropped)
-        if not os.path.sameopenfile(self.stdout.fileno(), stderr.fileno()):  # else they stay in order
+        if not is_same_output(self.stdout.fileno(), stderr.fileno()):  # else they stay in order
             self._errors = Writer(stderr, self._dropped)
         if self._streams is None:
             sys.stderr = Errors(stderr, self._errors)

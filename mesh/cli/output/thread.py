@@ -5,7 +5,6 @@ from __future__ import annotations
 import io
 import os
 import queue
-import select
 import time
 from collections import deque
 from collections.abc import Callable
@@ -14,6 +13,7 @@ from typing import TextIO
 
 from mesh.base.escaping import escape_lines
 from mesh.transport.system import aside
+from mesh.transport.system.console import write_some
 
 BACKLOG_BYTES_MAX = 1 << 20  # of lines that wait for a slow reader
 FLUSH_S = 1.0  # how long the exit waits for the remaining output
@@ -125,10 +125,7 @@ class Writer:
         rest = b"\n" + data if self._is_torn else data
         while rest:
             try:
-                taken = os.write(self._fd, rest)
-            except BlockingIOError:  # another process that shares this open file made it non-blocking
-                select.select((), (self._fd,), ())
-                continue
+                taken = write_some(self._fd, rest)
             except OSError:
                 return False
             self._is_torn = rest[taken - 1 : taken] != b"\n"

@@ -99,6 +99,11 @@ def to_json(value: Any, *, indent: int | None = None) -> str:
     return json.dumps(plain(value), ensure_ascii=True, indent=indent, allow_nan=False).replace("\x7f", "\\u007f")
 
 
+def ascii_json(text: str) -> str:
+    """The same JSON, or part of it, with escapes for all other characters. No code page can change it."""
+    return re.sub(r"[^\x00-\x7f]+", lambda found: json.dumps(found[0])[1:-1], text)
+
+
 def show_lines(value: Any) -> str:
     """As ``show``, but a text keeps its lines, its tabs, and the spaces and joiners that languages and emoji need."""
     if not isinstance(value, str):

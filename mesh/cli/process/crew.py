@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import signal
 import sys
 from collections.abc import Iterator, Mapping
 from contextlib import nullcontext, suppress
@@ -29,7 +28,8 @@ from mesh.control.data_directories import folder_name, state_folder
 from mesh.control.errors import Misused
 from mesh.transport.address import join_address, read_advertised, split_address
 from mesh.transport.backoff import Backoff
-from mesh.transport.system.service_manager import child_environment, send_reload_signal
+from mesh.transport.system.processes import Child
+from mesh.transport.system.service_manager import child_environment
 
 __all__ = ["Crew", "Member", "Role", "read_crew", "run"]
 
@@ -56,7 +56,7 @@ class Member:
         self.name, self._role, self._command, self._environment = name, role, command, environment
         self._mark = f"\x1b[{color}m{name}\x1b[0m" if sys.stdout.isatty() and "NO_COLOR" not in os.environ else name
         self._stop_timeout_s = stop_timeout_s(grace_s)
-        self._process: asyncio.subprocess.Process | None = None
+        self._child: Child | None = None
         self.has_ended_once = False
 
     async def run(self) -> None:
@@ -77,17 +77,18 @@ class Member:
             await asyncio.sleep(wait)
 
     async def _run_once(self) -> int:
-        process = self._process = await asyncio.create_subprocess_exec(
+        child = self._child = await Child.start(
             *self._command, env=self._environment, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.STDOUT,
-            stdin=asyncio.subprocess.DEVNULL, start_new_session=True, limit=LINE_BYTES_MAX,
+            stdin=asyncio.subprocess.DEVNULL, limit=LINE_BYTES_MAX,
         )  # fmt: skip
+        process = child.process
         assert process.stdout is not None
         printing = asyncio.create_task(self._print(process.stdout))
         try:
             await asyncio.shield(printing)  # it continues while the process stops
             return await process.wait()
         finally:
-            await self._stop(process)
+            await self._stop(child)
             await asyncio.wait([printing], timeout=LAST_LINES_S)
             printing.cancel()
 
@@ -108,10 +109,10 @@ class Member:
             except ValueError:
                 self._say(f"(a part of a line of over {LINE_BYTES_MAX >> 20} MiB is left out)")
 
-    async def _stop(self, process: asyncio.subprocess.Process) -> None:
-        """Send SIGTERM, and kill a process that takes longer than a graceful stop can."""
-        with suppress(ProcessLookupError):
-            process.send_signal(signal.SIGTERM)
+    async def _stop(self, child: Child) -> None:
+        """Ask the process to stop, and kill it if it takes longer than a graceful stop can."""
+        child.request_stop()
+        process = child.process
         try:
             async with asyncio.timeout(self._stop_timeout_s):
                 await process.wait()
@@ -122,14 +123,8 @@ class Member:
 
     def reload(self) -> None:
         """Let the process read its configuration again."""
-        if self._process is not None and self._process.returncode is None:
-            send_reload_signal(self._process.pid)
-
-    def kill(self) -> None:
-        """Kill the process and all of its children."""
-        if self._process is not None and self._process.returncode is None:
-            with suppress(ProcessLookupError):
-                os.killpg(self._process.pid, signal.SIGKILL)
+        if self._child is not None:
+            self._child.kill()
 
     def _say(self, text: str) -> None:
         with suppress(OSError):

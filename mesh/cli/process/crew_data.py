@@ -13,6 +13,9 @@ from mesh.control.connection import Client
 from mesh.control.data_directories import SOCKET, folder_name
 from mesh.control.errors import NoNode
 from mesh.transport.keyfile import KEY_FILE
+from mesh.transport.system.files import remove
+from mesh.transport.system.paths import make_link
+from mesh.transport.system.private_files import make_private_folder
 
 HANDED_OVER = "handed-over"  # a file in a data directory: the crew has all its tasks, blobs and shared state
 
@@ -47,7 +50,7 @@ def plan(nodes: Mapping[str, Sequence[str]], stopped: Collection[str]) -> Plan:
 
 def prepare(folder: Path, nodes: Mapping[str, Sequence[str]]) -> dict[str, str]:
     """Give each node its data, and return the agent of each former node that still has to hand over."""
-    folder.mkdir(parents=True, exist_ok=True, mode=0o700)
+    make_private_folder(folder)
     found = plan(nodes, [key.parent.name for key in folder.glob(f"*/{KEY_FILE}") if not is_running(key.parent)])
     for new, old in found.renamed.items():
         if not is_running(target := folder / folder_name(new)):
@@ -74,11 +77,11 @@ def linked(folder: Path, name: str) -> Iterator[None]:
     link, is_linked = folder / SOCKET, False
     if not (folder / KEY_FILE).exists() and not is_running(folder):
         with suppress(OSError):  # only a convenience: the name of a node works too
-            link.unlink(missing_ok=True)
-            link.symlink_to(Path(folder_name(name), SOCKET))
+            remove(link)
+            make_link(link, Path(folder_name(name), SOCKET))
             is_linked = True
     try:
         yield
     finally:
         if is_linked:
-            link.unlink(missing_ok=True)
+            remove(link)

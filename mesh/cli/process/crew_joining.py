@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import AsyncIterator
 from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
@@ -13,6 +12,7 @@ from mesh.cli.process.crew_settings import NodeSettings
 from mesh.control.connection import Client
 from mesh.control.data_directories import folder_name
 from mesh.control.errors import ControlError
+from mesh.transport.system.files import folder_lock
 
 JOINED_MAX = 3  # they introduce the other members
 STATUS_S = 5.0  # for the answer of a busy node
@@ -37,18 +37,14 @@ async def turn_to_start(crew: NodeSettings) -> AsyncIterator[tuple[str, ...]]:
 
     Leave the block when this node answers commands. Two nodes that started at once would not see each other.
     """
-    import fcntl
-
     with ExitStack() as held:
         try:
-            held.callback(os.close, folder := os.open(crew.folder, os.O_RDONLY))
             async with asyncio.timeout(TURN_S):
                 while True:
                     with suppress(BlockingIOError):
-                        fcntl.flock(folder, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                        held.enter_context(folder_lock(Path(crew.folder)))
                         break
                     await asyncio.sleep(POLL_S)
-            held.callback(fcntl.flock, folder, fcntl.LOCK_UN)  # a forked child would keep it after the close
         except OSError as failed:
             complain(
                 f"{crew.folder} cannot be locked ({failed.strerror or f'it was not free within {TURN_S:g} s'})",

@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import os
-import signal
 import socket
-import sys
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -14,7 +11,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from mesh.cli.output.printer import complain
-from mesh.cli.process import guard
+from mesh.transport.system import guard
+from mesh.transport.system.guard_parent import BlockedSignals, start_guard, wait_for_guard
 
 if TYPE_CHECKING:
     from mesh.client import Client
@@ -24,8 +22,6 @@ if TYPE_CHECKING:
 LOST = 75  # the exit code; EX_TEMPFAIL of sysexits.h
 NOTICE = 0.2  # of the time to live: between the SIGTERM for the command and the end of the lease
 REPORTS = 20  # of the deadline to the guard, in one time to live
-PASSED_ON = (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2)
-SI_KERNEL = 0x80  # Linux: no process has sent the signal
 
 
 class HeldCommand:
@@ -35,9 +31,7 @@ class HeldCommand:
         self._name, self._words, self._ttl_s = name, words, ttl_s
         self._waiting: asyncio.Task[object] | None = None  # until the lock is held
         self._interrupted_by = 0
-        self._signals = {each for each in PASSED_ON if signal.getsignal(each) is not signal.SIG_IGN}  # as by nohup
-        signal.pthread_sigmask(signal.SIG_BLOCK, self._signals)
-        signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # while it is ignored, the system discards exit codes
+        self._signals = BlockedSignals()
 
     async def run(self, client: Client, lock: Callable[[], Lock]) -> int:
         """Wait for the lock, run the command, and release the lock. Returns the exit code."""
@@ -56,18 +50,14 @@ class HeldCommand:
     def _receive_signals(self, loop: asyncio.AbstractEventLoop) -> None:
         with suppress(RuntimeError):  # the loop is closed
             while True:
-                if sys.platform == "linux":
-                    info = signal.sigwaitinfo(self._signals)
-                    number, is_typed = info.si_signo, info.si_code == SI_KERNEL
-                else:
-                    number, is_typed = signal.sigwait(self._signals), os.isatty(0)
+                number, is_typed = self._signals.wait()
                 loop.call_soon_threadsafe(self._on_signal, number, is_typed)
 
     def _on_signal(self, number: int, is_typed: bool) -> None:
         if self._waiting is not None:
             self._interrupted_by = number
             self._waiting.cancel()
-        elif not (is_typed and number in (signal.SIGINT, signal.SIGQUIT)):  # a terminal sends these to the command too
+        elif not is_typed:  # a terminal sends these to the command too
             self._send(f"signal {number:d}")
 
     def _send(self, line: str) -> None:
@@ -92,11 +82,10 @@ class HeldCommand:
                 theirs.set_inheritable(True)
                 settings = map(str, (theirs.fileno(), deadline(), NOTICE * self._ttl_s))
                 environment = {**guard.environment(), "GOSSAMER_LOCK": self._name, "GOSSAMER_TOKEN": str(lease.token)}
-                arguments = [sys.executable, "-I", "-S", guard.__file__, *settings, *self._words]
-                pid = os.posix_spawn(sys.executable, arguments, environment)  # noqa: ASYNC221 - returns at once
+                pid = start_guard([*settings, *self._words], environment)
             reporting = asyncio.create_task(report())
             try:
-                code = os.waitstatus_to_exitcode((await asyncio.to_thread(os.waitpid, pid, 0))[1])
+                code = await asyncio.to_thread(wait_for_guard, pid)
             finally:
                 reporting.cancel()
             reports = b""

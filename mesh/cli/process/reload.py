@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import signal
 import sys
 from collections import deque
 from collections.abc import Sequence
@@ -13,9 +12,11 @@ from pathlib import Path
 
 from mesh.cli.output.printer import complain
 from mesh.cli.process.program import file_of, import_root
-from mesh.cli.process.service import report_ready, report_stopping
+from mesh.cli.process.service import report_stopping
 from mesh.cli.process.stopping import handle_signals, stop_timeout_s
-from mesh.transport.system.service_manager import child_environment, send_reload_signal
+from mesh.transport.system.paths import relative
+from mesh.transport.system.processes import Child
+from mesh.transport.system.service_manager import child_environment
 
 POLL_S = 0.3
 ENTRIES_MAX = 20_000  # files and folders that are looked at in each round, which takes about 50 ms
@@ -86,43 +87,36 @@ async def run(target: Path, arguments: Sequence[str], grace_s: float) -> int:
         **child_environment(),
         "PYTHONDONTWRITEBYTECODE": "1",
     }  # bytecode hides a second change within a second
-    process: asyncio.subprocess.Process | None = None
+    child: Child | None = None
 
-    def send(number: int) -> None:
-        if process is not None and process.returncode is None:
-            with suppress(ProcessLookupError):
-                process.send_signal(number)
+    def force(number: int) -> None:
+        if child is not None:
+            child.end_by(number)
 
-    def reload_child() -> None:
-        if process is not None and process.returncode is None:
-            send_reload_signal(process.pid)
-
-    handle_signals(over.set, send)
-    report_ready(reload_child)
+    handle_signals(over.set, force)
     complain(f"restarting whenever a Python file in {sources.folders[-1]} changes")
     while not over.is_set():
-        process = await asyncio.create_subprocess_exec(
-            sys.executable, *safe_path, "-m", "mesh.cli", *arguments, env=environment, start_new_session=True
-        )
+        child = await Child.start(sys.executable, *safe_path, "-m", "mesh.cli", *arguments, env=environment)
+        process = child.process
         try:
             changed = await _next_change(sources, process, over)
             if not changed:
                 report_stopping()
             else:
                 more = f" and {len(changed) - 1} more" if len(changed) > 1 else ""
-                complain(f"{os.path.relpath(changed[0])}{more} changed; restarting")  # noqa: ASYNC240
+                complain(f"{relative(changed[0])}{more} changed; restarting")
         finally:
-            send(signal.SIGTERM)
+            child.request_stop()
             try:
                 await asyncio.wait_for(process.wait(), stop_timeout_s(grace_s))
             except TimeoutError:
                 complain(f"the node has not stopped within {stop_timeout_s(grace_s):g} s, and is killed")
-                send(signal.SIGKILL)
+                child.kill()
                 await process.wait()
         if not changed:
             break
         sources.changed()  # the next process reads what was saved meanwhile
-    return max(0, process.returncode or 0) if process else 0
+    return max(0, child.process.returncode or 0) if child else 0
 
 
 async def _next_change(sources: Sources, process: asyncio.subprocess.Process, over: asyncio.Event) -> list[str]:

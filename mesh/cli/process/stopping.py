@@ -5,15 +5,14 @@ from __future__ import annotations
 import asyncio
 import atexit
 import os
-import signal
 import threading
 import time
 from collections.abc import Callable
 from functools import partial
-from types import FrameType
 
 from mesh.core.node import HAND_OVER_S
 from mesh.transport.system import aside
+from mesh.transport.system.signals import HANG_UP, on_stop_signal
 
 REPEAT_S = 0.25  # a signal this soon after the first is a copy: `timeout` and `uv run` pass on what the group also gets
 CLOSE_S = 30.0  # for gateways, quota rights and the last writes to disk; a guess: together they wait at most 10 s
@@ -76,34 +75,12 @@ def handle_signals(stop: Callable[[], object], force: Callable[[int], object] = 
     loop = asyncio.get_running_loop()
     first_at: float | None = None
 
-    def handle(number: int, _: FrameType | None) -> None:
+    def handle(number: int) -> None:
         nonlocal first_at
         if first_at is None:
             first_at = time.monotonic()
             loop.call_soon_threadsafe(stop)
-        elif number != signal.SIGHUP and time.monotonic() - first_at > REPEAT_S:
+        elif number != HANG_UP and time.monotonic() - first_at > REPEAT_S:
             force(number)
 
-    for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-        if number != signal.SIGHUP or signal.getsignal(number) is not signal.SIG_IGN:  # nohup
-            loop.add_signal_handler(number, lambda: None)  # wakes an idle loop: Python runs `handle` only then
-            signal.signal(number, handle)
-    _let_forks_terminate()
-
-
-def _let_forks_terminate() -> None:
-    """Give a forked process the default action of SIGTERM, by which ``multiprocessing`` ends its workers.
-
-    The signal is blocked during the fork, since one that came before the reset would be lost. Ctrl-C keeps its handler:
-    it reaches the whole process group, and the workers of a step need its grace period.
-    """
-    block = partial(signal.pthread_sigmask, signal.SIG_BLOCK, [signal.SIGTERM])
-    unblock = partial(signal.pthread_sigmask, signal.SIG_UNBLOCK, [signal.SIGTERM])
-    ours = signal.getsignal(signal.SIGTERM)
-
-    def reset() -> None:
-        if signal.getsignal(signal.SIGTERM) is ours:
-            signal.signal(signal.SIGTERM, signal.SIG_DFL)
-        unblock()
-
-    os.register_at_fork(before=block, after_in_parent=unblock, after_in_child=reset)
+    on_stop_signal(handle)

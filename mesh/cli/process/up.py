@@ -7,7 +7,6 @@ import contextlib
 import errno
 import gc
 import logging
-import os
 import socket
 import sys
 from collections.abc import Callable, Coroutine, Iterator
@@ -45,6 +44,9 @@ from mesh.transport.base import StorageFault, StorageInUse
 from mesh.transport.errors import KeyFileUnsafe, TransportError
 from mesh.transport.keyfile import KEY_FILE
 from mesh.transport.mesh_keys import spelled, text_of
+from mesh.transport.system.files import remove
+from mesh.transport.system.private_files import make_private_folder
+from mesh.transport.system.signals import affordable_grace_s
 
 SECRET_BYTES_MAX = 4096
 SECRET_CHARS_LEAST = 12  # a shorter secret causes a warning; length alone cannot show that a phrase is strong
@@ -177,7 +179,7 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
         is_new = not (options.name or options.data or options.beside) and not (data / KEY_FILE).exists()
         full_name = name if options.crew is None else options.crew.full_name(name)
         try:
-            data.mkdir(parents=True, exist_ok=True, mode=0o700)
+            make_private_folder(data)
             node = Node(
                 None if is_named_by_key else full_name,
                 mesh=options.mesh, secret=secret, open=options.open, listen=options.listen,
@@ -229,7 +231,7 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
 def _describe_os_error(failed: OSError, options: UpOptions, data: Path) -> tuple[str, str]:
     """Return the message and the remedy for a system error."""
     if failed.errno in (errno.EADDRINUSE, errno.EADDRNOTAVAIL, errno.EACCES) and failed.filename is None:
-        what = "the port is in use" if failed.errno == errno.EADDRINUSE else os.strerror(failed.errno)
+        what = "the port is in use" if failed.errno == errno.EADDRINUSE else failed.strerror
         return f"cannot listen at {options.listen}: {what}", "choose another with --listen HOST:PORT (port 0: any)"
     if isinstance(failed, socket.gaierror):
         return f"cannot listen at {options.listen}: no such host", "give an address of this machine, or *:PORT for all"
@@ -255,7 +257,7 @@ async def stop_node(node: Node, options: UpOptions, lines: EventLines) -> None:
         f"waiting {waits}; a second Ctrl-C or SIGTERM stops at once",
     )
     try:
-        await node.stop(options.grace_s)
+        await node.stop(affordable_grace_s(options.grace_s))
     finally:
         notice.cancel()
 
@@ -339,7 +341,7 @@ async def _run(
         report_stopping()
         own.on_stopping()
         if link is not None:
-            link.unlink(missing_ok=True)
+            remove(link)
         await gateways.aclose()
         await server.stop()
         await stop_node(node, options, lines)

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import os
 import threading
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
 from mesh.base.simulated_process import SIMULATED
 from mesh.transport.process_forks import keep
-from mesh.transport.system import LoopThread
+from mesh.transport.system import LoopThread, at_fork
 
 T = TypeVar("T")
 
@@ -35,8 +34,7 @@ class _Shared:
 
 
 _SHARED = _Shared()
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_SHARED.forget)
+at_fork(_SHARED.forget)
 
 
 def _shared() -> _Shared:

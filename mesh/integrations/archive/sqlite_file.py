@@ -7,6 +7,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
+from mesh.transport.system.private_files import create_private
+
 BUSY_S = 10.0  # the longest wait for another writer
 PAGE_BYTES = 16 << 10  # each page of a commit costs two system calls
 WAL_BYTES_MAX = 8 << 20  # that stay allocated after a checkpoint
@@ -16,7 +18,8 @@ def connect(path: Path | None) -> sqlite3.Connection:
     """Without a path the database is in memory. Only its owner may read a new file: it has the values of tasks."""
     is_new = path is not None and not path.exists()
     if path is not None and is_new:
-        path.touch(0o600)
+        with suppress(FileExistsError):
+            create_private(path).close()
     db = sqlite3.connect(path or ":memory:", isolation_level=None, timeout=BUSY_S, check_same_thread=False)
     try:
         if is_new:  # an existing file keeps the mode that its owner chose, and may be read-only

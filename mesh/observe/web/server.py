@@ -19,6 +19,7 @@ from mesh.observe.web.access import Access, Audience
 from mesh.observe.web.api import Api
 from mesh.transport.address import ALL_INTERFACES, join_address, split_address
 from mesh.transport.process_forks import hold
+from mesh.transport.system.network import keep_accepting
 
 STATIC = Path(__file__).with_name("static")
 TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
@@ -70,6 +71,7 @@ async def serving_app(
     await runner.setup()
     try:
         listening = hold(_listen(host, port))
+        keep_accepting(listening)
         await web.SockSite(runner, listening, ssl_context=tls.context() if tls else None).start()
         shown = "localhost" if host in (ALL_INTERFACES, "0.0.0.0", "::") else host
         yield f"{'https' if tls else 'http'}://{join_address(shown, listening.getsockname()[1])}/"

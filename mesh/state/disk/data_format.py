@@ -19,6 +19,7 @@ import stat
 from pathlib import Path
 
 from mesh.base.errors import StorageFault, UnknownDataFormat
+from mesh.transport.system.files import replace, sync_folder
 
 FORMAT = 4
 FILE = "state.format"
@@ -56,12 +57,7 @@ def write_format(directory: Path) -> None:
             file.write(b"%d\n" % FORMAT)
             file.flush()
             os.fsync(file.fileno())
-        draft.replace(directory / FILE)
+        replace(draft, directory / FILE)
     finally:
         draft.unlink(missing_ok=True)
-    if os.name == "posix":
-        folder = os.open(directory, os.O_RDONLY)
-        try:
-            os.fsync(folder)
-        finally:
-            os.close(folder)
+    sync_folder(directory)

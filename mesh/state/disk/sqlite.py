@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
-import os
 import sqlite3
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
@@ -21,6 +20,8 @@ from mesh.state.disk.volume import DiskSpace
 from mesh.transport.base import Cut, Put, StorageFault, StorageInUse
 from mesh.transport.process_forks import hold, keep
 from mesh.transport.system import files
+from mesh.transport.system.files import lock, unlock
+from mesh.transport.system.private_files import make_private, make_private_folder
 
 FILE = "state.db"
 LOCK = "lock"
@@ -57,15 +58,8 @@ def _lock(path: Path) -> IO[bytes]:
     ``OSError`` when it cannot be locked."""
     file = hold(path.open("ab"))
     try:
-        if os.name == "nt":
-            import msvcrt
-
-            msvcrt.locking(file.fileno(), msvcrt.LK_NBLCK, 1)  # type: ignore[attr-defined, unused-ignore]
-        else:
-            import fcntl
-
-            fcntl.flock(file.fileno(), fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except (BlockingIOError, PermissionError) as held:  # the latter is Windows' word for it
+        lock(file)
+    except BlockingIOError as held:
         file.close()
         raise StorageInUse(
             f"another node is using {path.parent}; nothing was opened. "
@@ -79,10 +73,7 @@ def _lock(path: Path) -> IO[bytes]:
 
 def _unlock(file: IO[bytes]) -> None:
     """Let go of the directory, also for a forked child: it has a copy of the file, and would hold on by that."""
-    if os.name != "nt":
-        import fcntl
-
-        fcntl.flock(file.fileno(), fcntl.LOCK_UN)
+    unlock(file)
     file.close()
 
 
@@ -138,7 +129,7 @@ class SqliteStorage:
         self.tables: set[str] = set()
         self._damaged: dict[tuple[str, bytes], None] = {}
         try:
-            Path(directory).mkdir(mode=0o700, parents=True, exist_ok=True)
+            make_private_folder(Path(directory))
             read_format(Path(directory))  # taking the lock may create a file
             with contextlib.ExitStack() as locked:
                 locked.callback(_unlock, _lock(Path(directory) / LOCK))
@@ -160,6 +151,9 @@ class SqliteStorage:
             self.tables.update(str(name) for (name,) in names)
             self._reader = _Reader(self, connection)
             keep(self)
+            for suffix in ("-wal", "-shm"):  # SQLite copies the mode of a database to these, but no access list
+                with contextlib.suppress(OSError):
+                    make_private(self._path.with_name(FILE + suffix))
             beside = (self._path, self._path.with_name(FILE + "-wal"), self._path.with_name(LOCK))
             self._files = {path: _identity(path) for path in beside if path.exists()}
         except (sqlite3.Error, OSError) as broken:
@@ -172,7 +166,7 @@ class SqliteStorage:
         try:
             if not self.tables:
                 with contextlib.suppress(OSError):
-                    self._path.chmod(0o600)
+                    make_private(self._path)
                 if not pragma(connection, "page_count"):
                     connection.execute(_SHRINKABLE)
             connection.execute("PRAGMA journal_mode = WAL")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 from itertools import islice
@@ -58,19 +57,6 @@ def test_without_a_home_a_command_asks_for_data_and_then_needs_no_home(line: str
         assert run([*line.split(), "--data", str(data)]) != 0
         assert "home folder" not in capsys.readouterr().err
     assert data_directories.announce(tmp_path) is None
-
-
-def test_on_windows_no_process_is_sent_a_signal_to_see_whether_it_lives(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
-    other = tmp_path / "state" / "gossamer" / ".running" / "1"
-    other.parent.mkdir(parents=True)
-    other.symlink_to(tmp_path)
-    monkeypatch.setattr(data_directories, "IS_WINDOWS", True)
-    monkeypatch.setattr(os, "kill", lambda *_: pytest.fail("os.kill sends Ctrl-C there"))
-    assert data_directories.announce(tmp_path / "elsewhere") is not None
-    assert other.is_symlink()
 
 
 def test_names_follow_the_host() -> None:

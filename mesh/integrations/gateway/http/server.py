@@ -17,6 +17,7 @@ from mesh.base.http.tls import CLIENT, Tls, name_in
 from mesh.integrations.gateway.base.stopping import OPEN_S
 from mesh.transport.address import split_address
 from mesh.transport.process_forks import hold
+from mesh.transport.system.network import allow_restart, keep_accepting
 
 LAST_S = 1  # after ``OPEN_S``, for the responses that say that the server has stopped
 
@@ -55,7 +56,7 @@ def listen(address: str) -> socket.socket:
     family, kind, number, _, where = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0]
     new = hold(socket.socket(family, kind, number))
     try:
-        new.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        allow_restart(new)
         new.bind(where)
         new.listen(1024)
         new.setblocking(False)
@@ -74,6 +75,7 @@ def address_of(listening: socket.socket) -> str:
 @contextlib.asynccontextmanager
 async def serving(app: App, listening: socket.socket, tls: Tls | None = None) -> AsyncIterator[None]:
     """Answer requests with ``app`` while the block runs; ``listening`` is closed then."""
+    keep_accepting(listening)
     config = uvicorn.Config(
         app, http=_Protocol, log_config=None, access_log=False, lifespan="on", ws="none", proxy_headers=False,
         server_header=False, timeout_graceful_shutdown=OPEN_S + LAST_S,

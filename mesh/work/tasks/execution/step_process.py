@@ -14,14 +14,16 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from signal import SIGTERM
 from types import ModuleType
 from typing import Any
 
 import msgspec
 
 from mesh.core.function_threads import as_runtime_error
+from mesh.transport.system import step_program
+from mesh.transport.system.processes import Child
 from mesh.transport.worker_process import is_python
-from mesh.work.tasks.execution import step_program
 from mesh.work.tasks.journal.errors import Fatal, TookTooLong, Uncertain, UnfitValue
 
 START_S = 300.0  # for the imports of the function's module, which may load a model; a guess
@@ -35,7 +37,7 @@ class StepProcess:
         self._name = name
         self._is_once = is_once
         self._request, self._classes = pack(name, call)
-        self._process: asyncio.subprocess.Process | None = None
+        self._child: Child | None = None
 
     async def start(self) -> None:
         """Return when the process has loaded the function, and calls it."""
@@ -43,9 +45,9 @@ class StepProcess:
             raise Fatal(f"`process=True` cannot start {sys.executable!r}: set sys.executable to a Python interpreter")
         command = (sys.executable, "-P", "-u", str(Path(step_program.__file__)))
         pipe = asyncio.subprocess.PIPE
-        # In a session of its own it does not get the terminal's Ctrl-C, and can use the grace period of a stop.
-        process = await asyncio.create_subprocess_exec(*command, stdin=pipe, stdout=pipe, start_new_session=True)
-        self._process = process
+        # It does not get the terminal's Ctrl-C, so it can use the grace period of a stop.
+        self._child = await Child.start(*command, stdin=pipe, stdout=pipe)
+        process = self._child.process
         assert process.stdin is not None and process.stdout is not None
         process.stdin.write(pickle.dumps((sys.path, sys.argv, _module_places(), self._request)))
         try:
@@ -59,8 +61,9 @@ class StepProcess:
 
     async def result(self) -> Any:
         """Return what the function has returned, or raise its error."""
-        process = self._process
-        assert process is not None and process.stdout is not None
+        assert self._child is not None
+        process = self._child.process
+        assert process.stdout is not None
         answer = await process.stdout.read()
         code = await process.wait()
         if code or not answer:
@@ -74,14 +77,13 @@ class StepProcess:
 
     async def close(self) -> None:
         """Kill the process if it runs, and wait for its end, so that the next try does not run beside it."""
-        process = self._process
-        if process is None:
+        if self._child is None:
             return
+        process = self._child.process
         assert process.stdin is not None and process.stdout is not None
         process.stdin.close()
+        self._child.end_by(SIGTERM)
         if process.returncode is None:
-            with suppress(ProcessLookupError):
-                process.terminate()
             with suppress(TimeoutError):
                 async with asyncio.timeout(EXIT_S):
                     await process.stdout.read()

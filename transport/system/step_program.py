@@ -103,42 +103,44 @@ def on_end_of_input(action: Callable[[], object]) -> None:
     threading.Thread(target=watch, daemon=True).start()
 
 
-def fork_worker() -> None:
-    """Return in a new process. This one stays to kill it, since a step may hold the interpreter lock for ever."""
-    signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
-    worker = os.fork()
-    # Both set the group, since either may run first.
-    with suppress(OSError):
-        os.setpgid(worker, worker)
-    if not worker:
-        signal.pthread_sigmask(signal.SIG_SETMASK, ())
-        return
+if sys.platform != "win32":
 
-    def kill(*_: object) -> None:
-        # The group has the programs that the step has started too.
+    def fork_worker() -> None:
+        """Return in a new process. This one stays to kill it, since a step may hold the interpreter lock for ever."""
+        signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM})
+        worker = os.fork()
+        # Both set the group, since either may run first.
         with suppress(OSError):
-            os.killpg(worker, signal.SIGKILL)
+            os.setpgid(worker, worker)
+        if not worker:
+            signal.pthread_sigmask(signal.SIG_SETMASK, ())
+            return
 
-    on_end_of_input(kill)
-    signal.signal(signal.SIGTERM, kill)
-    signal.pthread_sigmask(signal.SIG_SETMASK, ())
-    _, status = os.waitpid(worker, 0)
-    kill()
-    code = os.waitstatus_to_exitcode(status)
-    os._exit(code if code >= 0 else SIGNALED - code)
+        def kill(*_: object) -> None:
+            # The group has the programs that the step has started too.
+            with suppress(OSError):
+                os.killpg(worker, signal.SIGKILL)
+
+        on_end_of_input(kill)
+        signal.signal(signal.SIGTERM, kill)
+        signal.pthread_sigmask(signal.SIG_SETMASK, ())
+        _, status = os.waitpid(worker, 0)
+        kill()
+        code = os.waitstatus_to_exitcode(status)
+        os._exit(code if code >= 0 else SIGNALED - code)
 
 
 def main() -> None:
     sys.path[:], sys.argv[:], places, request = pickle.load(sys.stdin.buffer)
     sys.meta_path.append(ModuleFinder(places))
-    if hasattr(os, "fork"):
+    if sys.platform != "win32":  # there the job object of the node kills this process
         fork_worker()
-    else:
-        on_end_of_input(lambda: os._exit(1))
     # What the step prints or reads must not mix with the messages.
     answers = os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+    if sys.platform == "win32":  # only a stream that was opened for a console bypasses its code page
+        sys.stdout = sys.stderr
 
     def answer(message: bytes) -> None:
         answers.write(message)

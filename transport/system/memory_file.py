@@ -1,0 +1,43 @@
+"""Gives a path to bytes, for a library that loads keys from files only."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+from .files import remove
+from .private_files import create_private_descriptor
+
+
+@contextlib.contextmanager
+def as_file(content: bytes) -> Iterator[str]:
+    """A file in memory if possible, or else a private one that is removed afterwards."""
+    with contextlib.ExitStack() as cleanup:
+        descriptor, path = _memory_file(cleanup) or _temporary_file(cleanup)
+        os.write(descriptor, content)
+        yield path
+
+
+def _memory_file(cleanup: contextlib.ExitStack) -> tuple[int, str] | None:
+    """None on macOS and Windows, in a Python for an old C library, and in a sandbox without the call or /proc."""
+    create = getattr(os, "memfd_create", None)
+    if create is None:
+        return None
+    try:
+        descriptor = create("gossamer-tls")
+    except OSError:
+        return None
+    cleanup.callback(os.close, descriptor)
+    path = f"/proc/self/fd/{descriptor}"
+    return (descriptor, path) if os.access(path, os.R_OK) else None
+
+
+def _temporary_file(cleanup: contextlib.ExitStack) -> tuple[int, str]:
+    path = Path(tempfile.gettempdir(), f"gossamer-{os.urandom(8).hex()}")
+    descriptor = create_private_descriptor(path)
+    cleanup.callback(remove, path)
+    cleanup.callback(os.close, descriptor)
+    return descriptor, str(path)

@@ -1,0 +1,124 @@
+"""Options of sockets and names of interfaces, and remedies for asyncio's loop on Windows."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+import struct
+import sys
+import weakref
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from ifaddr import Adapter
+
+if sys.platform == "win32":
+    from ctypes import byref
+    from ctypes.wintypes import DWORD
+
+    from . import win32
+
+ACCEPT_PAUSE_S = 0.01  # after a failed accept, which may fail again at once
+
+# Neither of these is in the socket module.
+_IP_MULTICAST_ALL, _IPV6_MULTICAST_ALL = 49, 29
+_SIO_UDP_CONNRESET, _SIO_UDP_NETRESET = 0x9800_000C, 0x9800_000F
+
+
+def allow_restart(listener: socket.socket) -> None:
+    """Let it bind while old connections linger. Windows does so anyway, and there the option shares the port."""
+    if sys.platform != "win32":
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+
+
+def bind_to_group(receiver: socket.socket, group: str, port: int) -> None:
+    """Bind a UDP socket that will join ``group``, so that every node of this host can do the same."""
+    is_v6 = receiver.family == socket.AF_INET6
+    receiver.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    if sys.platform == "linux":
+        # Deliver only the groups that this socket has joined. SO_REUSEPORT would bar the nodes of other users here.
+        if is_v6:
+            with contextlib.suppress(OSError):  # since Linux 4.20
+                receiver.setsockopt(socket.IPPROTO_IPV6, _IPV6_MULTICAST_ALL, 0)
+        else:
+            receiver.setsockopt(socket.IPPROTO_IP, _IP_MULTICAST_ALL, 0)
+    elif sys.platform == "win32":
+        group = ""  # it binds only to its own addresses
+    else:
+        receiver.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+    receiver.bind(("::" if is_v6 else group, port))
+
+
+def membership_v4(group: str, host: str, index: int) -> bytes:
+    """The value of IP_ADD_MEMBERSHIP for the interface with this address and number."""
+    if index and sys.platform != "win32":  # by number: the address may be gone when the group is left
+        return socket.inet_aton(group) + bytes(4) + struct.pack("@i", index)
+    return socket.inet_aton(group) + socket.inet_aton(host)
+
+
+def ignore_unreachable(descriptor: int) -> None:
+    """After a datagram has met a closed port, Windows fails the next read of a UDP socket, and asyncio gives up."""
+    if sys.platform == "win32":
+        for report in (_SIO_UDP_CONNRESET, _SIO_UDP_NETRESET):
+            win32.WSAIoctl(descriptor, report, byref(DWORD(0)), 4, None, 0, byref(DWORD()), None, None)
+
+
+def name_and_scope(adapter: Adapter) -> tuple[str, str]:
+    """What people call an interface, and what follows the % in its link-local address."""
+    if sys.platform == "win32":
+        return adapter.nice_name, str(adapter.index)  # its ``name`` is a GUID
+    else:
+        return adapter.name, adapter.name
+
+
+def keep_accepting(listener: socket.socket) -> None:
+    """Call it on the loop, before that serves ``listener``.
+
+    If a client resets its connection before it is accepted, the loop of Windows closes the listener for good
+    (github.com/python/cpython/issues/93821). Its proactor is private in asyncio: without it, nothing is changed.
+    """
+    proactor = getattr(asyncio.get_running_loop(), "_proactor", None)
+    if proactor is not None:
+        if not isinstance(proactor.accept, _RetryingAccept):
+            proactor.accept = _RetryingAccept(proactor.accept)
+        proactor.accept.listeners.add(listener)
+
+
+class _RetryingAccept:
+    """Replaces ``accept`` of a proactor. The program's own listeners pass through unchanged."""
+
+    def __init__(self, accept: Any) -> None:
+        self._accept = accept
+        self.listeners: weakref.WeakSet[socket.socket] = weakref.WeakSet()
+
+    def __call__(self, listener: socket.socket) -> Any:
+        if listener not in self.listeners:
+            return self._accept(listener)
+        return asyncio.create_task(self._next_client(listener))
+
+    async def _next_client(self, listener: socket.socket) -> tuple[socket.socket, Any]:
+        while True:
+            try:
+                client, address = await self._accept(listener)
+            except OSError:
+                if listener.fileno() < 0:
+                    raise
+                await asyncio.sleep(ACCEPT_PAUSE_S)
+            else:
+                return close_quietly(client), address
+
+
+class _QuietSocket(socket.socket):
+    __slots__ = ()
+
+    def shutdown(self, how: int) -> None:
+        with contextlib.suppress(OSError):
+            super().shutdown(how)
+
+
+def close_quietly(connection: socket.socket) -> socket.socket:
+    """The loop of Windows calls ``shutdown`` before ``close``. After a reset it would log that error, and not close."""
+    if sys.platform == "win32" and type(connection) is _QuietSocket.__base__:
+        connection.__class__ = _QuietSocket
+    return connection

@@ -1,0 +1,107 @@
+"""Starts, stops and kills child processes."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, Self
+
+DETACHED: dict[str, Any]  # options of ``Popen`` for a process that does not get the terminal's Ctrl-C
+if sys.platform == "win32":
+    from . import jobs, win32
+
+    DETACHED = {"creationflags": subprocess.CREATE_NEW_PROCESS_GROUP}
+    KILLED = 137  # the return code after ``Child.kill``
+else:
+    DETACHED = {"start_new_session": True}
+    KILLED = -signal.SIGKILL
+
+HAS_UNIX_SIGNALS = sys.platform != "win32"  # without them, ``guard`` cannot run
+_NICER = 10
+
+
+class Child:
+    """A Python process that does not get the terminal's Ctrl-C. Its methods do nothing once it has ended."""
+
+    process: asyncio.subprocess.Process
+    if sys.platform == "win32":
+        _job: jobs.Job
+
+    @classmethod
+    async def start(cls, *command: str, env: Mapping[str, str] | None = None, **options: Any) -> Self:
+        """``options`` are those of ``asyncio.create_subprocess_exec``."""
+        child = cls()
+        if sys.platform == "win32":
+            child._job = jobs.Job()
+            env = {"PYTHONIOENCODING": "utf-8", **(env or os.environ), jobs.STOP_VARIABLE: child._job.stop_name}
+            flags = subprocess.CREATE_NEW_PROCESS_GROUP | jobs.CREATE_SUSPENDED
+            try:
+                child.process = await asyncio.create_subprocess_exec(*command, env=env, creationflags=flags, **options)
+            except NotImplementedError:
+                raise NotImplementedError("this event loop starts no processes: use asyncio's default loop") from None
+            try:
+                child._job.adopt(child.process.pid)
+            except OSError:
+                child.process.kill()
+                raise
+        else:
+            child.process = await asyncio.create_subprocess_exec(*command, env=env, **DETACHED, **options)
+        return child
+
+    def request_stop(self) -> None:
+        """Ask a process that uses ``signals.on_stop_signal`` to stop gracefully."""
+        if sys.platform == "win32":
+            self._job.request_stop()
+        else:
+            self._send(signal.SIGTERM)
+
+    def end_by(self, number: int) -> None:
+        """Send a signal at which the process ends at once. Windows has none, and kills it."""
+        if sys.platform == "win32":
+            self._job.kill(128 + number)
+        else:
+            self._send(number)
+
+    def kill(self) -> None:
+        """Kill the process and its children."""
+        if sys.platform == "win32":
+            self._job.kill(KILLED)
+        elif self.process.returncode is None:
+            with suppress(ProcessLookupError):
+                os.killpg(self.process.pid, signal.SIGKILL)
+
+    def set_frozen(self, is_frozen: bool) -> None:
+        if sys.platform == "win32":
+            self._job.set_frozen(is_frozen)
+        else:
+            self._send(signal.SIGSTOP if is_frozen else signal.SIGCONT)
+
+    def _send(self, number: int) -> None:
+        if self.process.returncode is None:
+            with suppress(ProcessLookupError):
+                self.process.send_signal(number)
+
+
+def is_running(pid: int) -> bool:
+    if sys.platform == "win32":  # there ``os.kill`` would send Ctrl-C
+        return jobs.is_running(pid)
+    else:
+        try:
+            os.kill(pid, 0)
+        except OSError as error:
+            return isinstance(error, PermissionError)
+        return True
+
+
+def lower_priority() -> None:
+    """Let other processes go first."""
+    with suppress(OSError):
+        if sys.platform == "win32":
+            win32.SetPriorityClass(win32.THIS_PROCESS, subprocess.BELOW_NORMAL_PRIORITY_CLASS)
+        else:
+            os.nice(_NICER)
