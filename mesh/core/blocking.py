@@ -30,8 +30,8 @@ from mesh.base.errors import Closed
 from mesh.core.interruptions import give_back, take
 from mesh.core.reserved_loop import is_reserved, reserve, run_reserved
 from mesh.transport.errors import Misuse
-from mesh.transport.system import LoopThread
 from mesh.transport.system.program_end import watching
+from mesh.transport.system_env import LoopThread
 
 _VALUES = (Struct, Enum, BaseException, Event, str, bytes, tuple, list, dict)
 _ASYNC_PROTOCOLS = ("__aiter__", "__aenter__")

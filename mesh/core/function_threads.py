@@ -21,7 +21,8 @@ from typing import Any, NamedTuple, TypeVar, cast
 
 from mesh.core.blocking import Blocking, is_loop_bound, live_object
 from mesh.core.node import CoreNode
-from mesh.transport.system import LoopThread, at_fork
+from mesh.transport.system import at_fork
+from mesh.transport.system_env import LoopThread
 
 IDLE_S = 30.0  # a thread without work ends after this time; a guess
 

@@ -412,7 +412,7 @@ class CoreNode(SharedState, Messenger, Membership):
 
     def _abandon(self) -> None:
         """Its loop is closed, so nothing of it can end in order: let go of what it has open."""
-        from mesh.transport.system import SystemEnv
+        from mesh.transport.system_env import SystemEnv
 
         assert isinstance(self._env, SystemEnv)  # no other env has a loop that closes
         self._env.abandon()
@@ -603,7 +603,7 @@ def system_env(*, tune_interpreter: bool = False) -> Env:
     """The real world, imported when first used: it brings aiohttp. On a simulated machine, that machine."""
     if (simulated := SIMULATED.get()) is not None:
         return simulated.new_env()
-    from mesh.transport.system import SystemEnv
+    from mesh.transport.system_env import SystemEnv
 
     return SystemEnv(open_storage, tune_interpreter=tune_interpreter)
 

@@ -10,7 +10,8 @@ from contextlib import contextmanager
 from queue import SimpleQueue
 from typing import Any
 
-from mesh.transport.system import LoopThread, result_of
+from mesh.transport.system import result_of
+from mesh.transport.system_env import LoopThread
 
 Calls = SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None]  # None ends the reservation
 

@@ -23,7 +23,7 @@ from mesh.control.client.failover import Failover, Memory, locate_by_address
 from mesh.control.extension import ClientsExtension
 from mesh.storage.records.records import Records
 from mesh.storage.records.wire import Place
-from mesh.transport.system import SystemEnv
+from mesh.transport.system_env import SystemEnv
 from mesh.work.tasks import client_requests
 from tests import inside
 from tests.mesh.cli.conftest import nodes  # noqa: F401

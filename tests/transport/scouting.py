@@ -16,7 +16,7 @@ from mesh.transport.discovery.lan_multicast import Scout
 from mesh.transport.discovery.mdns import MulticastDns
 from mesh.transport.identity import ED25519, Identity, verify
 from mesh.transport.interfaces import Interface, system_interfaces
-from mesh.transport.system import SystemEnv
+from mesh.transport.system_env import SystemEnv
 from tests.transport.sockets import WAIT_S
 
 MESH_ID = b"i" * 16

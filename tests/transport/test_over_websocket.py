@@ -16,7 +16,7 @@ from mesh.transport.identity import Identity, Mesh, NodeId
 from mesh.transport.link import EstablishedLink
 from mesh.transport.mesh_keys import admission
 from mesh.transport.opening import Refusal
-from mesh.transport.system import SystemEnv
+from mesh.transport.system_env import SystemEnv
 from tests.transport.sockets import WAIT_S
 
 T = TypeVar("T")

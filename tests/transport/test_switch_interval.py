@@ -8,7 +8,7 @@ from mesh.state.disk.memory import open_storage
 from mesh.transport.base import Thread
 from mesh.transport.offload import offloaded
 from mesh.transport.switch_interval import SHARING, SWITCH_S
-from mesh.transport.system import SystemEnv
+from mesh.transport.system_env import SystemEnv
 
 
 @pytest.fixture(autouse=True)

@@ -44,7 +44,7 @@ def current_user() -> str:
     token = HANDLE()
     win32.OpenProcessToken(win32.THIS_PROCESS, _TOKEN_QUERY, byref(token))
     try:
-        user = (LPVOID * 32)()  # a pointer to the SID, and then the SID of at most 68 bytes
+        user = (ctypes.c_size_t * 32)()  # a pointer to the SID, and then the SID of at most 68 bytes
         win32.GetTokenInformation(token, _TOKEN_USER, user, ctypes.sizeof(user), byref(DWORD()))
         return _sid_text(user[0])
     finally:

@@ -37,7 +37,7 @@ _json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.
 
 
 def _entropy(size: int) -> bytes:
-    from mesh.transport.system import SystemEnv
+    from mesh.transport.system_env import SystemEnv
 
     return SystemEnv.entropy(size)
 

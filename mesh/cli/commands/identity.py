@@ -12,7 +12,7 @@ from mesh.control.errors import ControlError, NoNode
 def new_secret() -> str:
     """A secret of 128 random bits, as text."""
     from mesh.transport.mesh_keys import new_secret as fresh
-    from mesh.transport.system import SystemEnv
+    from mesh.transport.system_env import SystemEnv
 
     return fresh(SystemEnv.entropy)
 

@@ -29,7 +29,7 @@ from mesh.control.errors import Misused
 from mesh.transport.address import join_address, read_advertised, split_address
 from mesh.transport.backoff import Backoff
 from mesh.transport.system.processes import Child
-from mesh.transport.system.service_manager import child_environment
+from mesh.transport.system.service_manager import child_environment, send_reload_signal
 
 __all__ = ["Crew", "Member", "Role", "read_crew", "run"]
 
@@ -123,6 +123,11 @@ class Member:
 
     def reload(self) -> None:
         """Let the process read its configuration again."""
+        if self._child is not None and self._child.process.returncode is None:
+            send_reload_signal(self._child.process.pid)
+
+    def kill(self) -> None:
+        """Kill the process and all of its children."""
         if self._child is not None:
             self._child.kill()
 

@@ -12,11 +12,11 @@ from pathlib import Path
 
 from mesh.cli.output.printer import complain
 from mesh.cli.process.program import file_of, import_root
-from mesh.cli.process.service import report_stopping
+from mesh.cli.process.service import report_ready, report_stopping
 from mesh.cli.process.stopping import handle_signals, stop_timeout_s
 from mesh.transport.system.paths import relative
 from mesh.transport.system.processes import Child
-from mesh.transport.system.service_manager import child_environment
+from mesh.transport.system.service_manager import child_environment, send_reload_signal
 
 POLL_S = 0.3
 ENTRIES_MAX = 20_000  # files and folders that are looked at in each round, which takes about 50 ms
@@ -93,7 +93,12 @@ async def run(target: Path, arguments: Sequence[str], grace_s: float) -> int:
         if child is not None:
             child.end_by(number)
 
+    def reload_child() -> None:
+        if child is not None and child.process.returncode is None:
+            send_reload_signal(child.process.pid)
+
     handle_signals(over.set, force)
+    report_ready(reload_child)
     complain(f"restarting whenever a Python file in {sources.folders[-1]} changes")
     while not over.is_set():
         child = await Child.start(sys.executable, *safe_path, "-m", "mesh.cli", *arguments, env=environment)

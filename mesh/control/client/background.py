@@ -8,7 +8,8 @@ from typing import Any, TypeVar
 
 from mesh.base.simulated_process import SIMULATED
 from mesh.transport.process_forks import keep
-from mesh.transport.system import LoopThread, at_fork
+from mesh.transport.system import at_fork
+from mesh.transport.system_env import LoopThread
 
 T = TypeVar("T")
 

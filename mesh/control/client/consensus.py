@@ -17,7 +17,8 @@ from mesh.control.client.connection import Attempt, Connection
 from mesh.control.link_session import LinkSession
 from mesh.control.session import Channel, Lost
 from mesh.transport.base import SECOND
-from mesh.transport.system import SystemEnv, uptime_s
+from mesh.transport.system import uptime_s
+from mesh.transport.system_env import SystemEnv
 from mesh.transport.upkeep import skipped_ns
 
 RENEWAL_S = 2.0  # a lease cannot wait until a silent member counts as failed, so its renewal goes to another one

@@ -20,7 +20,6 @@ from mesh.state.disk.volume import DiskSpace
 from mesh.transport.base import Cut, Put, StorageFault, StorageInUse
 from mesh.transport.process_forks import hold, keep
 from mesh.transport.system import files
-from mesh.transport.system.files import lock, unlock
 from mesh.transport.system.private_files import make_private, make_private_folder
 
 FILE = "state.db"
@@ -58,7 +57,7 @@ def _lock(path: Path) -> IO[bytes]:
     ``OSError`` when it cannot be locked."""
     file = hold(path.open("ab"))
     try:
-        lock(file)
+        files.lock(file)
     except BlockingIOError as held:
         file.close()
         raise StorageInUse(
@@ -73,7 +72,7 @@ def _lock(path: Path) -> IO[bytes]:
 
 def _unlock(file: IO[bytes]) -> None:
     """Let go of the directory, also for a forked child: it has a copy of the file, and would hold on by that."""
-    unlock(file)
+    files.unlock(file)
     file.close()
 
 

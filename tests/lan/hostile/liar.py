@@ -17,7 +17,7 @@ from mesh.transport.base import Conduit, Lane
 from mesh.transport.frame import GENESIS, SignedFrame, is_signed_frame, seal
 from mesh.transport.identity import Identity, Mesh, NodeId
 from mesh.transport.link import EstablishedLink
-from mesh.transport.system import SystemEnv
+from mesh.transport.system_env import SystemEnv
 from tests import inside
 from tests.lan.hostile.stranger import knock
 from tests.lan.lan import Host, bound

@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import Callable
 
 from mesh.transport.base import Conduit
-from mesh.transport.system import SystemEnv
+from mesh.transport.system_env import SystemEnv
 from tests.lan.hostile.stranger import conduit_to, host_and_port
 
 

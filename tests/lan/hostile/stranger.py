@@ -15,7 +15,7 @@ from mesh.transport.identity import Identity, Mesh
 from mesh.transport.link import EstablishedLink
 from mesh.transport.mesh_keys import admission
 from mesh.transport.opening import Opening, Refusal
-from mesh.transport.system import SystemEnv
+from mesh.transport.system_env import SystemEnv
 from tests.lan.lan import bound
 
 BOMBS = [

@@ -9,7 +9,7 @@ import struct
 
 import pytest
 
-from mesh.transport.system import SystemEnv
+from mesh.transport.system_env import SystemEnv
 from tests.lan.hostile.liar import Liar
 from tests.lan.hostile.stranger import BOMBS, UPGRADE, Raw, Stranger, secret_mesh, websocket_frame
 from tests.lan.hostile.victim import unmoved

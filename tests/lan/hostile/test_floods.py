@@ -14,7 +14,7 @@ from mesh.base.wire import encode
 from mesh.protocol import record
 from mesh.transport.base import Lane
 from mesh.transport.identity import Identity, Origin
-from mesh.transport.system import SystemEnv
+from mesh.transport.system_env import SystemEnv
 from tests.lan.hostile.liar import Liar
 from tests.lan.hostile.stranger import secret_mesh
 from tests.lan.hostile.victim import unmoved

@@ -17,7 +17,7 @@ from mesh.transport.errors import BadProof
 from mesh.transport.identity import Identity
 from mesh.transport.link import EstablishedLink
 from mesh.transport.opening import Opening
-from mesh.transport.system import SystemEnv
+from mesh.transport.system_env import SystemEnv
 from tests.lan.hostile.liar import Liar, vector_of
 from tests.lan.hostile.middle import Middle, Tap
 from tests.lan.hostile.stranger import Raw, Stranger, secret_mesh
