@@ -4,6 +4,9 @@
 #     docker run --rm gossamer secret > mesh.secret
 #     docker compose up --detach --scale node=5
 #     docker compose exec node gossamer members
+#
+# With invitations, put the line of `gossamer invite node --replicas 5 --key admin.key` into mesh.secret,
+# and replace GOSSAMER_SECRET_FILE by GOSSAMER_INVITE.
 
 services:
   node:

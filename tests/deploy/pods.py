@@ -47,6 +47,7 @@ class Pods:
         self._spec = self._set["spec"]["template"]["spec"]
         (self._container,) = self._spec["containers"]
         self._ports = {each["name"]: each["containerPort"] for each in self._container["ports"]}
+        self._config = objects.get("ConfigMap", {}).get("data", {})
         self.secrets.mkdir()
         for name, value in objects["Secret"]["data"].items():
             (self.secrets / name).write_bytes(base64.b64decode(value))
@@ -133,6 +134,9 @@ class Pods:
             return self.secrets
         folder = Path(volume["hostPath"]["path"]) if "hostPath" in volume else self._folder / f"{name}-{ordinal}"
         folder.mkdir(exist_ok=True)
+        if "configMap" in volume:
+            for file, text in self._config.items():
+                (folder / file).write_text(text, encoding="utf-8")
         return folder
 
     def _publish(self) -> None:

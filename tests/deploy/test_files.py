@@ -22,6 +22,12 @@ ALL_VALUES = {
     "env": [{"name": "REGION", "value": "eu"}],
     "mesh": "yes: no",
     "existingSecret": "ours",
+    "invitationSecret": "invited",
+    "config": {"state": {"blob_bytes_max": "8Gi"}},
+    "envFrom": [{"secretRef": {"name": "database"}}],
+    "serviceAccountName": "shop",
+    "podLabels": {"tier": 1},
+    "affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "zone"}]}},
     "ipv6": True,
     "storage": {"size": "1Gi", "className": "fast"},
     "autoscaling": {"enabled": True},
@@ -57,7 +63,12 @@ def test_the_api_server_takes_the_chart() -> None:
             pod["spec"]["volumes"].append({"name": "data", "persistentVolumeClaim": {"claimName": f"data-{name}-0"}})
             cluster.ask("POST", "/api/v1/namespaces/strict/pods", pod)
             budget = get("apis/policy/v1", "poddisruptionbudgets", name)["spec"]["selector"]["matchLabels"]
-            assert budget == get("api/v1", "services", name)["spec"]["selector"] == pod["metadata"]["labels"]
+            assert budget == get("api/v1", "services", name)["spec"]["selector"]
+            assert budget.items() <= pod["metadata"]["labels"].items()
+        assert pod["metadata"]["labels"]["tier"] == "1"
+        taken = pod["spec"] | pod["spec"]["containers"][0]
+        for key in ("serviceAccountName", "affinity", "envFrom"):
+            assert taken[key] == ALL_VALUES[key]
         assert get("apis/autoscaling/v2", "horizontalpodautoscalers", name)["spec"]["scaleTargetRef"]["name"] == name
 
 
@@ -68,7 +79,9 @@ def test_kubernetes_waits_for_the_hand_over(grace_s: int) -> None:
     assert pod["terminationGracePeriodSeconds"] >= stop_timeout_s(grace_s)
 
 
-@pytest.mark.parametrize(("name", "value"), [("replicaCount", 5), ("graceSeconds", "10s")])
+@pytest.mark.parametrize(
+    ("name", "value"), [("replicaCount", 5), ("graceSeconds", "10s"), ("podLabels", {"app.kubernetes.io/name": "x"})]
+)
 def test_a_wrong_value_is_named(name: str, value: object) -> None:
     with pytest.raises(HelmFailed, match=name):
         render(**{name: value})

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import signal
+import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, asynccontextmanager, closing
 from itertools import count
@@ -13,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from gossamer import Client
+from mesh.trust.admin_key import AdminKey
 from tests.deploy.chart import render
 from tests.deploy.pods import Pods
 from tests.services import Dnsmasq, free_port
@@ -189,3 +192,38 @@ async def test_a_pod_is_lost_with_its_volume(pods: Pods, load: Load) -> None:
     metrics = await pods.get(1, "web", "/metrics", Authorization=f"Bearer {token}")
     for each in render(autoscaling={"enabled": True})["HorizontalPodAutoscaler"]["spec"]["metrics"]:
         assert f"# TYPE {each['pods']['metric']['name']} gauge" in metrics
+
+
+async def test_pods_run_a_crew_with_one_invitation_and_their_settings(tmp_path: Path) -> None:
+    objects = render(
+        program="tests/deploy/crew.toml",
+        invitationSecret="invited",
+        config={"log_level": "info", "events_max": 20_000_000, "state": {"blob_bytes_max": "8Gi"}},
+        clusterDomain="test",
+        ports={"mesh": free_port(), "web": free_port()},
+    )
+    key, _ = AdminKey.create("home", os.urandom)
+    line = key.invite("shop", "writer", time.time_ns() // 10**6, os.urandom, replicas=4).text
+    names = [f"shop-gossamer-{pod}-worker-{process}" for pod in (0, 1) for process in (1, 2)]
+
+    async def wait_for_all() -> None:
+        async with asyncio.timeout(LONG_S):
+            while True:
+                rows = json.loads(await pods.exec(0, "gossamer", "members", "--json"))
+                if sorted(row["name"] for row in rows if row["state"] == "alive") == names:
+                    return
+                await asyncio.sleep(0.5)
+
+    with Dnsmasq(system=True) as dns, closing(Pods(objects, dns, tmp_path)) as pods:
+        (pods.secrets / "invite").write_text(line, encoding="utf-8")
+        try:
+            await pods.start(0)
+            await pods.start(1)
+            await wait_for_all()
+            await pods.stop(1)
+            pods.delete_volume(1)
+            await pods.start(1)
+            await wait_for_all()
+        finally:  # a crew that is killed leaves its processes running
+            await asyncio.gather(*map(pods.stop, [*pods.running]))
+        assert "Traceback" not in pods.logs()

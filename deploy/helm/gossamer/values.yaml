@@ -4,17 +4,27 @@ image:
   pullPolicy: IfNotPresent
   pullSecrets: [] # such as [{name: registry}]
 
-program: "" # the file or module with your agents, as for `gossamer run`. Without one, the nodes only keep data
+program: "" # a file or module with your agents, or a crew, as for `gossamer run`. Without one, the nodes only keep data
 args: [] # more options of the node, such as [--archive, "postgresql://db/mesh"]
 env: [] # as in a container
+envFrom: []
+
+# The content of the file for --config, such as {state: {blob_bytes_max: 8Gi}}. A change replaces the pods.
+# The chart's own options win over it. It becomes a ConfigMap, so pass passwords through env or envFrom.
+config: {}
 
 replicas: 3 # three keep a task safe while one is lost
-mesh: default
+mesh: default # an invitation brings its own
 graceSeconds: 10 # for running steps and calls when a pod stops. Kubernetes waits 90 s more, for the hand-over
 
 # A Secret with the keys `secret` and `web-tokens`. Without it, `helm install` creates one, and upgrades keep it.
 # Set it if you apply the output of `helm template`, as Argo CD does: that has a new secret each time.
 existingSecret: ""
+
+# A Secret with the key `invite`, from `gossamer invite NAME --replicas N`. Pods then join by it, and not by the secret.
+# N has to cover the most pods, times the processes of a crew. With the release as NAME, nodes are called as their pods.
+invitationSecret: ""
+keepSecret: false # true while a running mesh changes to invitations, until `gossamer admin close`
 
 ports:
   mesh: 17470
@@ -36,7 +46,11 @@ autoscaling:
 
 resources:
   requests: {cpu: 100m, memory: 256Mi}
+serviceAccountName: "" # an existing account
+automountServiceAccountToken: false # true if your agents call the API of Kubernetes
 podAnnotations: {}
+podLabels: {}
+affinity: {}
 nodeSelector: {}
 tolerations: []
 volumes: [] # more of them, for example with the password of a database

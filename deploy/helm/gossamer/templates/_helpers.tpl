@@ -22,6 +22,11 @@ labels:
 {{ include "gossamer.name" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:{{ .Values.ports.mesh }}
 {{- end }}
 
+{{/* Any value as quoted text. quote alone writes 1e+07. */}}
+{{- define "gossamer.text" -}}
+{{ ternary . (toJson .) (kindIs "string" .) | quote }}
+{{- end }}
+
 {{- define "gossamer.secret" -}}
 {{ .Values.existingSecret | default (include "gossamer.name" .) }}
 {{- end }}

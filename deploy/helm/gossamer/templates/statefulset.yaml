@@ -16,17 +16,32 @@ spec:
     metadata:
       labels:
         {{- include "gossamer.selector" . | nindent 8 }}
+        {{- range $name, $value := .Values.podLabels }}
+        {{- if hasKey (include "gossamer.selector" $ | fromYaml) $name }}
+        {{- fail (printf "podLabels cannot set %s, by which the chart finds its pods" $name) }}
+        {{- end }}
+        {{ quote $name }}: {{ include "gossamer.text" $value }}
+        {{- end }}
       annotations:
+        {{- with .Values.config }}
+        checksum/config: {{ toJson . | sha256sum | quote }}
+        {{- end }}
         {{- range $name, $value := .Values.podAnnotations }}
-        {{ quote $name }}: {{ ternary $value (toJson $value) (kindIs "string" $value) | quote }}
+        {{ quote $name }}: {{ include "gossamer.text" $value }}
         {{- end }}
     spec:
       terminationGracePeriodSeconds: {{ add .Values.graceSeconds 90 }}
-      automountServiceAccountToken: false
+      {{- with .Values.serviceAccountName }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
+      automountServiceAccountToken: {{ .Values.automountServiceAccountToken | default false }}
       enableServiceLinks: false # they would set variables that begin with GOSSAMER_
       shareProcessNamespace: true # the pod's process 1 then reaps the orphans of programs that agents start
       imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
       nodeSelector: {{ toJson .Values.nodeSelector }}
+      {{- with .Values.affinity }}
+      affinity: {{ toJson . }}
+      {{- end }}
       tolerations: {{ toJson .Values.tolerations }}
       topologySpreadConstraints:
         - maxSkew: 1
@@ -63,17 +78,28 @@ spec:
             - --web={{ $host }}:{{ .Values.ports.web }}
             - --web-tokens=/run/secrets/gossamer/web-tokens
             - --log-format=json
+            {{- if .Values.config }}
+            - --config=/etc/gossamer/gossamer.toml
+            {{- end }}
+            {{- if .Values.invitationSecret }}
+            - --invite=/run/secrets/invitation/invite
+            {{- end }}
             {{- range .Values.args }}
-            - {{ ternary . (toJson .) (kindIs "string" .) | quote }}{{/* quote alone writes 1e+07 */}}
+            - {{ include "gossamer.text" . }}
             {{- end }}
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
             - {name: GOSSAMER_DATA, value: /data/node}
+            {{- if or .Values.keepSecret (not .Values.invitationSecret) }}
             - {name: GOSSAMER_SECRET_FILE, value: /run/secrets/gossamer/secret}
+            {{- end }}
             {{- range .Values.env }}
             - {{ toJson . }}
             {{- end }}
+          {{- with .Values.envFrom }}
+          envFrom: {{ toJson . }}
+          {{- end }}
           ports:
             - {name: mesh, containerPort: {{ .Values.ports.mesh }}}
             - {name: web, containerPort: {{ .Values.ports.web }}}
@@ -100,12 +126,24 @@ spec:
             - {name: data, mountPath: /data}
             - {name: secret, mountPath: /run/secrets/gossamer, readOnly: true}
             - {name: tmp, mountPath: /tmp}
+            {{- if .Values.config }}
+            - {name: gossamer-config, mountPath: /etc/gossamer, readOnly: true}
+            {{- end }}
+            {{- if .Values.invitationSecret }}
+            - {name: gossamer-invitation, mountPath: /run/secrets/invitation, readOnly: true}
+            {{- end }}
             {{- range .Values.volumeMounts }}
             - {{ toJson . }}
             {{- end }}
       volumes:
         - {name: secret, secret: {secretName: {{ include "gossamer.secret" . | quote }}, defaultMode: 288}} # 0440
         - {name: tmp, emptyDir: {}}
+        {{- if .Values.config }}
+        - {name: gossamer-config, configMap: {name: {{ include "gossamer.name" . }}}}
+        {{- end }}
+        {{- with .Values.invitationSecret }}
+        - {name: gossamer-invitation, secret: {secretName: {{ quote . }}, defaultMode: 288}}
+        {{- end }}
         {{- range .Values.volumes }}
         - {{ toJson . }}
         {{- end }}
