@@ -98,6 +98,7 @@ nav:
           - Containers and Kubernetes: containers.md
           - Sites, NAT and proxies: sites.md
           - Invitations: invitations.md
+          - Inviting replicas: inviting-replicas.md
           - Roles and grants: rights.md
           - Private namespaces: private-namespaces.md
           - The audit log: audit.md

@@ -68,6 +68,8 @@ def locate_by_address(
         raise ValueError("the secret is empty: make one with 'gossamer secret > FILE'")
     if invite is not None:
         invite.check_mesh(mesh)
+        if invite.is_for_replicas:
+            raise ValueError("an invitation for replicas admits only nodes; clients can share one without --replicas")
         return lambda: (InvitedMesh.of(invite, secret), given)
     return lambda: (admission(name, secret=secret, open=secret is None), given)
 

@@ -23,8 +23,6 @@ class InvitedMesh(Mesh):
     @classmethod
     def of(cls, invite: Invite, secret: str | bytes | None) -> InvitedMesh:
         """A client has no disk. So its key is the ticket, and each run makes the same statement about it."""
-        if invite.is_for_replicas:
-            raise ValueError("an invitation for replicas admits only nodes; clients can share one without --replicas")
         keys = admission(invite.mesh, secret=secret, open=secret is None)
         statements = invite.accept(invite.ticket, invite.invitation.issued_ms)
         return cls(keys.name, keys.tag, keys.id, keys.proof_key, invite.ticket, statements)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 
 import pytest
 
@@ -84,3 +85,28 @@ async def test_revoking_the_last_holder_of_a_space_names_it(nodes: Nodes) -> Non
         await asyncio.to_thread(until, is_listed)
         done = await asyncio.to_thread(nodes.run, "revoke", "hall", "--key", key, "--data", "office")
     assert done.returncode == 0 and "their data is lost: orders" in done.stderr
+
+
+@pytest.mark.slow
+def test_replicas_are_invited_and_revoked(nodes: Nodes) -> None:
+    key = "--key", str(nodes.folder / "admin.key")
+    at_office = *key, "--data", "office"
+    nodes.json("admin", "create", *key)
+    assert "1 to 256 replicas" in nodes.run("invite", "web", "--replicas", "0", *key).stderr
+    line = nodes.json("invite", "web", "--replicas", "2", *key)
+    nodes.start("office", "--invite", nodes.json("invite", "office", *key), program=None)
+    join = "--join", nodes.ready["office"]["addresses"][0], "--invite", line
+    started = [nodes.spawn("up", "--json", "--no-discovery", "--listen", "127.0.0.1:0", *join) for _ in range(2)]
+    first, second = (json.loads(read_until(process, '"ready"')) for process in started)
+    assert "2 of 2 replicas of web run" in nodes.run("doctor", "--data", "office").stdout
+    assert "admits only nodes" in nodes.run("members", *join).stderr
+    assert "as web" in nodes.run("grant", "give", first["name"], "--space", "s", *at_office).stderr
+
+    def revoked() -> set[str]:
+        return {row["id"] for row in nodes.json("admin", "list", "--data", "office") if row["revoked"]}
+
+    assert "revoke web --unused" in nodes.run("revoke", first["name"], *at_office).stderr
+    nodes.json("revoke", "web", "--unused", *at_office)
+    assert revoked() == {first["id"]}
+    nodes.json("revoke", "web", *at_office)
+    assert revoked() == {first["id"], second["id"]}
