@@ -10,7 +10,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from mesh.base.task_names import FORWARD, IMPORT_ASK, IMPORT_STORE
-from mesh.base.voter_names import NOTES, REQUESTS, TABLE
+from mesh.base.voter_names import NOTES, REQUESTS, SPACE, TABLE
 from mesh.core.extension import Context, Extension
 from mesh.messaging.content.received import Request
 from mesh.storage.records.extension import RecordsExtension
@@ -85,6 +85,7 @@ class ConsensusLoader(Extension):
         super().open(context)
         self._node = context.node
         context.metrics.defer(lambda: self.consensus)
+        context.dangers.voter_groups = lambda: self.consensus.voter_groups() if context.has_space(SPACE) else []
         context.listen(NOTES, lambda sender, body: self.consensus.on_note(sender, body))
         context.serve(REQUESTS, self._on_request)
 

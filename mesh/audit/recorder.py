@@ -5,6 +5,7 @@ from __future__ import annotations
 from mesh.audit.events import AuditLogAltered
 from mesh.audit.flood import FloodLimit
 from mesh.audit.log import AuditLog
+from mesh.base.dangers import Danger
 from mesh.core.extension import Context
 from mesh.protocol.facts import (
     Fact,
@@ -31,6 +32,7 @@ class Recorder:
         self._present = {context.id}
         log.add("node.started", {"name": context.node.name, "mesh": context.mesh.name})
         self._ends = [context.observe(self._on_event)]
+        context.dangers.record = self._on_danger
         if (admission := context.admission) is not None:
             recorded = log.marks()
             new = (each for each in admission.trust.held.values() if _mark(each) not in recorded)
@@ -40,9 +42,16 @@ class Recorder:
     def close(self) -> None:
         if self._context.guard is not None:
             self._context.guard.flush()
+        self._context.dangers.record = lambda danger: None
         for end in self._ends:
             end()
         self._log.add("node.stopped", {})
+
+    def _on_danger(self, danger: Danger) -> None:
+        guard = self._context.guard
+        caller = guard and guard.caller
+        fields = {"caller": caller and caller.name, **danger.fields, "losses": "; ".join(danger.losses)}
+        self._log.add(danger.event, fields)
 
     def _on_event(self, event: Fact) -> None:
         fields: dict[str, object]

@@ -7,9 +7,12 @@ through its context. These are the names that it can meet before that.
 SCHEDULES = "mesh.schedules"
 RESTORED_AT = "restored"  # in that space: when a member last started from a backup, in milliseconds
 
+CORE_SPACES = frozenset(("groups", "gossamer.decisions"))
 SPACES = frozenset(
-    f"mesh.{name}" for name in ("a2a", "agents", "audiences", "bridges", "providers", "quotas", "schedules", "voters")
+    f"mesh.{name}"
+    for name in ("a2a", "agents", "audiences", "bridges", "consensus", "providers", "quotas", "schedules", "voters")
 )
 REQUESTS = frozenset(
-    f"mesh/{name}" for name in ("archive/fetch", "archive/find", "call-arguments", "call-result", "drain", "load")
+    f"mesh/{name}"
+    for name in ("archive/fetch", "archive/find", "call-arguments", "call-result", "consensus", "drain", "load")
 )

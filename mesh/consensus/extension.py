@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from mesh.base.dangers import Row
 from mesh.base.errors import MeshError
 from mesh.base.voter_names import SPACE
 from mesh.core.extension import Context, Extension
@@ -95,6 +96,13 @@ class ConsensusExtension(Extension):
 
             raise ConsensusRefused("this node uses an etcd cluster, and no voters. Manage its members with `etcdctl`")
         return self.group.voters
+
+    def voter_groups(self) -> list[list[Row]]:
+        """The voters on which this mesh depends."""
+        if self.url is not None or not self.is_founded:
+            return []
+        directory = self.group.directory
+        return [directory.rows(group) for group in directory.groups]
 
     def _group_for_message(self) -> Group | None:
         """None if the node has stopped, or cannot open the space. The sender repeats its message."""

@@ -5,19 +5,26 @@ from __future__ import annotations
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any, ClassVar
 
+from mesh.base.dangers import Danger
 from mesh.consensus.extension import ConsensusExtension
-from mesh.core.control_request import ControlQuery, ControlRequest, Name, Seconds
+from mesh.consensus.group import dangers
+from mesh.core.control_request import ControlQuery, ControlRequest, DangerousRequest, Name, Seconds
 from mesh.core.node import CoreNode
 from mesh.trust.policy import VOTE, Need
 from mesh.trust.statements import Role
 
 if TYPE_CHECKING:
+    from mesh.consensus.group.directory import Directory
     from mesh.consensus.group.status import Voter
     from mesh.consensus.group.voters import Voters
 
 
 def _row(voter: Voter) -> dict[str, Any]:
     return {**asdict(voter), "id": str(voter.id)}
+
+
+def _directory(node: CoreNode) -> Directory:
+    return ConsensusExtension.of(node).group.directory
 
 
 class VotersRequest(ControlRequest, frozen=True, kw_only=True):
@@ -39,45 +46,63 @@ class ListVoters(VotersRequest, frozen=True, tag="voters.list"):
     repeatable = True
 
 
-class FoundVoters(VotersRequest, frozen=True, tag="voters.found"):
+class FoundVoters(VotersRequest, DangerousRequest, frozen=True, tag="voters.found"):
     names: list[Name]
     force: bool = False
+
+    async def danger(self, node: CoreNode) -> Danger:
+        return dangers.founding(_directory(node), self.names, self.force)
 
     async def change(self, voters: Voters) -> None:
         await voters.found(*self.names, force=self.force, timeout=self.timeout)
 
 
-class AddVoter(VotersRequest, frozen=True, tag="voters.add"):
+class AddVoter(VotersRequest, DangerousRequest, frozen=True, tag="voters.add"):
     name: Name
+
+    async def danger(self, node: CoreNode) -> Danger:
+        return dangers.addition(self.name)
 
     async def change(self, voters: Voters) -> None:
         await voters.add(self.name, timeout=self.timeout)
 
 
-class RemoveVoter(VotersRequest, frozen=True, tag="voters.remove"):
+class RemoveVoter(VotersRequest, DangerousRequest, frozen=True, tag="voters.remove"):
     name: Name
+
+    async def danger(self, node: CoreNode) -> Danger:
+        return dangers.removal(_directory(node), self.name)
 
     async def change(self, voters: Voters) -> None:
         await voters.remove(self.name, timeout=self.timeout)
 
 
-class ReplaceVoter(VotersRequest, frozen=True, tag="voters.replace"):
+class ReplaceVoter(VotersRequest, DangerousRequest, frozen=True, tag="voters.replace"):
     old: Name
     new: Name
+
+    async def danger(self, node: CoreNode) -> Danger:
+        return dangers.replacement(self.old, self.new)
 
     async def change(self, voters: Voters) -> None:
         await voters.replace(self.old, self.new, timeout=self.timeout)
 
 
-class ChooseVoters(VotersRequest, frozen=True, tag="voters.choose"):
+class ChooseVoters(VotersRequest, DangerousRequest, frozen=True, tag="voters.choose"):
     group: Name
+
+    async def danger(self, node: CoreNode) -> Danger:
+        return dangers.choice(_directory(node), _directory(node).group_named(self.group))
 
     async def change(self, voters: Voters) -> None:
         await voters.choose(self.group, timeout=self.timeout)
 
 
-class RecoverVoters(VotersRequest, frozen=True, tag="voters.recover"):
+class RecoverVoters(VotersRequest, DangerousRequest, frozen=True, tag="voters.recover"):
     force: bool = False
+
+    async def danger(self, node: CoreNode) -> Danger:
+        return dangers.recovery(self.force)
 
     async def change(self, voters: Voters) -> None:
         await voters.recover(force=self.force, timeout=self.timeout)

@@ -19,9 +19,9 @@ from mesh.core.control_request import ControlStream, ControlUpload, Name, NotSo,
 from mesh.core.node import CoreNode
 from mesh.state.space import Space
 from mesh.trust.policy import space_need
-from mesh.trust.statements import is_own_space
 
 EXPORT_BYTES_MAX = 4 << 30  # as for a snapshot
+STRAY_KEYS_MAX = 2  # guess: a mesh with one space and no more keys than this is still being set up
 TURN_S = 0.05  # guess: far below the time after which peers suspect a node, and above that of a commit
 
 
@@ -49,15 +49,14 @@ class ImportSpace(ControlUpload, frozen=True, tag="import"):
     delays_stop = True
 
     space: Name = "main"
+    is_space_given: bool = True
     dry_run: bool = False
     confirm: Level | None = None
     timeout: Seconds = 10.0
 
     async def receive(self, node: CoreNode, items: AsyncIterator[Any]) -> Any:
-        audit = AuditExtension.of(node)
-        context = audit.context
-        if is_own_space(self.space):
-            raise NotSo(f"the space {self.space!r} belongs to the mesh itself; choose another one")
+        context = AuditExtension.of(node).context
+        node._protect(self.space)
         context.require(space_need(self.space, "write"), context.id)
         raw = await _joined(items)
         export = await context.offload(partial(decode, raw))
@@ -67,12 +66,25 @@ class ImportSpace(ControlUpload, frozen=True, tag="import"):
             if self.dry_run:
                 restored = await context.offload(partial(_restore_copy, space._doc.snapshot(), export))
             else:
-                # Recorded first, so that an import that is interrupted has its entry too.
-                audit.record("space.imported", space=self.space, bytes=len(raw))
+                if not self.is_space_given:
+                    _check_is_meant(node, space, export)
+                space._begin_restore(export, len(raw))
                 restored = await _restore(space, export, context.clock)
                 if self.confirm is not None:
                     await space.confirm(self.confirm, timeout=self.timeout)
         return dataclasses.asdict(restored)
+
+
+def _check_is_meant(node: CoreNode, space: Space, export: Export) -> None:
+    """An export does not name its space, so a forgotten ``--space`` shows only in keys that do not fit."""
+    keys = set(space.live_keys())
+    deleted = keys - export.values.keys()
+    has_other_spaces = bool(node._readable(space.name).spaces.ever_named() - {space.name})
+    if 2 * len(deleted) > len(keys) and (has_other_spaces or len(deleted) > STRAY_KEYS_MAX):
+        raise NotSo(
+            f"this would delete {len(deleted)} of the {len(keys)} keys of the space {space.name!r}, so the file may be "
+            f"of another space. Nothing was changed. Name the space with --space, even if it is {space.name}"
+        )
 
 
 async def _joined(parts: AsyncIterator[bytes]) -> bytes:

@@ -8,8 +8,9 @@ from typing import Annotated, Any
 
 from msgspec import Meta
 
+from mesh.base.dangers import Danger
 from mesh.control.node_requests import Process
-from mesh.core.control_request import ControlRequest, ControlStream, Name, Priority, Seconds, member
+from mesh.core.control_request import ControlRequest, ControlStream, DangerousRequest, Name, Priority, Seconds, member
 from mesh.core.node import CoreNode
 from mesh.messaging.content.received import Message
 from mesh.transport.codec import decode_value
@@ -154,10 +155,13 @@ class PendingLetters(ControlRequest, frozen=True, tag="pending-letters"):
         ]
 
 
-class DiscardLetters(ControlRequest, frozen=True, tag="discard-letters"):
+class DiscardLetters(DangerousRequest, frozen=True, tag="discard-letters"):
     """Discard the pending messages to one member; answered with their number."""
 
     to: Name
+
+    async def danger(self, node: CoreNode) -> Danger | None:
+        return node._danger_of_discard(member(self.to))
 
     async def answer(self, node: CoreNode) -> Any:
         return node.discard_letters(member(self.to))

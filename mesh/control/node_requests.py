@@ -11,7 +11,8 @@ from typing import Annotated, Any
 
 from msgspec import Meta
 
-from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, Name, NotSo, member
+from mesh.base.dangers import Danger
+from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, DangerousRequest, Name, NotSo, member
 from mesh.core.diagnosis import Finding, diagnose
 from mesh.core.extension import Extension
 from mesh.core.node import CoreNode
@@ -138,10 +139,14 @@ class Leave(ControlStream, frozen=True, tag="leave"):
             await asyncio.sleep(STOPPING_S)
 
 
-class Retire(ControlRequest, frozen=True, tag="retire"):
+class Retire(DangerousRequest, frozen=True, tag="retire"):
     """Declare that a member will not return, and close its logs."""
 
     member: Name
+
+    async def danger(self, node: CoreNode) -> Danger | None:
+        _, danger = node._plan_retirement(member(self.member))
+        return danger
 
     async def answer(self, node: CoreNode) -> Any:
         node.retire(member(self.member))

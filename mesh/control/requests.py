@@ -22,6 +22,7 @@ CORE = (
     "mesh.control.export_requests",
     "mesh.control.message_requests",
     "mesh.control.trust_requests",
+    "mesh.control.preview",
 )
 
 

@@ -8,7 +8,16 @@ from typing import Annotated, Any, Literal, TypeAlias
 from msgspec import Meta
 
 from crdt import TypeClash
-from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, Name, NotSo, Seconds
+from mesh.base.dangers import Danger
+from mesh.core.control_request import (
+    ControlQuery,
+    ControlRequest,
+    ControlStream,
+    DangerousRequest,
+    Name,
+    NotSo,
+    Seconds,
+)
 from mesh.core.extension import UNREACHED
 from mesh.core.node import CoreNode
 from mesh.state.space import Space
@@ -97,10 +106,13 @@ class Watch(SpaceQuery, ControlStream, frozen=True, tag="watch"):
                 }  # fmt: skip
 
 
-class DropSpace(ControlRequest, frozen=True, tag="drop-space"):
+class DropSpace(DangerousRequest, frozen=True, tag="drop-space"):
     """Remove a space from every member; answered with whether there was one."""
 
     space: Name
+
+    async def danger(self, node: CoreNode) -> Danger | None:
+        return await node._danger_of_drop(self.space)
 
     async def answer(self, node: CoreNode) -> Any:
         return await node.drop_space(self.space)
@@ -119,6 +131,7 @@ class Write(ControlRequest, frozen=True, kw_only=True):
         raise NotImplementedError
 
     async def answer(self, node: CoreNode) -> Any:
+        node._protect(self.space)
         async with node._borrow(self.space) as space:
             answer = self.change(space)
             await space.flush()

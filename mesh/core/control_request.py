@@ -9,6 +9,7 @@ from typing import Annotated, Any, ClassVar, Literal, TypeAlias
 import msgspec
 from msgspec import Meta
 
+from mesh.base.dangers import Danger
 from mesh.core.node import CoreNode
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import Need
@@ -61,6 +62,14 @@ class ControlQuery(ControlRequest, frozen=True):
     for_clients = True
     right = "reader"
     repeatable = True
+
+
+class DangerousRequest(ControlRequest, frozen=True):
+    """A request that destroys data or overrides a safeguard. A command sends it with ``ask_dangerous``."""
+
+    async def danger(self, node: CoreNode) -> Danger | None:
+        """What ``answer`` would pass to ``Dangers.begin``, or None if it would do nothing. This changes nothing."""
+        raise NotImplementedError
 
 
 class ControlStream(ControlRequest, frozen=True):

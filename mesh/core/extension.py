@@ -14,6 +14,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeAlias, TypeVar
 
 from mesh.base.callbacks import Callbacks
+from mesh.base.dangers import Dangers
 from mesh.base.errors import Closed, MeshError, RequestTimeout
 from mesh.base.messages import Note
 from mesh.base.uptime import uptime_ms
@@ -178,7 +179,8 @@ class Context:
     ``name_of``, ``namespace``, ``on_rights``, ``principal``, ``private``, ``query``, ``reach_mesh``, ``require``,
     ``require_clearance``, ``require_open``, ``require_still_inside``, ``rights_changed``, ``root``, ``search``,
     ``sees_less_than_caller``, ``send``, ``skipped_s``, ``spans``, ``table``, ``title``, ``trust``, ``unheard``,
-    ``uptime_ms``, ``voters``, ``wait_for_mesh``, ``within``, ``is_copy``, ``restore``, ``save_restore``.
+    ``uptime_ms``, ``voters``, ``wait_for_mesh``, ``within``,
+    ``dangers``, ``renew_space``, ``is_copy``, ``restore``, ``save_restore``.
     """
 
     namespace: str | None = None  # the private one that it serves: see ``mesh/work/private/context.py``
@@ -305,6 +307,15 @@ class Context:
         """Shared state that ``node.spaces()`` does not list. Its name begins with "mesh."."""
         self._runtime.spaces.own.add(_own(name, OWN_SPACES))
         return self.node.space(self.title(name))
+
+    async def renew_space(self, name: str) -> None:
+        """Drop a ``space`` of this extension, which programs cannot do. Raises what ``node.drop_space`` raises."""
+        await self._runtime.spaces.renew(self.title(name))
+
+    @property
+    def dangers(self) -> Dangers:
+        """The path of operations that destroy data or override a safeguard."""
+        return self._runtime.spaces.dangers
 
     def has_space(self, name: str) -> bool:
         """Whether this node has that space. ``space`` would create it."""

@@ -11,6 +11,7 @@ from typing import Any
 from crdt import Bounded, Counter, Flag, List, Map, Multi, Register, Set, Text
 from crdt.tables.table import Record
 from gossamer.moved import Renamed
+from mesh.base.dangers import Danger
 from mesh.core.runtime import Runtime
 from mesh.state.cuts import Cuts
 from mesh.state.replica.rejected_writes import LostWrite
@@ -83,11 +84,18 @@ class SharedState:
 
         It is removed on this node before this returns, and on the others as soon as they learn of it. Their concurrent
         writes are removed, too. ``node.space`` creates the space again, empty; older objects of it raise
-        ``SpaceDropped``. Raises the same errors as a write; the space then remains.
+        ``SpaceDropped``. Raises the same errors as a write, and ``ValueError`` for a space of the mesh itself; the
+        space then remains.
 
         A node that has just started first learns which spaces the mesh has. Raises ``SpaceNotReady`` after 8 s of that.
         """
         return await self._running("node.drop_space()").spaces.drop(name)
+
+    async def _danger_of_drop(self, name: str) -> Danger | None:
+        return await self._running("node.drop_space()").spaces.danger_of_drop(name)
+
+    def _protect(self, space: str) -> None:
+        self._running("node.space()").spaces.dangers.protect(space)
 
     # -- the space "main" --------------------------------------------------------------------------------------------
 

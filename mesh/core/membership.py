@@ -13,6 +13,7 @@ from typing import Any
 
 from gossamer.moved import warn_renamed
 from mesh.base.callbacks import Callbacks
+from mesh.base.dangers import Danger, Removal
 from mesh.base.durations import to_seconds
 from mesh.base.errors import AmbiguousName, MembersMissing, UnknownMember, names_of
 from mesh.base.reader import Reader, Readers
@@ -174,13 +175,27 @@ class Membership:
         that means the lost one. Raises ``UnknownMember``, ``AmbiguousName``, ``ValueError`` for this node itself, and
         what a write raises.
         """
+        node, danger = self._plan_retirement(member)
+        self._running("node.retire()").spaces.retire(node, danger)
+
+    def _plan_retirement(self, member: NodeId | str) -> tuple[NodeId, Danger]:
         runtime = self._running("node.retire()")
         node = _lost_member(runtime, member) or self._resolve(runtime, member, may_be_unknown=True)
         if not (runtime.knows(node) or runtime.spaces.knows(node) or runtime.spaces.has_log_of(node)):
             raise UnknownMember(str(node))
         if node == self.id:
             raise ValueError("a node cannot retire itself: stop it, then call retire() on another node")
-        runtime.spaces.retire(node)
+        spaces = runtime.spaces
+        known = runtime.stack.swim.table.get(node)
+        name = spaces.remembered_name(node) if known is None else known.record.name
+        losses = Removal({str(node)}, spaces.holders.describe(), spaces.dangers.voter_groups()).losses()
+        if letters := len(runtime.delivery.outbox.pending(node)):
+            losses.append(f"durable messages to {name} become dead letters ({letters} on this node)")
+        losses.append(
+            f"writes that only {name} has are not merged. If it still runs, or alone knew that a step had begun, a "
+            "`once` of a task can run again: make sure that it is stopped, and check the effects of its tasks"
+        )
+        return node, Danger("member.retired", {"name": name, "member": node}, losses)
 
     def events(self) -> AsyncIterator[Fact]:
         """The events of this node from now on: ``MemberUp``, ``MemberDown``, ``PartitionSuspected`` … It ends with the

@@ -13,6 +13,7 @@ from functools import partial
 from math import inf, isnan
 from typing import TYPE_CHECKING, Any, TypeVar, overload
 
+from mesh.base.dangers import Danger
 from mesh.base.durations import to_seconds
 from mesh.base.errors import AmbiguousName, UnknownMember
 from mesh.core.runtime import Runtime
@@ -223,7 +224,14 @@ class Messenger:
         """Delete the durable messages that wait for one member, and return their number. Messages that were already
         sent may still be handled. Raises ``UnknownMember`` and ``AmbiguousName``."""
         runtime = self._running("node.discard_letters()")
+        if danger := self._danger_of_discard(to):
+            runtime.spaces.dangers.begin(danger)
         return runtime.delivery.outbox.discard(self._resolve(runtime, to, may_be_unknown=True))
+
+    def _danger_of_discard(self, to: NodeId | str) -> Danger | None:
+        count = len(self.pending_letters(to))
+        loss = f"the durable messages that wait for {to} are deleted ({count})"
+        return Danger("letters.discarded", {"name": to, "count": count}, [loss]) if count else None
 
     def stream(
         self, to: NodeId | str, name: str, body: Any = None, *, returns: type[Answer] | None = None, cause: Cause = None

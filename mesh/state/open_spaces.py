@@ -6,13 +6,13 @@ import contextlib
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 
 from mesh.base.callbacks import log as logger
+from mesh.base.dangers import Danger
 from mesh.base.errors import Closed, MeshError, NotConfirmed, NotHandedOver, SpaceNotReady, TooManySpaces
 from mesh.base.messages import REPLICAS_MAX
 from mesh.protocol.effects import TRANSIENT
 from mesh.protocol.generations import read_stream
 from mesh.protocol.joining import RECORD_S, UNREACHED
 from mesh.state.base.services import Services
-from mesh.state.holders.directory import SPACE as DIRECTORY
 from mesh.state.holders.directory import may_be_partial
 from mesh.state.holders.holders import STAY_NS, Holders
 from mesh.state.members.confirm import Confirmations
@@ -252,10 +252,28 @@ class OpenSpaces:
     async def drop(self, name: str) -> bool:
         """Remove the space ``name`` here, and everywhere as its members hear of it. False: none is held here. Raises
         what a write raises, ``SpaceNotReady``, and ``ValueError`` for one that cannot be dropped; it stays then."""
-        if name == DECISIONS:
-            raise ValueError(f"space {name!r} cannot be dropped: the mesh records there which spaces were dropped")
-        if name == DIRECTORY:
-            raise ValueError(f"space {name!r} cannot be dropped: the mesh records there which members hold a space")
+        danger = await self.danger_of_drop(name)
+        if danger is None:
+            return False
+        self._services.dangers.begin(danger)
+        await self._decisions.drop(name)
+        return True
+
+    async def renew(self, name: str) -> None:
+        """The same for the extension that owns the space, and writes its content again."""
+        if await self._can_drop(name):
+            await self._decisions.drop(name)
+
+    async def danger_of_drop(self, name: str) -> Danger | None:
+        """None if there is no such space. Raises what ``drop`` raises."""
+        self._services.dangers.protect(name)
+        if not await self._can_drop(name):
+            return None
+        space = self.held(name)
+        count = "" if space is None else f" ({len(space._doc.live_keys())} at its top level)"
+        return Danger("space.dropped", {"space": name}, [f"all members lose all keys of the space {name!r}{count}"])
+
+    async def _can_drop(self, name: str) -> bool:
         await self._learn_of(name)
         stream = self._decisions.generations.stream_of(name)
         if stream not in self._replicas and stream not in self._audience.partial:
@@ -263,7 +281,6 @@ class OpenSpaces:
         rights, me = self._services.rights, self._services.identity.id
         if rights is not None and not rights.writes(me, name):
             raise rights.denial(me, name)
-        await self._decisions.drop(name)
         return True
 
     async def _learn_of(self, name: str) -> None:

@@ -11,9 +11,13 @@ from typing import Any, Protocol
 from crdt import Conflict, Document, Objects, Restored
 from crdt.core.path import Step
 from crdt.core.value import check_key
+from crdt.export.capture import Export
+from crdt.export.decoder import decode
+from crdt.export.restore import Restore
 from crdt.tables.table import Record
 from gossamer.moved import Renamed
 from mesh.base.callbacks import log as logger
+from mesh.base.dangers import Danger
 from mesh.base.durations import to_seconds
 from mesh.base.errors import TransactionSpansAwait
 from mesh.base.own_loop import running_task
@@ -210,10 +214,23 @@ class Space(Objects):
         """
         self._replica.writer.check_home()
         self._replication.check_fetched(self._replica)
-        restored = self._doc.restore(text)
+        export = decode(text)
+        self._begin_restore(export, len(text))
+        restore = Restore(self._doc, export)
+        with self._doc.bulk():
+            restored = restore.run()
         for path in restored.conflicts:
             logger.warning("space %r: only the first of the concurrent values at %r was restored", self.name, path)
         return restored
+
+    def _begin_restore(self, export: Export, size: int) -> None:
+        services = self._replica.services
+        if services.rights is not None and not services.rights.writes(services.identity.id, self.name):
+            raise services.rights.denial(services.identity.id, self.name)
+        keys = set(self.live_keys())
+        deleted = len(keys - export.values.keys())
+        losses = [f"keys at the top level: {deleted} deleted, up to {len(keys) - deleted} overwritten"] if keys else []
+        services.dangers.begin(Danger("space.imported", {"space": self.name, "bytes": size}, losses))
 
     def transaction(self) -> Transaction:
         """Return a context manager whose writes become one change.

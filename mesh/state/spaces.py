@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Callable, Iterable, Sequence
 
 from crdt.types.bounded import inherit
-from mesh.base import own_names
+from mesh.base.dangers import Danger
 from mesh.base.dispatch import Handled
 from mesh.base.errors import Closed, SpaceDropped
 from mesh.base.messages import ConfirmAsk, Durable, DurableAsk, Have, LinkMessage, SnapshotPart
@@ -123,7 +123,10 @@ class Spaces:
             )  # fmt: skip
         self.reception = Reception(services, self._replicas, self._claim, self._is_elsewhere, self._authorization)
         self._verifier, self.receive = self.reception.verifier, self.reception.receive
-        self.own = set(own_names.SPACES)  # the spaces of extensions, which programs do not see
+        self.renew = opened.renew
+        self.danger_of_drop = opened.danger_of_drop
+        self.dangers = services.dangers
+        self.own = self.dangers.own_spaces  # the spaces of extensions, which programs do not see
         self._transfers = Transfers(services, self._on_snapshot, self._authorization)
         self._batch = Batch(services.env, self.journal, self._seal_all)
         services.before_seal = self._batch.commit
@@ -183,12 +186,13 @@ class Spaces:
                     self._services.feed(Held(log.slot, 0, log.head, None, 0))
                     replica.perform(forks.grown(replica.state, log))
 
-    def retire(self, node: NodeId) -> None:
+    def retire(self, node: NodeId, danger: Danger) -> None:
         """``node`` does not come back: it counts no more, and all its logs in all spaces are closed, but for what it
         decided for all. Raises what a write raises."""
         rights, me = self._services.rights, self._services.identity.id
         if rights is not None and not rights.writes(me, DECISIONS):
             raise rights.denial(me, DECISIONS)
+        self.dangers.begin(danger)
         for stream, replica in self._replicas.items():
             if stream != DECISIONS and (rights is None or rights.writes(me, replica.title)):
                 with replica.writer.resumed():
@@ -247,6 +251,11 @@ class Spaces:
     def names(self) -> list[str]:
         """The spaces this node holds, in the order in which it came to hold them; asking opens none."""
         return [replica.title for stream, replica in self._replicas.items() if stream not in INTERNAL]
+
+    def ever_named(self) -> set[str]:
+        """The program's spaces in the mesh, with the partial and the dropped ones."""
+        partial = (row["name"] for row in self.holders.describe())
+        return {name for name in (*self.names, *partial, *self._decisions.generations) if not is_own_space(name)}
 
     def of_program(self) -> list[Replica]:
         """The replicas of the spaces that are not the mesh's own."""

@@ -11,8 +11,10 @@ from typing import TypeVar
 
 from msgspec import DecodeError, msgpack
 
+from mesh.base.dangers import Row
 from mesh.base.errors import MeshError
 from mesh.base.voter_names import SPACE
+from mesh.consensus.base.errors import ConsensusRefused
 from mesh.consensus.group.disk import LOST, REJOINS
 from mesh.consensus.group.machine import GENERATION_BITS, GENERATION_STEP
 from mesh.consensus.group.wire import Charter, Report, Roster, node_of
@@ -48,6 +50,21 @@ class Directory:
                 self.groups[each.group] = max(each.generation, self.groups.get(each.group, 0))
         self.group = next(iter(self.groups)) if len(self.groups) == 1 else ""
 
+    def reopen(self) -> bool:
+        """Write all again if the space was dropped, as a member of 0.3 can do. Returns whether it was.
+
+        New members would otherwise find no voters, and found a second group.
+        """
+        dropped = self.space
+        with suppress(MeshError):  # the node stops, or it may not write and gets them from the voters
+            self.space = self._context.space(SPACE)
+            if self.space is not dropped:
+                with self.space.transaction():
+                    for name, entries in (("charters", self.charters), ("rosters", self._rosters)):
+                        for key, entry in entries.items():
+                            self.space.map(name)[key] = msgpack.encode(entry)
+        return self.space is not dropped
+
     def _decoded(self, name: str, kind: type[T]) -> dict[str, T]:
         found, values = {}, self.space.get(name)
         for key, raw in sorted(values.items()) if isinstance(values, dict) else ():
@@ -58,6 +75,21 @@ class Directory:
     def roster(self, group: str) -> Roster:
         """The last known voters of ``group``."""
         return self._rosters.get(group, NO_ROSTER)
+
+    def group_named(self, name: str) -> str:
+        """The group with this id, or with a voter of this name. Raises ``ConsensusRefused``."""
+        found = [group for group in self.groups if name == group or name in self.roster(group).names.values()]
+        if len(found) != 1:
+            raise ConsensusRefused(f"{name!r} does not name one group of voters: give one of {[*self.groups]}")
+        return found[0]
+
+    def rows(self, group: str) -> list[Row]:
+        """The voters of ``group`` for a ``Removal``, without asking them."""
+        is_present = self._context.is_present
+        return [
+            {"id": str(node_of(voter)), "name": self.name(voter), "problem": not is_present(node_of(voter))}
+            for voter in self.roster(group).voters
+        ]
 
     def name(self, voter: bytes) -> str:
         """The name of a voter, also if this node has not met it."""

@@ -347,11 +347,14 @@ class Group:
         self._create(voter, charter, snapshot)
 
     async def _watch(self) -> None:
-        changes = self.directory.space.watch()
-        self._on_directory()
-        async for _ in changes:
-            changes.take_all()
+        while True:
+            changes = self.directory.space.watch()
             self._on_directory()
+            async for _ in changes:
+                changes.take_all()
+                self._on_directory()
+            if self._is_closed or not self.directory.reopen():
+                return
 
     def _on_directory(self) -> None:
         if self._is_closed:

@@ -9,10 +9,11 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Literal, Protocol, TypeVar
 
+from mesh.base.dangers import Danger
 from mesh.base.durations import to_seconds
 from mesh.base.errors import AmbiguousName, UnknownMember
 from mesh.consensus.base.errors import ConsensusRefused, NoQuorum, no_quorum
-from mesh.consensus.group import wire
+from mesh.consensus.group import dangers, wire
 from mesh.consensus.group.directory import Directory
 from mesh.consensus.group.disk import DISK_FAILS, REJOINS
 from mesh.consensus.group.status import Voter, VoterGroup
@@ -121,6 +122,7 @@ class Voters:
             ):
                 # This one write founds the group. Until then, the members have only offered their ids.
                 roster = Roster(1, founders, (), {each: directory.name(each) for each in founders})
+                self._context.dangers.begin(dangers.founding(directory, names, force))
                 await self._publish(directory.next_charter(founders=founders), roster)
                 break
             if self._context.clock() >= until:
@@ -133,11 +135,15 @@ class Voters:
 
     async def add(self, name: str | NodeId, *, timeout: float | timedelta = CHANGE_S) -> None:
         """Make a member a voter. It first copies the log as a learner, and counts only when it has caught up."""
-        await self._change("adding a voter", self._deadline(timeout), new=await self._candidate(name))
+        until = self._deadline(timeout)
+        node = await self._candidate(name)
+        await self._change("adding a voter", until, new=node, danger=dangers.addition(name))
 
     async def remove(self, name: str | NodeId, *, timeout: float | timedelta = CHANGE_S) -> None:
         """Remove a voter or learner. It need not be online."""
-        await self._change("removing a voter", self._deadline(timeout), old=await self._named(name))
+        until = self._deadline(timeout)
+        node = await self._named(name)
+        await self._change("removing a voter", until, old=node, danger=dangers.removal(self._directory, name))
 
     async def replace(self, old: str | NodeId, new: str | NodeId, *, timeout: float | timedelta = CHANGE_S) -> None:
         """Add ``new``, then remove ``old``. The same name twice gives a voter a new copy of the log, also if it has not
@@ -145,17 +151,17 @@ class Voters:
         until, node = self._deadline(timeout), await self._candidate(new)
         leaving = await self._named(old, beside=node)
         discard = await self._log_to_discard(node, until) if leaving == node else None
+        self._context.dangers.begin(dangers.replacement(old, new))
         await self._change("replacing a voter", until, new=node, old=leaving, discard=discard)
 
     async def choose(self, group: str, *, timeout: float | timedelta = CHANGE_S) -> None:
         """Of groups that were founded apart, keep the one with this id, or with a voter of this name. The keys and
         locks of the others are discarded. Later versions and tokens are greater than those of all the groups."""
         until, directory = self._deadline(timeout), self._directory
-        found = [each for each in directory.groups if group == each or group in directory.roster(each).names.values()]
-        if len(found) != 1:
-            raise ConsensusRefused(f"{group!r} does not name one group of voters: give one of {[*directory.groups]}")
+        chosen = directory.group_named(group)
         if not directory.group:
-            await self._publish(directory.next_charter(found[0]), directory.roster(found[0]))
+            self._context.dangers.begin(dangers.choice(directory, chosen))
+            await self._publish(directory.next_charter(chosen), directory.roster(chosen))
         await self._change("choosing a group", until)
 
     async def recover(self, *, force: bool = False, timeout: float | timedelta = CHANGE_S) -> None:
@@ -331,6 +337,7 @@ class Voters:
         charter = directory.next_charter(self._context.rng("voters").randbytes(4).hex(), is_restore=is_restore)
         successor = survey.reports[first].successor or charter.group
         others = sorted(survey.reports.keys() - {first}, key=lambda it: (survey.reports[it].problem == DISK_FAILS, it))
+        self._context.dangers.begin(dangers.recovery(force))
         recovery = self._recovery = Recovery(survey.group, successor, first, [first, *others])
         while directory.group == survey.group:
             report = await self._ask(first, wire.TakeOver(survey.group, charter), Report, ASK_S)
@@ -368,6 +375,7 @@ class Voters:
         new: NodeId | None = None,
         old: NodeId | None = None,
         discard: bytes | None = None,
+        danger: Danger | None = None,
     ) -> None:
         """Have the leader make one step after another, until ``new`` votes and ``old`` does not."""
         has_begun = new is None and old is None
@@ -378,6 +386,8 @@ class Voters:
             wanted = None if new is None else await self._ask(new, wire.Enlist(group, discard=discard), bytes, limit)
             if leader and leader.voter and leader.is_settled and (wanted or new is None):
                 if (step := self._next_step(survey, wanted, old)) is not None:
+                    if danger is not None and not has_begun:
+                        self._context.dangers.begin(danger)
                     has_begun = True
                     await self._ask(node_of(leader.voter), wire.Change(group, roster.index, *step), bool, limit)
                 elif self._directory.roster(group).names.keys() == roster.names.keys() and (

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Iterator
 from dataclasses import dataclass, field
 
+from mesh.base.dangers import Dangers
 from mesh.base.messages import LinkMessage
 from mesh.base.state_config import StateConfig
 from mesh.protocol.effects import Event, Slot
@@ -60,6 +61,7 @@ class Services:
     trust: Trust | None = None  # in a mesh by invitation
     is_shut_out: Callable[[], bool] = lambda: False  # members refuse this node as revoked, which is no proof
     has_disk: bool = True
+    dangers: Dangers = field(default_factory=Dangers)
     restore: RestoreMark | None = None
     visitor_numbers: Iterator[int] = field(init=False)  # for the ids of its logs; none if it has a disk
     may_prune: Callable[[], bool] = field(init=False)  # whether no member of release 0.3 needs the logs of visitors

@@ -14,6 +14,7 @@ from itertools import count
 from typing import TypeAlias
 
 from mesh.base.callbacks import log
+from mesh.base.dangers import Danger
 from mesh.base.durations import to_seconds
 from mesh.core.extension import UNREACHED
 from mesh.core.node import CoreNode
@@ -153,6 +154,7 @@ class Blobs:
             if unreached and not found.headers:
                 raise KeepersUnreachable(id, unreached)
             return False
+        self._context.dangers.begin(self._danger_of_delete(ref))
         # The epoch comes from the copies and not from a clock, so it is below that of every later put.
         epoch = max((each.epoch for each in found.headers.values()), default=UNOWNED)[0] + 1, ""
         now, best = self._context.now_ms(), found.best
@@ -168,6 +170,10 @@ class Blobs:
             raise BlobNotDeleted(id, first, "cannot write to their disks. Free some space there")
         await shard.questions.ask_all([each for each in members if each not in first], question)
         return True
+
+    def _danger_of_delete(self, ref: BlobRef | str) -> Danger:
+        loss = "all copies of the blob are removed, also for other programs that have put the same data"
+        return Danger("blob.deleted", {"blob": name_of(ref), "namespace": self._context.namespace}, [loss])
 
     # -- getting -----------------------------------------------------------------------------------------------------
 

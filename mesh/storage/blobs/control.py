@@ -8,7 +8,16 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 from msgspec import Meta
 
-from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, ControlUpload, Name, NotSo
+from mesh.base.dangers import Danger
+from mesh.core.control_request import (
+    ControlQuery,
+    ControlRequest,
+    ControlStream,
+    ControlUpload,
+    DangerousRequest,
+    Name,
+    NotSo,
+)
 from mesh.core.node import CoreNode
 from mesh.storage.blobs.extension import BlobsExtension
 from mesh.trust.policy import WRITE_BLOBS
@@ -52,7 +61,7 @@ class BlobGet(BlobRequest, ControlQuery, ControlStream, frozen=True, tag="blob-g
         return self.blobs(node).read(self.ref)
 
 
-class BlobDelete(BlobRequest, frozen=True, tag="blob-delete"):
+class BlobDelete(BlobRequest, DangerousRequest, frozen=True, tag="blob-delete"):
     """Remove a blob from all members; answered with whether there was one."""
 
     for_clients = True
@@ -60,6 +69,9 @@ class BlobDelete(BlobRequest, frozen=True, tag="blob-delete"):
     repeatable = True
 
     ref: Name
+
+    async def danger(self, node: CoreNode) -> Danger | None:
+        return self.blobs(node)._danger_of_delete(self.ref)
 
     async def answer(self, node: CoreNode) -> Any:
         return await self.blobs(node).delete(self.ref)

@@ -9,12 +9,22 @@ from typing import Any, Literal
 
 import msgspec
 
-from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, Name, Seconds, member
+from mesh.base.dangers import Danger
+from mesh.core.control_request import (
+    ControlQuery,
+    ControlRequest,
+    ControlStream,
+    DangerousRequest,
+    Name,
+    Seconds,
+    member,
+)
 from mesh.core.node import CoreNode
 from mesh.messaging.content.spans import Parent
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import Need
 from mesh.work.agents.conversation import Conversation
+from mesh.work.agents.drain import danger_of_drain
 from mesh.work.agents.extension import AgentsExtension
 from mesh.work.agents.pools import pools
 from mesh.work.agents.records import AgentRecord, Capability, check_word
@@ -164,12 +174,17 @@ class ExplainCall(Wanted, frozen=True, tag="explain-call"):
         )
 
 
-class Drain(ControlRequest, frozen=True, tag="drain"):
+class Drain(DangerousRequest, frozen=True, tag="drain"):
     """Let a node (default: this) finish its calls and steps, move its tasks, and take no more. ``end`` undoes it."""
 
     member: Name | None = None
     end: bool = False
     timeout: Seconds = 300.0
+
+    async def danger(self, node: CoreNode) -> Danger | None:
+        if self.end:
+            return None
+        return danger_of_drain(AgentsExtension.of(node).list(), self.member or str(node.id))
 
     async def answer(self, node: CoreNode) -> Any:
         to = node.id if self.member is None else member(self.member)

@@ -235,7 +235,7 @@ class Directory:
                 each.expire()
             if self._should_renew():
                 with suppress(MeshError, ValueError):  # writing to disk failed, or the last generation is reached
-                    await self._context.node.drop_space(SPACE)
+                    await self._context.root.renew_space(SPACE)
                 continue
             now, peers = self._clock(), self._context.peers
             pruned = [each for each in self._sections.values() if self._is_first_writer(each)]

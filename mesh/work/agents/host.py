@@ -12,6 +12,7 @@ from typing import Any, Protocol
 import msgspec
 
 from crdt.core.value import VALUE_BYTES_MAX
+from mesh.base.dangers import Danger
 from mesh.base.errors import MeshError
 from mesh.core.extension import Context
 from mesh.messaging.content.received import Request
@@ -133,6 +134,10 @@ class Host:
 
     async def _drain(self, request: Request[bool]) -> bool:
         """Refuse new calls and answer when the running ones have ended, or accept calls again."""
+        context = self._context
+        caller = context.name_of(request.sender) if request.caller is None else request.caller.name
+        event = "member.drained" if request.body else "member.resumed"
+        context.dangers.begin(Danger(event, {"name": context.node.name, "caller": caller}))
         if request.body:
             self._task_runner.release()
             await asyncio.gather(*(each.drain() for each in self.runners.values()))

@@ -113,7 +113,7 @@ def test_a_record_that_is_not_written_again_expires(small: None) -> None:
 
         world.start_in(one, watch())
         with world.partition([one], [other]):
-            world.run_in(one, one.node.drop_space(directory.SPACE))
+            world.run_in(one, AgentsExtension.of(one.node).context.renew_space(directory.SPACE))
             world.run_in(other, withdraw())
             world.run_for(0.1)
         assert seen[-1] == {one.name, other.name}
@@ -126,7 +126,7 @@ def test_a_node_that_stops_removes_its_record_from_the_new_generation() -> None:
     with World(0, program=worker) as world:
         one, other = world.spawn(2)
         world.run_for(1.0)
-        world.run_in(one, one.node.drop_space(directory.SPACE))
+        world.run_in(one, AgentsExtension.of(one.node).context.renew_space(directory.SPACE))
         world.run_until(lambda: len(one.node.space(directory.SPACE).live_keys()) == 2, within=1.0)
         other.stop()
         world.run_until(lambda: one.node.space(directory.SPACE).live_keys() == [str(one.node.id)], within=1.0)

@@ -149,6 +149,15 @@ class FakeNode:
     def _borrow(self, name: str) -> Any:
         return nullcontext(self.space(name))
 
+    def _protect(self, space: str) -> None: ...
+
+    def _danger_of_discard(self, to: Any) -> None: ...
+
+    async def _danger_of_drop(self, name: str) -> None: ...
+
+    def _plan_retirement(self, member: Any) -> None:
+        self.retire(member)
+
     def _partial_spaces(self) -> list[Any]:
         return []
 

@@ -28,7 +28,8 @@ ALLOWED = {
         agents* pools* watch-mesh* trace* traces* history* questions* task-list* client-list* spaces* subscribe
         blob-get* blob-list* consensus.read* consensus.watch* voters.list* voters.status* client-now* member-rights*
         watch-agents* routes* trust.statements* trust.cut trust.publish""",
-    "by its fields": """get* keys* text* dump* digest* watch space-content* space-value* call call-stream explain-call*
+    "by its fields": """preview*
+        get* keys* text* dump* digest* watch space-content* space-value* call call-stream explain-call*
         task-submit task-show* task-wish task-answer task-signal
         task-accept task-retry-from task-resolve task-watch* client-plan* client-submit client-read*
         client-load* client-note* client-command* export""",

@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from mesh.base.dangers import Danger
 from mesh.base.errors import NotConfirmed
 from mesh.state.base import records
 from mesh.transport.base import SECOND
@@ -111,7 +112,7 @@ def test_who_is_retired_counts_nowhere_until_it_is_back() -> None:
     a.space().counter("n").increment()
     with pytest.raises(NotConfirmed):
         run(table, a.space().confirm("all", timeout=1.0))
-    a.spaces.retire(c.id)
+    a.spaces.retire(c.id, Danger("member.retired", {}))
     assert inside.quorum(a.spaces).counted() == [b.id]
     run(table, a.space().confirm("all", timeout=1.0))
     table.env.run_for(0.1)

@@ -1,0 +1,101 @@
+"""The one path of operations that destroy data or override a safeguard.
+
+An operation describes itself as a ``Danger``, and calls ``Dangers.begin`` after its checks and before its first effect.
+It does so inside the node, where calls from programs, clients, commands and the page meet. A command shows the same
+description first: see ``DangerousRequest``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, TypeAlias
+
+from mesh.base import own_names
+
+Row: TypeAlias = Mapping[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class Danger:
+    """``event`` and ``fields`` are its entry in the audit log. The field "space" names a space that it changes.
+
+    ``losses`` are sentences for the operator. They go into the audit log too, so they have no keys or values.
+    """
+
+    event: str
+    fields: Mapping[str, object]
+    losses: Sequence[str] = ()
+
+
+class Dangers:
+    """The path in one run of a node. The audit log sets ``record``, and consensus sets ``voter_groups``."""
+
+    def __init__(self) -> None:
+        self.own_spaces = set(own_names.SPACES)  # extensions add theirs
+        self.record: Callable[[Danger], None] = lambda danger: None
+        self.voter_groups: Callable[[], Sequence[Sequence[Row]]] = tuple
+
+    def protect(self, space: str) -> None:
+        """Raise ``ValueError`` for a space of the mesh itself, also in a private namespace."""
+        if space in own_names.CORE_SPACES or space.split("/", 1)[-1] in self.own_spaces:
+            raise ValueError(
+                f"space {space!r} cannot be dropped or overwritten: it belongs to the mesh itself. Choose another one"
+            )
+
+    def begin(self, danger: Danger) -> None:
+        """Record it first, so that an operation that is interrupted has its entry too. Raises ``ValueError``."""
+        if "space" in danger.fields:
+            self.protect(str(danger.fields["space"]))
+        self.record(danger)
+
+
+def broken_lock(name: str, holder: str, token: int) -> Danger:
+    """Ending the lease of another caller."""
+    loss = f"{holder} loses its lease on {name!r}. If it still runs, it may work beside the next holder"
+    return Danger("lock.broken", {"lock": name, "holder": holder, "token": token}, [loss])
+
+
+@dataclass(frozen=True, slots=True)
+class Removal:
+    """What depends on the members with these ``ids``, if they never return.
+
+    ``spaces``: the partial ones, as in ``gossamer status``. ``groups``: the voters, as in ``gossamer voters list``.
+    """
+
+    ids: Collection[str]
+    spaces: Sequence[Row]
+    groups: Sequence[Sequence[Row]]
+
+    @property
+    def ends_majority(self) -> bool:
+        """Whether the voters have a majority now, and none afterwards."""
+        return any(_has_majority(voters, ()) and not _has_majority(voters, self.ids) for voters in self.groups)
+
+    def losses(self) -> list[str]:
+        """See ``Danger``."""
+        losses = [loss for voters in self.groups if (loss := self._loss_of_voters(voters))]
+        if lost := [space["name"] for space in self.spaces if self._has_all_copies(space)]:
+            losses.append(
+                f"no other member has a complete copy of these spaces, so their data is lost: {', '.join(lost)}. "
+                "Keep its data directory"
+            )
+        return losses
+
+    def _has_all_copies(self, space: Row) -> bool:
+        holders = [holder["id"] for holder in space["holders"] if holder["ready"]]
+        return bool(holders) and all(id in self.ids for id in holders)
+
+    def _loss_of_voters(self, voters: Sequence[Row]) -> str:
+        name = next((voter["name"] for voter in voters if voter["id"] in self.ids), None)
+        if name is None:
+            return ""
+        if len(voters) == 1:
+            return f"{name} is the only voter, so all locks and linearizable keys are lost with it"
+        if not _has_majority(voters, self.ids):
+            return f"without {name} the voters have no majority: locks and keys fail, and a recovery may lose writes"
+        return f"{name} is a voter, and counts as a failed one until `gossamer voters replace` or `remove`"
+
+
+def _has_majority(voters: Sequence[Row], without: Collection[str]) -> bool:
+    return 2 * sum(not voter["problem"] and voter["id"] not in without for voter in voters) > len(voters)

@@ -1,0 +1,58 @@
+"""What dangerous commands share: they print what is lost before they act, and ``--dry-run`` ends them there.
+
+Only a command with ``--yes`` asks. A terminal is no sign of a person, since scripts are started from terminals too.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from typing import Any
+
+import click
+
+from mesh.base.escaping import escape
+from mesh.cli.output.printer import Output, complain
+from mesh.control.errors import Refused
+
+
+def _remember(ctx: click.Context, option: click.Parameter, value: bool) -> None:
+    ctx.meta[f"gossamer.{option.name}"] = value
+
+
+dry_run_option = click.option(
+    "--dry-run", is_flag=True, expose_value=False, callback=_remember, help="Only print what would be lost."
+)
+yes_option = click.option("--yes", is_flag=True, expose_value=False, callback=_remember, help="Do not ask.")
+
+
+def is_dry_run() -> bool:
+    """For a command with ``dry_run_option``."""
+    return bool(click.get_current_context().meta["gossamer.dry_run"])
+
+
+def announce(losses: Sequence[str]) -> None:
+    """Print ``losses``, and return only if the command is to act."""
+    ctx = click.get_current_context()
+    if is_dry_run():
+        text = "\n".join(map(escape, losses)) or "no loss was found"
+        Output(json=ctx.params["as_json"]).value({"losses": [*losses]}, text)
+        ctx.exit(0)
+    for loss in losses:
+        complain(f"warning: {loss}")
+    if not ctx.meta.get("gossamer.yes", True):
+        if not sys.stdin.isatty():
+            raise click.UsageError("this can lose data: confirm it with --yes")
+        click.confirm("Continue?", abort=True, err=True)
+
+
+def ask_dangerous(client: Any, do: str, /, *, wait: float = 30.0, **fields: Any) -> Any:
+    """Announce the losses of a ``DangerousRequest``, and then send it."""
+    try:
+        losses = client.ask("preview", request={"do": do, **fields})
+    except Refused:
+        if is_dry_run():
+            raise
+        losses = []  # the request reports its own error, and a node of 0.3 has no previews
+    announce(losses)
+    return client.ask(do, wait=wait, **fields)

@@ -1,0 +1,31 @@
+"""The control request that shows what a dangerous request would lose."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from mesh.control import requests
+from mesh.control.session import pack
+from mesh.core.control_request import ControlQuery, DangerousRequest, NotSo
+from mesh.core.extension import Extension
+from mesh.core.node import CoreNode
+from mesh.trust.policy import Need
+
+
+class Preview(ControlQuery, frozen=True, tag="preview"):
+    """The losses of ``request``, which is not carried out. It needs the same right."""
+
+    request: dict[str, Any]
+
+    def _decoded(self, node: CoreNode) -> DangerousRequest:
+        request = requests.decode(pack(self.request), Extension.control_of(node))
+        if not isinstance(request, DangerousRequest):
+            raise NotSo(f"the request {self.request['do']!r} has no preview")
+        return request
+
+    async def need(self, node: CoreNode) -> Need:
+        return await self._decoded(node).need(node)
+
+    async def answer(self, node: CoreNode) -> list[str]:
+        danger = await self._decoded(node).danger(node)
+        return [] if danger is None else [*danger.losses]
