@@ -185,6 +185,7 @@ class Node(CoreNode, Work):
             from mesh.integrations.registries.source import Source
 
             RegistriesExtension.of(self).sources, self._joins = Source.all_of(registries), True
+            self._look_ups = [source.keep_looking_up for source in RegistriesExtension.of(self).sources]
         if consensus is not None:
             if not isinstance(consensus, str):
                 raise TypeError(f"consensus must be str, not {type(consensus).__name__}")

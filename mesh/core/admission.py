@@ -66,6 +66,7 @@ class Admission:
         self.local_seed = self._env.entropy(KEY_BYTES)
         self.gate.local_client = Identity(self.local_seed, self._env.suite).id
         self._stored = {id for id, _ in runtime.storage.scan(STATEMENTS, b"")}
+        self.is_new_replica = trust.standings[self._me].is_replica and not self._stored
         self._revoked = {key for key, each in trust.standings.items() if each.is_revoked}
         self._expired: set[NodeId] = set()  # peers, at the last tick
         self._source: NodeId | None = None  # of the statements that are being added
@@ -107,7 +108,7 @@ class Admission:
                 raise NotAdmitted(Expired.reason, "the invitation has expired", remedy)
             if self._neighbours():
                 self._settle()
-        if self.trust.standings[self._me].is_replica and not self._stored and self._neighbours():
+        if self.is_new_replica and self._neighbours():
             await self._replicas.check_own_start(name)
         self.gate.is_joining, self._is_kept = False, True
         self._store()
@@ -120,7 +121,7 @@ class Admission:
         if not self._is_confirmed.is_set() and isinstance(self._failure, NotAdmitted):
             why = f"a member refused this node with its new invitation: {self._failure.reason}"
             remedy = "start the node with its former invitation, or ask for a new one: gossamer invite"
-            if self._failure.reason in (InvitationFull.reason, NeedsUpgrade.reason):
+            if self._failure.reason == NeedsUpgrade.reason:
                 remedy = self._failure.remedy
             elif self._failure.reason == Revoked.reason:  # the refusal does not say which of the two
                 remedy = f"if this node was revoked, use a new data directory. If only the invitation was, {remedy}"
@@ -133,7 +134,7 @@ class Admission:
     def _on_refused(self, error: HandshakeError) -> None:
         if error.peer is not None and self.trust.is_revoked(error.peer):
             return  # it is this node that has refused
-        if isinstance(error, BadCertificate) and self.trust.standings[self._me].is_replica:
+        if isinstance(error, BadCertificate) and (own := self.trust.standing(self._me)) and own.is_replica:
             error = NeedsUpgrade(error.peer)  # that member cannot read the invitation
         self._failure = NotAdmitted(error.reason, f"a member refused this node: {error.reason}", error.remedy)
         self._is_answered.set()

@@ -47,7 +47,7 @@ from mesh.transport.address import (
     read_addresses,
     split_address,
 )
-from mesh.transport.base import SECOND, Announcement, Discovery, Env, Listener, Put, Storage, Thread
+from mesh.transport.base import SECOND, Announcement, Discovery, Env, Hint, Listener, Put, Storage, Thread
 from mesh.transport.discovery.bootstrap import Bootstrap
 from mesh.transport.identity import Identity, Mesh, NodeId, verify
 from mesh.transport.mesh_keys import admission
@@ -69,6 +69,7 @@ OVERDUE_S = 12.0  # a hand-over is cancelled this long after its deadline; its l
 log = logging.getLogger("gossamer.node")
 
 E = TypeVar("E", bound=Extension)
+LookUp = Callable[[Env, str, Callable[[Hint], None]], Coroutine[None, None, None]]
 
 
 class CoreNode(SharedState, Messenger, Membership):
@@ -139,6 +140,7 @@ class CoreNode(SharedState, Messenger, Membership):
         self._own_discoveries = [_checked(each) for each in ways if not isinstance(each, int | None)]
         self._discover = any(each for each in ways if isinstance(each, int))
         self._joins = bool(self._bootstrap or self._own_discoveries)  # also with a registry
+        self._look_ups: list[LookUp] = []  # one for each registry
         self._may_be_alone = alone
         self._advertised: tuple[tuple[str, int], ...] = ()
         self._data = None if data is None else str(Path(data).expanduser())
@@ -270,7 +272,13 @@ class CoreNode(SharedState, Messenger, Membership):
         opened.push_async_callback(runtime.close)  # says goodbye, before the slow farewells of discovery
         if runtime.admission is not None:
             wait_s = ADMISSION_S if self._bootstrap else DISCOVERY_S if known or len(self._sources) > 1 else 0.0
-            await runtime.admission.join(self.name, wait_s, may_restart=not learned_id)
+            with contextlib.ExitStack() as joining:
+                # Extensions start later, and a new replica has to learn before that whether it is one too many.
+                if self._look_ups and runtime.admission.is_new_replica and not is_copy:
+                    wait_s = ADMISSION_S
+                    for look_up in self._look_ups:
+                        joining.callback(env.spawn(look_up(env, mesh.name, runtime.hint), "look-up").cancel)
+                await runtime.admission.join(self.name, wait_s, may_restart=not learned_id)
             if self._bootstrap and (left_s := runtime.admission.arrival_left_s()) is not None and left_s > 0:
                 log.warning("no member has accepted this node's invitation yet; it expires in %.1f h", left_s / 3600)
         if (runtime.spaces.has_own_log or runtime.trust) and (known or self._bootstrap):

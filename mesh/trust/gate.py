@@ -18,6 +18,7 @@ from mesh.transport.errors import (
     Declined,
     Expired,
     HandshakeError,
+    InvitationFull,
     InvitationUsed,
     NotInvited,
     Revoked,
@@ -125,7 +126,7 @@ class Gate:
             raise refusal(peer)
         if is_client or not is_for_client:  # a client keeps nothing by which it could judge them
             self._check_ends(peer, claimed, shown)
-            self._check_count(peer, claimed)
+            self._check_count(peer, claimed, shown)
         if not is_for_client and shown.mesh_id != self._mesh_id:
             # A reader could claim that the mesh has a secret, under which it would count as a writer.
             if standing.role != "reader" and (shown.is_settled or shown.mesh_id != self.charter_id):
@@ -153,12 +154,15 @@ class Gate:
             return InvitationUsed
         return None
 
-    def _check_count(self, peer: NodeId, claimed: Trust) -> None:
+    def _check_count(self, peer: NodeId, claimed: Trust, shown: Credential) -> None:
         """A node that is joining does not count: it cannot know that it is not itself the one too many."""
         invitation = claimed.invitation_of(peer)
         if not isinstance(invitation, ReplicaInvitation) or self.is_joining:
             return
-        if peer not in self.trust.users(invitation.ticket) and (refusal := self.replica_objection(invitation)):
+        refusal = None if peer in self.trust.users(invitation.ticket) else self.replica_objection(invitation)
+        if refusal is InvitationFull and shown.is_settled:
+            return  # it has joined elsewhere, and two full groups that refused each other would stay two meshes
+        if refusal is not None:
             raise refusal(peer)
 
     def _check_ends(self, peer: NodeId, claimed: Trust, shown: Credential) -> None:

@@ -223,7 +223,7 @@ def invite(
     This needs no running node. The line is a secret: the first to use it becomes NAME.
 
     Replicas share the role and the grants of NAME, and handlers see NAME as their caller. Each is called NAME, a dash,
-    and its own name or short id; a name that already begins so is kept. One too many waits up to a minute for another
+    and its own name or short id; a name that already begins so is kept. One too many waits up to 45 s for another
     to end. Replicas that have joined can always return, and each side of a network cut admits up to N, so
     `gossamer doctor` reports a surplus. Each start with an empty data directory uses one of 1,000 keys.
     """

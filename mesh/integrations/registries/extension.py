@@ -11,7 +11,7 @@ from mesh.core.extension import Context, Extension
 from mesh.integrations.connections.extension import AdaptersExtension
 from mesh.integrations.registries.listing import Listing
 from mesh.integrations.registries.registry import Registry, RegistryEntry, ttl_of
-from mesh.integrations.registries.source import KIND, Source
+from mesh.integrations.registries.source import HINTS_MAX, KIND, Source
 from mesh.transport.backoff import pause_after
 from mesh.transport.base import Hint, Timer
 from mesh.work.agents.extension import AgentsExtension
@@ -19,7 +19,6 @@ from mesh.work.agents.extension import AgentsExtension
 FIRST_PAUSE_S = 0.25  # doubled up to a third of the time to live: nodes that start together appear within moments
 ROUND_S = 15.0  # for one announcement and one listing
 WITHDRAW_S = 2.0  # a node that stops waits this long for a registry; after that its entry expires
-HINTS_MAX = 32  # dialled after one listing, chosen at random; a single member leads to all others
 AGENTS_MAX = 256  # named in an entry; further ones are left out
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
 
 from mesh.base.urls.errors import AdapterError
@@ -12,10 +12,12 @@ from mesh.base.urls.url import Url
 from mesh.integrations.connections.supervisor import Supervisor
 from mesh.integrations.registries.listing import Listing
 from mesh.integrations.registries.registry import REGISTRIES, Registry, ttl_of
-from mesh.transport.base import Hint
+from mesh.transport.base import Env, Hint
 
 KIND = REGISTRIES.kind
 LOOK_UP_S = 5.0  # half of a client's default timeout
+LOOK_AGAIN_S = 1.0
+HINTS_MAX = 32  # dialled after one listing, chosen at random; a single member leads to all others
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,6 +45,19 @@ class Source:
         """Raises ``ValueError`` if a simulated node or client would reach a real server."""
         if is_simulated and self.url.scheme != "python":
             raise ValueError(f"a simulated world cannot reach {self.url}: give its nodes one MemoryRegistry() instead")
+
+    async def keep_looking_up(self, env: Env, mesh: str, dial: Callable[[Hint], None]) -> None:
+        """Pass the nodes of ``mesh`` to ``dial`` until cancelled. The extension reports errors when it starts."""
+        from mesh.transport.system_env import SystemEnv
+
+        rng = env.rng("look-up")
+        while True:
+            with suppress(AdapterError, ValueError):
+                self.check_world(is_simulated=not isinstance(env, SystemEnv))
+                hints = await self.look_up(mesh)
+                for hint in rng.sample(hints, min(len(hints), HINTS_MAX)):
+                    dial(hint)
+            await env.sleep(LOOK_AGAIN_S)
 
     async def look_up(self, mesh: str) -> list[Hint]:
         """The nodes of ``mesh``, without announcing anything. Raises ``AdapterError``, also if there is none."""

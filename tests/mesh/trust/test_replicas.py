@@ -9,6 +9,7 @@ import pytest
 
 from gossamer import AccessDenied, InvitationReused, Node, NotAdmitted
 from mesh.core.diagnosis import _trust
+from mesh.integrations.registries.memory import MemoryRegistry
 from mesh.protocol import record
 from mesh.trust import gate
 from sim import World
@@ -104,6 +105,24 @@ def test_a_surplus_after_a_cut_keeps_its_writes_and_is_reported(world: World) ->
     assert findings(a, "bad") == ["2 of 1 replicas of worker run"]
     replica.stop()
     world.run_until(lambda: not findings(a, "bad"))
+
+
+def test_two_full_groups_become_one_mesh(world: World) -> None:
+    with world.partition(["n1", "n2"], ["n3", "n4"]):
+        replicas = world.spawn(4, invite=world.invite("worker", replicas=2))
+    meet(world, *replicas)
+
+
+@pytest.mark.parametrize("former", [{}, {"secret": "ours"}])
+def test_replicas_that_join_through_a_registry_are_counted(world: World, former: dict) -> None:
+    options = {"bootstrap": MemoryRegistry(), "discovery": False}
+    (office,) = world.spawn(**options, **former)
+    line = world.invite("worker", replicas=1)
+    replicas = world.spawn(3, program=Replica, invite=line, **options)
+    (admitted,) = (replica for replica in replicas if not replica.node.refusal)
+    admitted.crash("replaced")
+    admitted.restart()
+    meet(world, office, admitted)
 
 
 def test_replicas_share_grants_and_are_revoked_alone_or_together(world: World) -> None:
