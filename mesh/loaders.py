@@ -27,7 +27,7 @@ class TasksLoader(Extension):
     """Passes on what agents, records and other members ask of ``TasksExtension``."""
 
     _loads = "mesh.work.tasks.extension"
-    control = ("mesh.work.tasks.control", "mesh.work.tasks.client_requests")
+    control = ("mesh.work.tasks.control", "mesh.work.tasks.client_requests", "mesh.work.tasks.schedule_requests")
     is_idle = True
     _node: CoreNode
 

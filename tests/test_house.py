@@ -55,6 +55,7 @@ CORES = (
     *(f"mesh/integrations/archive/{each}.py" for each in ("errors", "interface", "items", "columns", "sql")),
     "mesh/base/urls/errors.py", "mesh/base/archive_config.py", "mesh/base/audit_config.py",
     "mesh/base/score_weights.py",
+    "mesh/base/task_names.py",
     "mesh/work/tasks/journal/lease_records.py", "mesh/work/tasks/execution/detour.py",
     "mesh/work/tasks/execution/sample_sites.py",
     *(f"mesh/audit/{each}.py" for each in ("chain", "witness", "flood")),

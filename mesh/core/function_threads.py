@@ -11,12 +11,12 @@ import contextvars
 import inspect
 import sys
 import threading
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from concurrent.futures import CancelledError, Executor, Future
 from contextlib import suppress
 from functools import partial
 from queue import Empty, SimpleQueue
-from types import MethodType
+from types import FrameType, MethodType
 from typing import Any, NamedTuple, TypeVar, cast
 
 from mesh.core.blocking import Blocking, is_loop_bound, live_object
@@ -168,6 +168,18 @@ def _outcome(context: contextvars.Context, loop: RunningLoop, work: Callable[[],
         return context.run(work), None
     except BaseException as error:  # noqa: BLE001 - raised again on the loop
         return None, error
+
+
+def thread_frames() -> Iterator[tuple[contextvars.Context, list[FrameType]]]:
+    """Yield the context of each function that runs in a thread now, and its frames from the outermost one on."""
+    for innermost in sys._current_frames().values():
+        frames = []
+        frame: FrameType | None = innermost
+        while frame is not None and frame.f_code is not _outcome.__code__:
+            frames.append(frame)
+            frame = frame.f_back
+        if frame is not None and (context := frame.f_locals.get("context")) is not None:
+            yield context, frames[::-1]
 
 
 def _discard(running: asyncio.Future[_Outcome]) -> None:

@@ -20,11 +20,11 @@ from mesh.observe.tracing.extension import LATEST, LISTED_MAX, SPANS, TracingExt
 from mesh.observe.tracing.journals import spans_in
 from mesh.observe.tracing.tree import TASK_ID, Report, SpanRecord, joined
 from mesh.transport.identity import NodeId
-from mesh.work.tasks.control import ID_CHARS
 from mesh.work.tasks.extension import TasksExtension
 from mesh.work.tasks.journal.errors import UnknownTask
 from mesh.work.tasks.journal.spans import origin_of, place_of
 from mesh.work.tasks.journal.status import Status
+from mesh.work.tasks.lookup import find_task
 
 ANSWER_S = 3.0  # for all members together, and again for all journals
 ASKED_MAX = 64  # members at a time
@@ -33,6 +33,7 @@ SPANS_MAX = 5000  # in one answer; the later ones in the tree are left out
 DAY_MS = 86_400_000
 
 _TRACE_ID = re.compile("[0-9a-f]{32}")
+_TASK_ID = re.compile("[0-9a-f]{1,20}")
 
 
 class ShowTrace(ControlQuery, frozen=True, tag="trace"):
@@ -96,12 +97,12 @@ async def _resolve(context: Context, given: str) -> tuple[str, list[str]]:
         at_ms, task_id = origin_of(id)
         return id, [task_id] if at_ms < context.now_ms() + DAY_MS else []
     engine = TasksExtension.of(context.node).engine
-    ids = [id] if len(id) >= ID_CHARS else [each.id for each in await engine.list(prefix=id)]
-    if len(ids) > 1:
-        raise NotSo(f"the ids of {len(ids)} tasks begin with {given!r}: give more of the id")
-    with suppress(UnknownTask):
-        for each in ids:
-            return place_of(await engine.task(each).refresh())[0].trace_id, ids
+    try:
+        with suppress(UnknownTask):
+            task = await find_task(engine, id if _TASK_ID.fullmatch(id) else given.strip())
+            return place_of(task.known)[0].trace_id, [task.id]
+    except ValueError as ambiguous:
+        raise NotSo(f"{ambiguous}: give more of the id") from None
     raise NotSo(f"no task has the id {given!r}, and the id of a trace has 32 hex digits")
 
 

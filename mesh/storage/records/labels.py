@@ -7,6 +7,7 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta, Struct
 
+from mesh.base.task_names import id_of
 from mesh.storage.records.wire import Number
 
 
@@ -32,6 +33,7 @@ class Query(Struct, array_like=True, frozen=True, gc=False):
     prefix: Annotated[str, Meta(pattern=r"^[^/]{0,128}\Z")] = ""  # of the id
     with_sealed: bool = True  # False if no sealed record can match, so the disk need not be read
     is_asking: bool = False  # only tasks with an open question
+    task_key: str | None = None  # with which the task was submitted; 0.3 ignores it, so the caller filters too
 
     def matches(self, key: str, name: str, namespace: str, state: str, at_ms: int, question: str | None = None) -> bool:
         """Whether a record with this key and label passes the filters."""
@@ -42,6 +44,7 @@ class Query(Struct, array_like=True, frozen=True, gc=False):
             and (self.since_ms is None or at_ms >= self.since_ms)
             and (not self.is_asking or question is not None)
             and key.startswith(self.prefix)
+            and (self.task_key is None or key.startswith(id_of(namespace, name, self.task_key)))
         )
 
 

@@ -84,6 +84,7 @@ def declare(
     if cron is None and (arguments is not None or timezone != "UTC"):
         raise ValueError(f"timezone= and arguments= belong to a schedule: give the task {name!r} cron= too")
     keep_ms = 0 if keep_s is None else max(1, round(min(keep_s, KEEP_MAX_S) * 1000))
+    schedule = None if cron is None else _schedule(name, cron, timezone)
     offer = Capability(
         name,
         version=text or "",
@@ -91,6 +92,8 @@ def declare(
         exclusive=bool(exclusive),
         internal=bool(internal),
         function=_code_name(function),
+        cron="" if schedule is None else schedule.text,
+        timezone="" if schedule is None else str(schedule.zone),
     )
     return TaskFunction(
         name=name,
@@ -103,7 +106,7 @@ def declare(
         stalled=stalled,
         retries=retries,
         limit=limit,
-        cron=None if cron is None else _schedule(name, cron, timezone),
+        cron=schedule,
         exclusive=bool(exclusive),
         arguments=None if cron is None else _scheduled_arguments(name, parameters, arguments),
     )

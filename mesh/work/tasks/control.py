@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing, suppress
 from dataclasses import asdict
 from datetime import UTC, datetime
+from itertools import compress
 from typing import Annotated, Any, Literal, Protocol, TypeAlias
 
+import msgspec
 from msgspec import Meta
 
 from mesh.base.errors import MeshError
@@ -17,29 +19,29 @@ from mesh.core.control_request import ControlQuery, ControlRequest, ControlStrea
 from mesh.core.extension import UNKNOWN_MEMBERS
 from mesh.core.membership import Member
 from mesh.core.node import CoreNode
+from mesh.transport.identity import NodeId
 from mesh.transport.upkeep import Upkeep
 from mesh.trust.policy import READ_TASKS, WRITE_RECORDS, Need
 from mesh.trust.statements import Access
 from mesh.work.tasks.api.handle import TaskHandle, signal_untyped
 from mesh.work.tasks.extension import TasksExtension
 from mesh.work.tasks.journal.entries import Asked, StepFailed
-from mesh.work.tasks.journal.errors import UnknownTask
+from mesh.work.tasks.journal.errors import TaskOver, UnknownTask
 from mesh.work.tasks.journal.head import State
 from mesh.work.tasks.journal.status import Status, TaskEvent
+from mesh.work.tasks.journal.timeline import TimelineEntry
+from mesh.work.tasks.journal.wire import RUNNING, RunningStep
+from mesh.work.tasks.lookup import Tasks, find_task
+from mesh.work.tasks.store.listing import TaskSummary
 
 TaskId: TypeAlias = Annotated[str, Meta(min_length=1, max_length=256)]
 
-ID_CHARS = 20  # of a whole id; a unique prefix is enough
 TREE_MAX = 200  # descendants that are read for one answer
+OWNER_S = 2.0  # how long an owner may take to report its running steps
+BATCH_MAX = 100  # tasks in one ``TaskBatch``
+SEARCHED_MAX = 1000  # tasks whose arguments are read for one list
+AT_ONCE = 25  # tasks that one request reads or changes at a time
 REASON_S = 2.0  # a watcher receives the reason why a task waits after this long without an event
-
-
-class Tasks(Protocol):
-    """The engine of a node, or its counterpart in a client."""
-
-    async def submit(self, name: str, arguments: Any, **options: Any) -> TaskHandle: ...
-    async def list(self, **filters: Any) -> Sequence[Any]: ...
-    def task(self, id: str) -> TaskHandle: ...
 
 
 class Members(Protocol):
@@ -102,7 +104,8 @@ class TaskList(ControlQuery, frozen=True, tag="task-list"):
     """List the newest ``limit`` tasks that match, whether there are more, and the members that did not answer.
 
     ``since_ms`` is the earliest time of submission, in milliseconds since 1970. ``is_open`` selects the tasks that
-    have not ended, and ``is_asking`` those with an open question.
+    have not ended, and ``is_asking`` those with an open question. ``argument`` is a text that their arguments
+    contain. It is looked for in the newest ``SEARCHED_MAX`` tasks, and ``searched`` has that number if there are more.
     """
 
     state: State | None = None
@@ -112,6 +115,9 @@ class TaskList(ControlQuery, frozen=True, tag="task-list"):
     limit: Annotated[int, Meta(ge=1)] | None = None
     is_open: bool = False
     is_asking: bool = False
+    is_held: bool = False
+    key: str | None = None
+    argument: str | None = None
 
     async def answer(self, node: CoreNode) -> Any:
         tasks = await TasksExtension.of(node).engine.list(
@@ -119,19 +125,27 @@ class TaskList(ControlQuery, frozen=True, tag="task-list"):
             name=self.name,
             namespace=self.namespace,
             since=_datetime_of(self.since_ms),
-            limit=self.limit,
+            limit=self.limit if self.argument is None else SEARCHED_MAX,
             is_open=self.is_open,
             is_asking=self.is_asking,
+            is_held=self.is_held,
+            key=self.key,
         )
-        rows = [{**task.as_dict(), "node": _node_name(node, task.node)} for task in tasks]
+        shown: list[TaskSummary] = tasks
+        extent: dict[str, Any] = {"has_more": tasks.has_more}
+        if self.argument is not None:
+            matches = await _with_argument(node, tasks, self.argument)
+            shown = matches[: self.limit]
+            extent = {"has_more": len(shown) < len(matches), "searched": SEARCHED_MAX if tasks.has_more else None}
+        rows = [{**task.as_dict(), "node": _node_name(node, task.node)} for task in shown]
         silent = [member.name for member in tasks.silent]
         if not silent and node.join_state == "unreached":
             silent = [UNKNOWN_MEMBERS]
-        return {"tasks": rows, "silent": silent, "has_more": tasks.has_more}
+        return {"tasks": rows, "silent": silent, **extent}
 
 
 class TaskShow(ControlQuery, frozen=True, tag="task-show"):
-    """Show all that is known of one task. ``history`` adds its timeline, and the tree of its children."""
+    """Show all that is known of one task. ``history`` adds its timeline, its running steps and its children."""
 
     id: TaskId
     history: bool = False
@@ -140,11 +154,17 @@ class TaskShow(ControlQuery, frozen=True, tag="task-show"):
         return await task_need(node, self.id, "read")
 
     async def answer(self, node: CoreNode) -> Any:
-        task = await _find_task(TasksExtension.of(node).engine, self.id)
+        task = await find_task(TasksExtension.of(node).engine, self.id)
         if not self.history:
             return task_fields(node, task)
-        timeline = [{**row.as_dict(), "node": _node_name(node, row.node)} for row in task.known.timeline]
-        return {**task_fields(node, task), "timeline": timeline, "children": await _tree(node, task)}
+        running = await _running_steps(node, task)
+        lines = _with_running(task.known, running or [])
+        return {
+            **task_fields(node, task),
+            "running": msgspec.to_builtins(running),
+            "timeline": [{**line.as_dict(), "node": _node_name(node, line.node)} for line in lines],
+            "children": await _tree(node, task),
+        }
 
 
 class TaskCommand(TaskChange, frozen=True, tag="task-wish"):
@@ -158,9 +178,56 @@ class TaskCommand(TaskChange, frozen=True, tag="task-wish"):
         return await task_need(node, self.id, "write")
 
     async def apply(self, tasks: Tasks, node: Members) -> Any:
-        task = await _find_task(tasks, self.id)
+        task = await find_task(tasks, self.id)
         await getattr(task, self.want)(self.by)
         return _retried_fields(node, task) if self.want == "retry" else task_fields(node, task)
+
+
+class TaskBatch(TaskChange, frozen=True, tag="task-batch"):
+    """Give one command to several tasks. The caller's right is checked for each, and one failure stops no other.
+
+    The answer has for each its ``id``, a ``text``, and the ``outcome``: "done", "failed", or "skipped" if the command
+    does not apply to its state.
+    """
+
+    right = "reader"
+
+    ids: Annotated[tuple[TaskId, ...], Meta(max_length=BATCH_MAX)]
+    want: Literal["pause", "resume", "cancel", "retry", "accept"]
+    by: Annotated[str, Meta(max_length=256)] = ""
+
+    async def apply(self, tasks: Tasks, node: Members) -> Any:
+        return await self._for_each(lambda change: change.apply(tasks, node))
+
+    async def answer(self, node: CoreNode) -> Any:
+        guard = TasksExtension.of(node).context.guard
+        if guard is None or guard.actor == node.id:
+            return await self._for_each(lambda change: change.answer(node))
+        caller = guard.actor
+
+        async def as_caller(change: TaskChange) -> Any:
+            # A new asyncio task would act with the rights of this node.
+            with guard.acting_for(caller):
+                guard.require(await change.need(node), caller)
+                return await change.answer(node)
+
+        return await self._for_each(as_caller)
+
+    async def _for_each(self, make: Callable[[TaskChange], Awaitable[Any]]) -> list[dict[str, str]]:
+        turns = asyncio.Semaphore(AT_ONCE)
+
+        async def outcome_of(id: str) -> dict[str, str]:
+            change = TaskAccept(id, self.by) if self.want == "accept" else TaskCommand(id, self.want, self.by)
+            try:
+                async with turns:
+                    changed = await make(change)
+            except (MeshError, ValueError) as failed:
+                # A failed task that cannot be retried any more still needs attention.
+                is_needless = isinstance(failed, TaskOver) and (self.want, failed.state) != ("retry", "failed")
+                return {"id": id, "outcome": "skipped" if is_needless else "failed", "text": str(failed)}
+            return {"id": id, "outcome": "done", "text": changed.get("warning", "")}
+
+        return await asyncio.gather(*map(outcome_of, self.ids))
 
 
 class TaskAnswer(TaskChange, frozen=True, tag="task-answer"):
@@ -175,7 +242,7 @@ class TaskAnswer(TaskChange, frozen=True, tag="task-answer"):
         return await task_need(node, self.id, "write")
 
     async def apply(self, tasks: Tasks, node: Members) -> Any:
-        task = await _find_task(tasks, self.id)
+        task = await find_task(tasks, self.id)
         question = task.question if self.question is None else self.question
         await task.answer(self.value, self.by, question=question, strict=True)
         return {**task_fields(node, task), "answered": question}
@@ -195,7 +262,7 @@ class TaskSignal(TaskChange, frozen=True, tag="task-signal"):
         return await task_need(node, self.id, "write")
 
     async def apply(self, tasks: Tasks, node: Members) -> Any:
-        task = await _find_task(tasks, self.id)
+        task = await find_task(tasks, self.id)
         await signal_untyped(task, self.name, (self.value, *self.readings), self.by, self.key)
         return task_fields(node, task)
 
@@ -213,7 +280,7 @@ class TaskResolve(TaskChange, frozen=True, tag="task-resolve"):
         return await task_need(node, self.id, "write")
 
     async def apply(self, tasks: Tasks, node: Members) -> Any:
-        task = await _find_task(tasks, self.id)
+        task = await find_task(tasks, self.id)
         await task.resolve(self.step, self.result, run_again=self.run_again, by=self.by)
         return task_fields(node, task)
 
@@ -228,7 +295,7 @@ class TaskAccept(TaskChange, frozen=True, tag="task-accept"):
         return await task_need(node, self.id, "write")
 
     async def apply(self, tasks: Tasks, node: Members) -> Any:
-        task = await _find_task(tasks, self.id)
+        task = await find_task(tasks, self.id)
         await task.resolve(accept=True, by=self.by)
         return task_fields(node, task)
 
@@ -244,7 +311,7 @@ class TaskRetryFrom(TaskChange, frozen=True, tag="task-retry-from"):
         return await task_need(node, self.id, "write")
 
     async def apply(self, tasks: Tasks, node: Members) -> Any:
-        task = await _find_task(tasks, self.id)
+        task = await find_task(tasks, self.id)
         await task.retry(self.by, from_step=self.step)
         return _retried_fields(node, task)
 
@@ -263,7 +330,7 @@ class TaskWatch(ControlQuery, ControlStream, frozen=True, tag="task-watch"):
         return await task_need(node, self.id, "read")
 
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
-        task = await _find_task(TasksExtension.of(node).engine, self.id)
+        task = await find_task(TasksExtension.of(node).engine, self.id)
         async with aclosing(task.events(self.after)) as events:
             while True:
                 # A timeout around ``anext`` would cancel the generator, so the read runs as a task of its own.
@@ -306,6 +373,51 @@ def _event_fields(node: CoreNode, task: TaskHandle, event: TaskEvent) -> dict[st
     }
 
 
+async def _with_argument(node: CoreNode, tasks: list[TaskSummary], text: str) -> list[TaskSummary]:
+    """Return the tasks whose arguments contain ``text``. Raises ``KeepersUnreachable``."""
+    engine = TasksExtension.of(node).engine
+
+    async def matches(task: TaskSummary) -> bool:
+        with suppress(UnknownTask):  # it was removed after the list
+            status = await engine.task(task.id).refresh()
+            return _contains(status.task.arguments, text)
+        return False
+
+    found: list[TaskSummary] = []
+    for first in range(0, len(tasks), AT_ONCE):
+        batch = tasks[first : first + AT_ONCE]
+        found += compress(batch, await asyncio.gather(*map(matches, batch)))
+    return found
+
+
+def _contains(value: Any, text: str) -> bool:
+    if isinstance(value, dict):
+        value = [*value.values()]
+    if isinstance(value, list):
+        return any(_contains(item, text) for item in value)
+    return value is not None and text in str(value)
+
+
+async def _running_steps(node: CoreNode, task: TaskHandle) -> list[RunningStep] | None:
+    """Ask the owner what the task is doing. Return None if it does not answer."""
+    status = task.known
+    _, owner = status.epoch
+    if status.is_over or not owner or status.parked is not None or task.state in ("pending", "recovering", "paused"):
+        return []
+    context = TasksExtension.of(node).context.within(status.task.namespace)
+    with suppress(MeshError, ValueError, msgspec.ValidationError):
+        answer = await context.query(NodeId.parse(owner), RUNNING, task.id, timeout=OWNER_S)
+        return msgspec.convert(answer, list[RunningStep])
+    return None
+
+
+def _with_running(status: Status, running: list[RunningStep]) -> list[TimelineEntry]:
+    """Return the timeline with the running steps. The start of a ``once`` is in the journal already."""
+    _, owner = status.epoch
+    steps = [step for step in running if step.kind == "step"]
+    return status.timeline + [TimelineEntry("step", step.name, step.at_ms, None, "open", owner) for step in steps]
+
+
 async def _tree(node: CoreNode, root: TaskHandle) -> list[dict[str, Any]]:
     """Return the children of a task, each with its own, read level by level.
 
@@ -322,6 +434,8 @@ async def _tree(node: CoreNode, root: TaskHandle) -> list[dict[str, Any]]:
             task = engine.task(row["id"])
             status = await task.refresh()
             row.update(state=engine.state_of(status), children=rows_of(task))
+            if _is_held(status):
+                row["held"] = True
 
     tree = rows_of(root)
     reads_left = TREE_MAX
@@ -338,22 +452,8 @@ def _datetime_of(ms: int | None) -> datetime | None:
     return None if ms is None else datetime.fromtimestamp(ms / 1000, UTC)
 
 
-async def _find_task(tasks: Tasks, id: str) -> TaskHandle:
-    """Return the task with this id or prefix. Raises ``UnknownTask``, or ``ValueError`` if several match."""
-    if len(id) < ID_CHARS:
-        matches = await tasks.list(prefix=id)
-        if not matches:
-            raise UnknownTask(id)
-        if len(matches) > 1:
-            raise ValueError(f"the ids of {len(matches)} tasks begin with {id!r}")
-        id = matches[0].id
-    task = tasks.task(id)
-    await task.refresh()
-    return task
-
-
 async def task_need(node: CoreNode, id: str, access: Access, *, is_prefix: bool = True) -> Need:
-    """Return the right that ``access`` to this task needs. With ``is_prefix``, ``id`` may be the start of an id."""
+    """Return the right that ``access`` to this task needs. With ``is_prefix``, ``id`` is as for ``find_task``."""
     tasks = TasksExtension.of(node)
     trust = tasks.context.trust
     guard = tasks.context.guard
@@ -364,11 +464,15 @@ async def task_need(node: CoreNode, id: str, access: Access, *, is_prefix: bool 
     if not trust.private and guard.allows(guard.actor, by_role):
         return by_role
     if is_prefix:
-        task = await _find_task(tasks.engine, id)
+        task = await find_task(tasks.engine, id)
         status = task.known
     else:
         status = await tasks.engine.task(id).refresh()
     return Need("task", status.task.name, status.task.namespace, access)
+
+
+def _is_held(status: Status) -> bool:
+    return status.is_restored or bool(status.call_records.hold)
 
 
 def _retried_fields(node: Members, task: TaskHandle) -> dict[str, Any]:
@@ -392,6 +496,7 @@ def task_fields(node: Members, task: TaskHandle) -> dict[str, Any]:
         "question": task.question,
         "data": status.question and status.question.data,
         "reason": task.reason,
+        "held": _is_held(status),
         "result": status.result,
         "error": status.error,
         "parent": status.parent,

@@ -374,7 +374,7 @@ class Engine(Reasons):
 
     async def list(self, **filters: Any) -> TaskList:
         """Return the tasks that match, the newest first."""
-        return await list_tasks(self.store, self._node.members, self._state, **filters)
+        return await list_tasks(self.store, self._node.members, self._state, self.short_reasons(), **filters)
 
 
 def _given_id(submission: Submission) -> str:

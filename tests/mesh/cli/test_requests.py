@@ -27,7 +27,8 @@ ALLOWED = {
     "reader": """status* members* explain* topology* findings* readiness* metrics* metrics-history* agent-metrics*
         agents* pools* watch-mesh* trace* traces* history* questions* task-list* client-list* spaces* subscribe
         blob-get* blob-list* consensus.read* consensus.watch* voters.list* voters.status* client-now* member-rights*
-        watch-agents* routes* trust.statements* trust.cut trust.publish""",
+        watch-agents* routes* schedules* task-batch
+        trust.statements* trust.cut trust.publish""",
     "by its fields": """preview*
         get* keys* text* dump* digest* watch space-content* space-value* call call-stream explain-call*
         task-submit task-show* task-wish task-answer task-signal

@@ -253,6 +253,16 @@ class Attempt:
         if order is not None and self.errors.is_own_timeout(error):
             order.clear_timeout(failures.chain(error))
 
+    @property
+    def main(self) -> asyncio.Task[Any] | None:
+        """The asyncio task that has called the function."""
+        return self._main
+
+    @property
+    def branches(self) -> Mapping[Operation, asyncio.Task[Any]]:
+        """The open operations, each with the asyncio task that has called it."""
+        return self._branches
+
     async def call(
         self, name: str, function: Callable[..., Any], arguments: Sequence[Any], named: Mapping[str, Any]
     ) -> Any:

@@ -1,4 +1,4 @@
-"""Copies the open questions of a child into the journal of its parent. Level by level they reach the root."""
+"""Copies the open questions and the hold of a child into its parent's journal. Level by level they reach the root."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from mesh.work.tasks.execution.ownership import Ownership
 from mesh.work.tasks.journal.child_questions import name_in_parent
-from mesh.work.tasks.journal.entries import NOTHING, Asked, ChildAnswered, ChildAsked, QuestionId
+from mesh.work.tasks.journal.entries import NOTHING, Asked, ChildAnswered, ChildAsked, ChildHeld, QuestionId
 from mesh.work.tasks.journal.interface import Source
 from mesh.work.tasks.journal.status import Status
 
@@ -34,6 +34,15 @@ async def relay_questions(own: Ownership, name: str, child: Status, source: Sour
         stored = Raw(await source.load(entry.stored))
         own.flush_reports()
         await own.journal.write(replace(entry, stored=stored))
+    await _relay_hold(own, name, child)
+
+
+async def _relay_hold(own: Ownership, name: str, child: Status) -> None:
+    """A held task waits for a person too, who may only look at the root."""
+    held = child.id if child.call_records.hold else child.child_records.first_held
+    if held != own.journal.status.child_records.held.get(name, ""):
+        own.flush_reports()
+        await own.journal.write(ChildHeld(name, held))
 
 
 def _id_of(asked: Asked, child: Status) -> QuestionId:

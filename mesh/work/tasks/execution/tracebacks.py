@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import traceback
+from collections.abc import Iterable
+from types import FrameType
 from typing import Any
 
 from mesh.base.escaping import escape_lines
@@ -26,6 +28,17 @@ def traceback_of(error: BaseException) -> str:
         parts = [_shorten(part) for part in found.format()]
     except Exception:  # noqa: BLE001 - attributes of the application's error raise anything
         parts = traceback.format_tb(first, -FRAMES_MAX)
+    return _last_bytes(parts)
+
+
+def stack_of(frames: Iterable[FrameType]) -> str:
+    """Format the frames of a running function in the same way, without those of the engine."""
+    shown = [frame for frame in frames if not str(frame.f_globals.get("__name__")).startswith(_ENGINE)]
+    stack = traceback.StackSummary.extract((frame, frame.f_lineno) for frame in shown[-FRAMES_MAX:])
+    return _last_bytes(map(_shorten, stack.format()))
+
+
+def _last_bytes(parts: Iterable[str]) -> str:
     # A message may have lone surrogates, which an entry cannot store.
     raw = "".join(parts).encode(errors="backslashreplace")
     if len(raw) <= BYTES_MAX:

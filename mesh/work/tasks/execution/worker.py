@@ -24,11 +24,12 @@ from mesh.work.tasks.execution.engine_access import EngineAccess
 from mesh.work.tasks.execution.late_results import LATE_RESULTS_SINCE, save_late_result
 from mesh.work.tasks.execution.ownership import Ownership
 from mesh.work.tasks.execution.run import Run
+from mesh.work.tasks.execution.running_steps import running_steps
 from mesh.work.tasks.execution.takeover import Quarantine
 from mesh.work.tasks.journal import failures
 from mesh.work.tasks.journal.entries import Ended
 from mesh.work.tasks.journal.interface import Journal
-from mesh.work.tasks.journal.wire import FREE, HELD, OFFER, Free, Offer, Offers, Taken, Waiting
+from mesh.work.tasks.journal.wire import FREE, HELD, OFFER, RUNNING, Free, Offer, Offers, Taken, Waiting
 from mesh.work.tasks.scheduling.slots import Slots
 from mesh.work.tasks.store.key_settlement import KeySettlement
 
@@ -79,6 +80,7 @@ class Worker:
         self._stop_observing = context.observe(self._on_event)
         context.serve(OFFER, self._on_offer)
         context.serve(HELD, self._on_held)
+        context.serve(RUNNING, self._on_running)
 
     def add(self, runner: Runner) -> list[TaskFunction]:
         """Run the tasks of this agent too, and return those that are new here."""
@@ -191,6 +193,13 @@ class Worker:
     async def _on_held(self, request: Request[list[str]]) -> list[str]:
         """Return those of the given tasks that run here."""
         return [key for key in request.body if key in self.runs]
+
+    async def _on_running(self, request: Request[str]) -> Any:
+        """Return what the task with this id is doing here."""
+        run = next((run for run in self.runs.values() if run.status.id == request.body), None)
+        if run is None or run.attempt is None or not self._context.may_see(run.offer.namespace, request.sender):
+            return []
+        return msgspec.to_builtins(running_steps(run.attempt))
 
     # -- slots -------------------------------------------------------------------------------------------------------
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from mesh.work.tasks.journal.entries import ChildEnded, ChildStarted
+from mesh.work.tasks.journal.entries import ChildEnded, ChildHeld, ChildStarted
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,10 +36,22 @@ class Child:
 class ChildRecords(dict[str, Child]):
     """The children of one task, by name. ``attached`` has those that have not ended and are not detached."""
 
-    __slots__ = ("attached",)
+    __slots__ = ("attached", "held")
 
     def __init__(self) -> None:
         self.attached: dict[str, Child] = {}
+        self.held: dict[str, str] = {}  # by the name of an open child: see ``ChildHeld``
+
+    @property
+    def first_held(self) -> str:
+        """The id of a descendant that is held, or ""."""
+        return next(iter(self.held.values()), "")
+
+    def note_hold(self, entry: ChildHeld) -> None:
+        if entry.task:
+            self.held[entry.name] = entry.task
+        else:
+            self.held.pop(entry.name, None)
 
     def created(self) -> list[ChildTask]:
         """Return the children that are known to exist, in the order of their submission."""
@@ -70,6 +82,7 @@ class ChildRecords(dict[str, Child]):
             # The function may have seen the first end, and a replay must see the same one.
             return False
         child.end = entry
+        self.held.pop(entry.name, None)
         self.attached.pop(entry.name, None)
         return True
 

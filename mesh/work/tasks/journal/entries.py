@@ -420,6 +420,13 @@ class ChildAnswered(Entry, frozen=True, tag="child answered"):
     is_parts: bool | None = None
 
 
+class ChildHeld(Entry, frozen=True, tag="child held"):
+    """The child ``name``, or a task below it, is held. This only explains why its parent waits."""
+
+    name: str
+    task: str  # the id of the held task, or "" when it continues
+
+
 class ChildGivenUp(Entry, frozen=True, tag="given up"):
     """The function cancels this child, so no retry lets it run again."""
 
@@ -705,6 +712,7 @@ AnyEntry: TypeAlias = (
     | ChildEnded
     | ChildAsked
     | ChildAnswered
+    | ChildHeld
     | ChildGivenUp
     | Awaited
     | Joined

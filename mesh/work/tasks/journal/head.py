@@ -91,6 +91,8 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     is_resumable: bool = False
     parked: Parked | None = None
     is_held: bool = False  # it continues when a person accepts that; ``left`` has the reason
+    held_child: str = ""  # the id of a descendant that is held
+    signal: str = ""  # the first one for which it waits
 
 
 decode_head = msgspec.msgpack.Decoder(Head).decode

@@ -43,6 +43,7 @@ from mesh.work.tasks.journal.entries import (
     ChildCreated,
     ChildEnded,
     ChildGivenUp,
+    ChildHeld,
     ChildStarted,
     Cleared,
     Command,
@@ -267,8 +268,8 @@ class Status:
     is_final: bool = False
     """Whether the task has ended and can no longer be retried."""
     is_provisional: bool = False
-    is_restored: bool = False  # it is held after a restore; its keepers know that, and the journal does not
     """Whether only a minority of the keepers has recorded the end, so that it may still be replaced."""
+    is_restored: bool = False  # it is held after a restore; its keepers know that, and the journal does not
 
     # -- queries -----------------------------------------------------------------------------------------------------
 
@@ -485,6 +486,7 @@ class Status:
         # The start time and the expiry apply only once. Otherwise a task that has expired would expire again as soon
         # as it is retried.
         is_new = not self.starts and not self.attempts
+        signals = self.awaited_signals
         left = self.left[:HEAD_CHARS_MAX]
         if self.is_retried and not left:
             # The last owner may be alive. Without this the coordinator would assume that it still runs the task.
@@ -531,6 +533,9 @@ class Status:
             is_backing_off=self.is_backing_off,
             is_resumable=self.is_resumable,
             parked=self.parked,
+            is_held=bool(self.call_records.hold),
+            held_child=self.child_records.first_held,
+            signal=signals[0].name[:HEAD_CHARS_MAX] if signals else "",
             unsettled=b"" if self.is_key_settled else task.fingerprint,
         )
 
@@ -720,6 +725,8 @@ class Status:
                     self._operation_event(f"no signal in time: {signal}")
             case Receiving() | Received() | SignalDropped():
                 self._apply_to_inbox(entry)
+            case ChildHeld():
+                self.child_records.note_hold(entry)
             case ChildAsked() | ChildAnswered():
                 self._apply_to_child_questions(entry)
             case TimedOut(name=name):

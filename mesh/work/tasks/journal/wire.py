@@ -2,19 +2,23 @@
 
 The coordinator of a task sends ``OFFER`` to a node with an agent for it, which answers what it took. A node that was
 full sends ``FREE`` later, to the coordinator whose task is first in line. ``HELD`` asks which tasks a node still runs.
+``RUNNING`` asks an owner what one task is doing.
 """
 
 from __future__ import annotations
 
-from hashlib import blake2b
 from typing import Annotated, NamedTuple, TypeAlias
 
 import msgspec
 from msgspec import Meta
 
+from mesh.base.task_names import id_of as id_of
+
 OFFER = "mesh/tasks/offer"
 FREE = "mesh/tasks/free"
 HELD = "mesh/tasks/held"
+RUNNING = "mesh/tasks/running"
+RUNNING_MAX = 32  # steps in one answer: with their stacks they have less than 256 KiB
 OFFERS_MAX = 96  # in one message: with the small records that go with them they have less than 256 KiB
 HELD_MAX = 4000  # ids in one message
 
@@ -67,7 +71,11 @@ class Taken(msgspec.Struct, array_like=True, frozen=True):
     free: list[Free]  # how many more it can begin
 
 
-def id_of(namespace: str, name: str, key: str) -> str:
-    """Return the id of a task with a key. Every node computes the same id, so a repeated submission finds the task."""
-    identity = "\0".join((namespace, name, key)).encode(errors="surrogatepass")
-    return blake2b(identity, digest_size=10).hexdigest()
+class RunningStep(msgspec.Struct, frozen=True):
+    """One item of the reply to a ``RUNNING`` request. The times are those of the current try."""
+
+    kind: str  # "step", "once", or "function" for code outside of steps, which has no name and no times
+    name: str
+    at_ms: int | None
+    duration_ms: int | None
+    stack: str  # where it waits, formatted like a traceback

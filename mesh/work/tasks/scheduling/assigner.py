@@ -218,6 +218,15 @@ class Assigner:
         heads = (task.head for task in self._open.values() if task.is_early)
         return Counter(head.namespace for head in heads if head.state not in ENDED)
 
+    def oldest_pending_s(self) -> float:
+        """Return the age of the oldest task that waits for an agent, or 0."""
+        due_ms = self.queue.oldest_due_ms()
+        return 0.0 if due_ms is None else max(0, self._context.now_ms() - due_ms) / 1000
+
+    def held(self) -> int:
+        """Return how many of its tasks wait for fitting code or a decision."""
+        return sum(task.head.is_held for task in self._open.values())
+
     async def run(self) -> None:
         """Assign tasks until this is cancelled."""
         while True:

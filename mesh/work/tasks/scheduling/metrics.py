@@ -102,6 +102,17 @@ class TaskMetrics:
             total(lambda engine: len(engine.assigner.queue) + engine.worker.waiting_for_slots()),
         )
         metrics.gauge(
+            "task_oldest_pending_seconds",
+            "The age of the oldest task that waits for an agent, of those that this node coordinates. It counts from "
+            "the submission, or from the start time.",
+            lambda: max((engine.assigner.oldest_pending_s() for engine in engines()), default=0),
+        )
+        metrics.gauge(
+            "tasks_held",
+            "Tasks that are held because their replay differs, of those that this node coordinates.",
+            total(lambda engine: engine.assigner.held()),
+        )
+        metrics.gauge(
             "tasks_delayed",
             "Tasks that wait for their start time, of those that this node coordinates.",
             total(lambda engine: engine.assigner.delayed().total()),

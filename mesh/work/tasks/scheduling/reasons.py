@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from datetime import UTC, datetime
+from functools import cache
 from typing import NamedTuple
 
 from mesh.transport.identity import NodeId
 from mesh.work.agents.records import AgentRecord
-from mesh.work.tasks.journal.head import ENDED, RESTORED, State, restored_state
+from mesh.work.tasks.journal.head import ENDED, RESTORED, Head, State, restored_state
 from mesh.work.tasks.journal.status import Status
 from mesh.work.tasks.scheduling.assigner import node_id
 from mesh.work.tasks.scheduling.queue import Kind
@@ -76,9 +77,8 @@ class Reasons:
     def _reason(self, status: Status) -> str:
         if status.is_restored:
             return RESTORED.format(id=status.id)
-        request = status.request
-        start_ms = status.task.start_ms or 0
-        match self.state_of(status):
+        state = self.state_of(status)
+        match state:
             case "unknown":
                 return "its keepers were not asked yet"
             case "pending" if status.call_records.hold:
@@ -92,13 +92,9 @@ class Reasons:
             case "waiting_input":
                 names = ", ".join(repr(question.name) for question in status.asking)
                 return f"it waits for an answer to {names}"
-            case "paused" | "pending" | "recovering" if request.do == "pause":
-                return f"it was paused by {request.by}" if request.by else "it was paused"
             case "scheduled" if status.awaited_signals:
                 names = ", ".join(dict.fromkeys(repr(wait.name) for wait in status.awaited_signals))
                 return f"it waits for the signal {names}"
-            case "scheduled":
-                return "it sleeps"
             case "failed" if status.late_results and not status.is_final:
                 names = ", ".join(f"{name!r:.80}" for name in [*status.late_results][:NAMES_SHOWN])
                 return f"the result of {names} came late: `gossamer task retry {status.id}` continues with it"
@@ -106,14 +102,39 @@ class Reasons:
                 return f"an attempt failed, and the next one begins soon: {status.attempts[-1].error}"
             case "pending" if status.released is not None and status.released.next_ms is not None:
                 return status.left
-            case "pending" if not status.starts and start_ms > self._wall_ms():
-                start = datetime.fromtimestamp(min(start_ms / 1000, LAST_S), UTC)
+        return self._short_reason(status.head(), state, self._offering)
+
+    def short_reasons(self) -> Callable[[Head, State], str]:
+        """Return a function that explains the tasks of one list, as far as their heads allow."""
+        offering = cache(self._offering)
+        return lambda head, state: self._short_reason(head, state, offering)
+
+    def _short_reason(self, head: Head, state: State, offering: Callable[[Kind], Offering]) -> str:
+        match state:
+            case "paused" | "pending" | "recovering" if head.request == "pause":
+                return f"it was paused by {head.request_by}" if head.request_by else "it was paused"
+            case _ if head.is_held:
+                return head.left or "it is held, and is being replayed"
+            case "processing" if head.held_child:
+                return _held_child(head.held_child)
+            case "processing" if head.is_joining and not head.is_busy:
+                return "it waits for a child"
+            case "waiting_input":
+                return f"it waits for an answer to {head.question!r}"
+            case "scheduled":
+                return f"it waits for the signal {head.signal!r}" if head.signal else "it sleeps"
+            case "retrying":
+                return "an attempt failed, and the next one begins soon"
+            case "pending" if head.left and head.delay_ms:
+                return head.left
+            case "pending" if head.start_ms is not None and head.start_ms > self._wall_ms():
+                start = datetime.fromtimestamp(min(head.start_ms / 1000, LAST_S), UTC)
                 return f"it starts at {start:%Y-%m-%d %H:%M:%S} UTC"
             case "pending":
-                return self._why_pending(status)
+                return _why_pending(head, offering)
             case "recovering":
-                cause = "its node was restarted" if status.is_orphaned else "its node does not answer"
-                return f"{cause}, and {self._why_pending(status)}"
+                cause = "its node was restarted" if head.state == "recovering" else "its node does not answer"
+                return f"{cause}, and {_why_pending(head, offering)}"
         return ""
 
     def _why_joining(self, status: Status) -> str:
@@ -124,6 +145,8 @@ class Reasons:
         reason = f"it waits for a child; open are {names}"
         if len(children) > NAMES_SHOWN:
             reason += f" and {len(children) - NAMES_SHOWN} more"
+        if status.child_records.held:
+            return f"{reason}; {_held_child(status.child_records.first_held)}"
         kinds = dict.fromkeys(Kind(child.namespace, child.task, child.version, child.agent) for child in children)
         for kind in kinds:
             lack = self._offering(kind).lack
@@ -149,19 +172,23 @@ class Reasons:
             return Offering([], f"no agent offers version {kind.version} of the task {kind.name!r}")
         return Offering([], f"no agent offers the task {kind.name!r} without a version")
 
-    def _why_pending(self, status: Status) -> str:
-        task = status.task
-        began_without_version = status.version is None and status.starts > 0
-        version = "" if began_without_version else status.version
-        agents, lack = self._offering(Kind(task.namespace, task.name, version, task.agent))
-        if lack:
-            any_version = Kind(task.namespace, task.name, None, task.agent)
-            if began_without_version and self._offering(any_version).agents:
-                return f"it began without a version, and no agent offers the task {task.name!r} without one"
-            return lack
-        if not any(agent.is_callable and not agent.stale for agent in agents):
-            states = ", ".join(dict.fromkeys(agent.state if agent.ready else "not ready" for agent in agents))
-            return f"no agent that offers it takes tasks now: {states}"
-        if status.request.do == "cancel" and status.starts:
-            return "it was canceled, and waits for a free slot of an agent for its clean-up"
-        return "the agents that offer it are full, or about to begin it"
+
+def _held_child(id: str) -> str:
+    return f"a task below it is held: see `gossamer task show {id}`"
+
+
+def _why_pending(task: Head, offering: Callable[[Kind], Offering]) -> str:
+    began_without_version = task.version is None and task.starts > 0
+    version = "" if began_without_version else task.version
+    agents, lack = offering(Kind(task.namespace, task.name, version, task.agent))
+    if lack:
+        any_version = Kind(task.namespace, task.name, None, task.agent)
+        if began_without_version and offering(any_version).agents:
+            return f"it began without a version, and no agent offers the task {task.name!r} without one"
+        return lack
+    if not any(agent.is_callable and not agent.stale for agent in agents):
+        states = ", ".join(dict.fromkeys(agent.state if agent.ready else "not ready" for agent in agents))
+        return f"no agent that offers it takes tasks now: {states}"
+    if task.request == "cancel" and task.starts:
+        return "it was canceled, and waits for a free slot of an agent for its clean-up"
+    return "the agents that offer it are full, or about to begin it"

@@ -44,6 +44,19 @@ class Submitter(Protocol):
     def agents_for(self, namespace: str, name: str) -> set[str]: ...
 
 
+def stored_runs(context: Context) -> dict[tuple[str, str], int]:
+    """Return the time of the last run of each schedule, by namespace and name."""
+    if not context.has_space(SPACE):
+        return {}
+    space = context.space(SPACE)
+    runs = {}
+    for key in space.live_keys():
+        match key.split("/"), space.get(key):
+            case [namespace, name, "run"], int(at_ms) if 0 < at_ms < STORED_LIMIT:
+                runs[namespace, name] = at_ms
+    return runs
+
+
 class Schedule:
     """The schedule of one task function."""
 

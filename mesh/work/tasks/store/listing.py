@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import builtins
 from collections.abc import Callable
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from datetime import datetime, timedelta
 from difflib import get_close_matches
 from typing import TYPE_CHECKING, Any, get_args
@@ -35,6 +35,8 @@ class TaskSummary:
     ``attempts`` counts the failed attempts. ``node`` is the id of the node that owns it, or "" if there is none.
     ``ended_ms`` is the time of its end, or None. ``parent`` is the id of the task whose child it is, or None.
     ``provisional``: it has ended, but no majority of its keepers is known to have that end, so it may be replaced.
+    ``reason`` is a short form of ``TaskHandle.reason``. ``held``: ``resolve(accept=True)`` would continue it.
+    ``pause_requested``: it is paused, or will pause at its next step.
     """
 
     id: str
@@ -54,6 +56,9 @@ class TaskSummary:
     ended_ms: int | None = None
     parent: str | None = None
     provisional: bool = False
+    reason: str = field(default="", compare=False)
+    held: bool = False
+    pause_requested: bool = False
 
     def as_dict(self) -> dict[str, Any]:
         """Return the fields as a dict of plain values, suitable for JSON."""
@@ -77,6 +82,7 @@ async def list_tasks(
     store: TaskStore,
     members: Callable[[], list[Member]],
     state_of: Callable[[State, str, bool, str, bool], State],
+    reason_of: Callable[[Head, State], str],
     *,
     state: State | None = None,
     name: str | None = None,
@@ -86,18 +92,21 @@ async def list_tasks(
     prefix: str = "",
     is_open: bool = False,
     is_asking: bool = False,
+    is_held: bool = False,
+    key: str | None = None,
 ) -> TaskList:
     """Return the tasks that match, the newest first. Raises ``ValueError`` for a filter that is not valid.
 
     ``prefix`` selects by the beginning of the id. ``is_open`` selects tasks that have not ended, and ``is_asking``
     those with an open question of their own. ``state_of`` corrects a state by what this node knows of the owner.
+    ``key`` selects the tasks that were submitted with it, under any name.
     """
     _check(state, name, namespace, limit)
     # No id begins like that, and the keepers could not decode the query.
     if "/" in prefix or len(prefix) > PREFIX_CHARS_MAX:
         return TaskList()
     # A task whose owner is down is "recovering" or "paused", while its keepers have recorded another open state.
-    is_open = is_open or is_asking or state in ("recovering", "paused")
+    is_open = is_open or is_asking or is_held or state in ("recovering", "paused")
     states: tuple[State, ...] = ()
     if is_open:
         states = OPEN_STATES
@@ -113,6 +122,7 @@ async def list_tasks(
         prefix=prefix,
         with_sealed=not is_open and (state is None or state in ENDED),
         is_asking=is_asking,
+        task_key=key,
     )
     misses_mesh = not await store.reach_mesh()
     while True:
@@ -121,11 +131,11 @@ async def list_tasks(
         for id, head, is_provisional in tasks:
             if not query.matches(id, head.name, head.namespace, head.state, head.at_ms, head.question):
                 continue
-            if is_asking and head.is_child_asking:
+            if (is_asking and head.is_child_asking) or (is_held and not head.is_held):
                 continue
             actual_state = state_of(head.state, head.owner, bool(head.left), head.request, head.parked is not None)
             if state in (None, actual_state):
-                found.append(summary(id, head, actual_state, is_provisional))
+                found.append(summary(id, head, actual_state, is_provisional, reason_of(head, actual_state)))
         if limit is None or len(found) > limit or not is_truncated:
             break
         # Tasks that were filtered out here have used up the limit, and older ones may match.
@@ -163,7 +173,7 @@ async def _since_ms(store: TaskStore, since: float | timedelta | datetime | None
     return await store.records.clock.now_ms() - round(min(seconds, SINCE_MAX_S) * 1000)
 
 
-def summary(id: str, head: Head, state: State, is_provisional: bool) -> TaskSummary:
+def summary(id: str, head: Head, state: State, is_provisional: bool, reason: str) -> TaskSummary:
     """Return the summary of the task with this head."""
     return TaskSummary(
         id=id,
@@ -183,4 +193,7 @@ def summary(id: str, head: Head, state: State, is_provisional: bool) -> TaskSumm
         ended_ms=head.ended_ms,
         parent=head.parent or None,
         provisional=is_provisional and state in ENDED,
+        reason=reason,
+        held=head.is_held,
+        pause_requested=head.request == "pause" and state not in ENDED,
     )

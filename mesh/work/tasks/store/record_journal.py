@@ -359,6 +359,7 @@ class RecordJournal(Journal):
             bodies.append((Kind.EMPTY, b""))
         # All of this is noted before the append, which may store the lines and still fail.
         self._unconfirmed += writes
+        former_head = self._head
         self._head = encode(self.status.head())
         self.has_sent = True
         with_grace = any(write.with_grace for write in writes)
@@ -373,7 +374,7 @@ class RecordJournal(Journal):
                     write.finish(copies)
         else:
             # Callers wait for the commit of an end, and the owner for that of a command. Most entries need none.
-            if self.status.is_over or not self._is_owner or self._concerns_parent():
+            if self.status.is_over or not self._is_owner or self._concerns_parent(former_head):
                 writer.commit(self.status.sealed_keep_ms)
             self._confirm(copies)
         # A command that was read may have been on one keeper only. So it is reported after a line has followed it.
@@ -381,10 +382,16 @@ class RecordJournal(Journal):
             self._has_news = False
             self.on_update()
 
-    def _concerns_parent(self) -> bool:
-        """Whether the last writes may open or close a question. The parent shows those, and wakes only at a commit."""
+    def _concerns_parent(self, former_head: bytes) -> bool:
+        """Whether the last writes may change a question or a hold. The parent shows those, and wakes at a commit."""
         status = self.status
-        if status.parent is None or not (status.questions or status.child_questions):
+        if status.parent is None:
+            return False
+        if former_head:
+            former = decode_head(former_head)
+            if (former.is_held, former.held_child) != (bool(status.call_records.hold), status.child_records.first_held):
+                return True
+        if not (status.questions or status.child_questions):
             return False
         kinds = (Asked, TimedOut, Cancelled, ChildAsked, ChildAnswered, ChildEnded)
         return any(isinstance(write.entry, kinds) for write in self._unconfirmed)

@@ -209,8 +209,8 @@ class TaskStore:
             # This raises ``AccessDenied`` for an outsider, to which the namespace would otherwise seem empty.
             self._context.within(query.namespace)
         parts = [await store._list(query) for store in self._private(query.namespace)]
-        # All members see this query, and the name may be that of a private task.
-        public_query = replace(query, name=None) if parts else query
+        # All members see this query, and the name or the key may be that of a private task.
+        public_query = replace(query, name=None, task_key=None) if parts else query
         parts.append(await self._list(public_query))
 
         tasks = [task for part in parts for task in part.tasks if self._may_see(task.head)]
