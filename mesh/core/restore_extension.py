@@ -22,6 +22,7 @@ from mesh.messaging.content.received import Message
 from mesh.protocol.facts import NodeRestored
 from mesh.state.disk.restore_mark import RestoreMark
 from mesh.transport.backoff import Backoff
+from mesh.transport.base import Timer
 from mesh.transport.identity import NodeId
 from mesh.transport.upkeep import Upkeep
 
@@ -41,6 +42,9 @@ class RestoreExtension(Extension):
 
     is_idle = True
 
+    def __init__(self) -> None:
+        self._tasks: list[Timer] = []
+
     def open(self, context: Context) -> None:
         super().open(context)
         self._spaces = context.node._running("a restore").spaces
@@ -59,8 +63,13 @@ class RestoreExtension(Extension):
             self._notify_schedules(mark)
             # A mesh of one has its rights when the start returns.
             self._advance(mark)
-            context.spawn(self._run(mark), "restore")
-        context.spawn(self._log_waits(), "report of a restore")
+            self._tasks.append(context.spawn(self._run(mark), "restore"))
+        self._tasks.append(context.spawn(self._log_waits(), "report of a restore"))
+
+    def close(self) -> None:
+        while self._tasks:
+            self._tasks.pop().cancel()
+        super().close()
 
     def _notify_schedules(self, mark: RestoreMark) -> None:
         """The nodes that submit scheduled tasks need not be the restored ones."""
@@ -73,7 +82,7 @@ class RestoreExtension(Extension):
         context = self.context
         backoff = Backoff(AGAIN_S, AGAIN_MAX_S, context.rng("backoff"))
         await context.catch_up()
-        while self._context is context and not mark.has_rights:
+        while not mark.has_rights:
             await asyncio.gather(*(self._compare(member) for member in self._awaited() if context.is_present(member)))
             self._advance(mark)
             with Upkeep():
@@ -102,9 +111,7 @@ class RestoreExtension(Extension):
             self._compared.add(member)
 
     def _advance(self, mark: RestoreMark) -> None:
-        context = self._context
-        if context is None:
-            return
+        context = self.context
         if not mark.has_former_writes:
             joining = context.joining
             if joining.patience_s or joining.state not in ("joined", "alone") or self._awaited():
@@ -144,5 +151,5 @@ class RestoreExtension(Extension):
     async def _log_waits(self) -> None:
         # Beside running members, nothing waits any more by then.
         await asyncio.sleep(JOIN_S / 2)
-        for text, remedy in self._current_waits() if self._context else ():
+        for text, remedy in self._current_waits():
             log.warning("this node was restored from a backup, and %s: %s", text, remedy)

@@ -28,7 +28,8 @@ Step = Literal["wait", "join", "recover", "done"]
 
 def next_step(survey: Survey, me: NodeId, *, was_voter: bool) -> Step:
     """``was_voter``: in a group that this one has replaced."""
-    if survey.leader is not None:
+    # A leader may not have noticed yet that it has lost its majority. Joining it would discard this log in vain.
+    if survey.leader is not None and not survey.is_lost:
         is_listed = me in map(node_of, survey.roster.names)
         return "join" if is_listed or was_voter else "done"
     restored = []

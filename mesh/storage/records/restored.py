@@ -13,6 +13,7 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from mesh.storage.records.labels import label_of
+from mesh.storage.records.log import next_ballot
 from mesh.storage.records.wire import Config, Header, Row, encode
 
 
@@ -40,7 +41,9 @@ class RestoredRows:
         stored = _decode(raw)
         header = stored.header
         if stored.restore != self._restore:
-            header = replace(header, is_restored=True)
+            # An owner that has outlived the lost disks must claim the record again, and so learns that it is held.
+            promised = next_ballot([header], nonce=0) if header.head else header.promised
+            header = replace(header, is_restored=True, promised=promised)
             if self._sole_keeper is not None:
                 header = replace(header, config=Config((self._sole_keeper,), seq=header.config.seq), former=None)
         return Row(header, stored.lines)

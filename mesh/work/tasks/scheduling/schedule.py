@@ -162,7 +162,7 @@ class Schedule:
     async def _submit_or_skip(self, due_ms: int, now_ms: int) -> None:
         """Submit the run of ``due_ms``, unless the one before has not ended."""
         previous_ms = self._get(self._run_key) or self._get(self._last_key)
-        if due_ms <= (self._get(RESTORED_AT) or 0) <= now_ms + AHEAD_MS:
+        if due_ms <= (self._get(RESTORED_AT) or 0) <= now_ms:
             if previous_ms is not None:
                 self._set(self._run_key, previous_ms)
             text = "the run of %s at %s is left out: a member was restored from a backup since, so it may have run"

@@ -259,6 +259,8 @@ class RecordJournal(Journal):
             if self._is_owner and self._has_later_owner(header):
                 self._lose()
                 return
+            if self._is_owner and writer.is_held and decode_head(header.head).request != "cancel":
+                raise NotWritten
             if self.lacks_majority() and not self.is_exclusive:
                 writer.fork()
             else:
