@@ -189,11 +189,13 @@ class Node(CoreNode, Work):
         if consensus is not None:
             if not isinstance(consensus, str):
                 raise TypeError(f"consensus must be str, not {type(consensus).__name__}")
+            from mesh.consensus.coordination import CoordinationExtension
             from mesh.consensus.etcd.url import EtcdUrl
             from mesh.consensus.extension import ConsensusExtension
 
             EtcdUrl.parse(consensus)
             ConsensusExtension.of(self).url = consensus
+            CoordinationExtension.of(self)  # records the URL at each start
 
     def __enter__(self) -> BlockingNode:
         """Start the node in a thread of its own, for programs without asyncio. See ``BlockingNode``."""

@@ -12,22 +12,23 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 import msgspec
 from msgspec import Meta
 
+from mesh.base.dangers import Danger
 from mesh.consensus.extension import ConsensusExtension
-from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream
+from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, DangerousRequest
 from mesh.core.node import CoreNode
-from mesh.trust.policy import WRITE_KEYS
+from mesh.trust.policy import VOTE, WRITE_KEYS
 
 if TYPE_CHECKING:
-    from mesh.consensus.base.backend import Backend
+    from mesh.consensus.member_backend import MemberBackend
 
 Positive = Annotated[float, Meta(gt=0)]
 Revision = Annotated[int, Meta(ge=0)]
 
 
-def _backend(node: CoreNode) -> Backend:
+def _backend(node: CoreNode) -> MemberBackend:
     from mesh.consensus.coordination import CoordinationExtension
 
-    return CoordinationExtension.of(node).service.backend
+    return CoordinationExtension.of(node).backend
 
 
 class EtcdStatus(ControlRequest, frozen=True, tag="consensus.etcd"):
@@ -36,13 +37,24 @@ class EtcdStatus(ControlRequest, frozen=True, tag="consensus.etcd"):
     timeout: Positive = 2.0
 
     async def answer(self, node: CoreNode) -> dict[str, Any] | None:
-        if ConsensusExtension.of(node).url is None:
+        if ConsensusExtension.of(node).uses_voters:
             return None
-        from mesh.consensus.etcd.backend import EtcdBackend
+        return await _backend(node).etcd_status(self.timeout)
 
-        backend = _backend(node)
-        assert isinstance(backend, EtcdBackend)
-        return await backend.status(timeout=self.timeout)
+
+class MoveConsensus(DangerousRequest, frozen=True, tag="consensus.use"):
+    """See ``MemberBackend.move``."""
+
+    for_clients = True
+    right = VOTE
+    target: Literal["etcd", "voters"]
+    timeout: Positive = 10.0
+
+    async def danger(self, node: CoreNode) -> Danger:
+        return _backend(node).danger_of_move(self.target)
+
+    async def answer(self, node: CoreNode) -> None:
+        await _backend(node).move(self.target, self.timeout)
 
 
 class ReadKeys(ControlQuery, frozen=True, tag="consensus.read"):
@@ -109,7 +121,7 @@ class WatchKeys(ControlQuery, ControlStream, frozen=True, tag="consensus.watch")
 
 
 class ChangeLease(ControlRequest, frozen=True, tag="consensus.lease"):
-    """See the method of ``Backend`` that ``action`` names."""
+    """See the method of ``Backend`` that ``action`` names. "revoke" with a ``key`` is ``break_lock``."""
 
     for_clients = True
     right = WRITE_KEYS
@@ -126,6 +138,8 @@ class ChangeLease(ControlRequest, frozen=True, tag="consensus.lease"):
                 await _backend(node).grant(self.lease, self.ttl_s, timeout=self.timeout)
             case "keep_alive":
                 await _backend(node).keep_alive(self.lease, key=self.key, timeout=self.timeout)
+            case "revoke" if self.key:
+                return await _backend(node).break_lock(self.lease, self.key, timeout=self.timeout)
             case "revoke":
                 return await _backend(node).revoke(self.lease, timeout=self.timeout)
         return True

@@ -1,19 +1,22 @@
-"""The extension behind ``node.lock``, ``node.leader`` and ``node.kv``. A node creates it at their first use."""
+"""The extension behind ``node.lock``, ``node.leader`` and ``node.kv``.
+
+A node creates it at their first use, or if it is given an etcd.
+"""
 
 from __future__ import annotations
 
 import asyncio
 
 from mesh.consensus.base.backend import Backend
-from mesh.consensus.base.errors import ConsensusRefused
 from mesh.consensus.extension import ConsensusExtension
+from mesh.consensus.member_backend import MemberBackend
 from mesh.consensus.recipes.service import Service
-from mesh.core.extension import Context, Extension
+from mesh.core.extension import Extension
 from mesh.transport.system import uptime_s
 
 
 class CoordinationExtension(Extension):
-    """Chooses the backend, and releases the node's leases when it stops."""
+    """Has the backend, and releases the node's leases when it stops."""
 
     _service: Service | None = None
 
@@ -23,7 +26,7 @@ class CoordinationExtension(Extension):
         context = self.context
         if self._service is None:
             self._service = Service(
-                backend=_backend(context),
+                backend=MemberBackend(context),
                 name=context.node.name,
                 clock=context.clock if context.is_simulated else uptime_s,
                 skipped_s=context.skipped_s,
@@ -33,6 +36,17 @@ class CoordinationExtension(Extension):
             )
             context.spawn(_close_at_end(self._service.backend), "connections of consensus")
         return self._service
+
+    @property
+    def backend(self) -> MemberBackend:
+        """Raises ``Closed``."""
+        assert isinstance(self.service.backend, MemberBackend)
+        return self.service.backend
+
+    def start(self) -> None:
+        context = self.context
+        if ConsensusExtension.of(context.node).url is not None and not context.is_simulated:
+            context.spawn(self.backend.record(), "record of etcd")
 
     async def _after_drain(self, grace_s: float) -> None:
         if self._service is not None:
@@ -48,19 +62,6 @@ class CoordinationExtension(Extension):
             self._service.end()
         self._service = None
         super().close()
-
-
-def _backend(context: Context) -> Backend:
-    door = ConsensusExtension.of(context.node)
-    if door.url is None:
-        from mesh.consensus.embedded.backend import EmbeddedBackend
-
-        return EmbeddedBackend(door.group)
-    if context.is_copy:
-        raise ConsensusRefused("this node is a copy from a backup, and does not use etcd. Ask a member of the mesh")
-    from mesh.consensus.etcd.backend import EtcdBackend
-
-    return EtcdBackend(door.url, context.mesh.name)
 
 
 async def _close_at_end(backend: Backend) -> None:

@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING
 
 from mesh.base.dangers import Row
 from mesh.base.errors import MeshError
-from mesh.base.voter_names import SPACE
+from mesh.base.voter_names import CHOICES, SPACE
+from mesh.consensus.choices import VOTERS, Choices
 from mesh.core.extension import Context, Extension
 from mesh.core.metrics import EMPTY, Fill, Labels
 from mesh.messaging.content.received import Request
@@ -79,6 +80,36 @@ class ConsensusExtension(Extension):
         """Whether this member knows of voters. Without them it imports nothing."""
         return self.context.has_space(SPACE) and bool(self.context.space(SPACE).live_keys())
 
+    def groups(self) -> dict[str, list[NodeId]]:
+        """The groups of voters, each with its members."""
+        if self._group is None and self.context.node._held(SPACE) is None:
+            return {}
+        from mesh.consensus.group.wire import node_of
+
+        directory = self.group.directory
+        return {group: [*map(node_of, directory.roster(group).voters)] for group in directory.groups}
+
+    def stores(self) -> set[str]:
+        """See ``Choices.stores``. Empty after the node has stopped."""
+        if self._context is None or self._context.node._held(CHOICES) is None:
+            return set()
+        return Choices(self._context).stores(self.groups())
+
+    @property
+    def uses_voters(self) -> bool:
+        """Whether neither this node nor its mesh has chosen etcd."""
+        return self.url is None and self.stores() <= {VOTERS}
+
+    @property
+    def has_voters(self) -> bool:
+        """Whether voters were founded, and the mesh has not left them for etcd."""
+        return self.is_founded and VOTERS in (self.stores() or {VOTERS})
+
+    @property
+    def has_consensus(self) -> bool:
+        """Whether there are voters, or an etcd cluster."""
+        return self.is_founded or not self.uses_voters
+
     @property
     def group(self) -> Group:
         """Raises ``Closed``."""
@@ -86,20 +117,24 @@ class ConsensusExtension(Extension):
             from mesh.consensus.group.group import Group
 
             self._group = Group(self.context, self.new_machine)
+            self._group.is_in_use = lambda: self.stores() <= {VOTERS}
         return self._group
 
     @property
     def voters(self) -> Voters:
         """Raises ``ConsensusRefused`` if this node uses an etcd cluster."""
-        if self.url is not None:
+        if not self.uses_voters:
             from mesh.consensus.base.errors import ConsensusRefused
 
-            raise ConsensusRefused("this node uses an etcd cluster, and no voters. Manage its members with `etcdctl`")
+            raise ConsensusRefused(
+                "this node uses an etcd cluster, and no voters. Manage its members with `etcdctl`. To leave etcd, run "
+                "`gossamer consensus use voters`, and start all members without `--consensus`"
+            )
         return self.group.voters
 
     def voter_groups(self) -> list[list[Row]]:
         """The voters on which this mesh depends."""
-        if self.url is not None or not self.is_founded:
+        if not self.has_voters:
             return []
         directory = self.group.directory
         return [directory.rows(group) for group in directory.groups]

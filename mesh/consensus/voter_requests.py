@@ -113,5 +113,5 @@ class VotersStatus(ControlQuery, frozen=True, tag="voters.status"):
 
     async def answer(self, node: CoreNode) -> list[dict[str, Any]]:
         extension = ConsensusExtension.of(node)
-        groups = await extension.group.voters.status(timeout=self.timeout) if extension.is_founded else []
+        groups = await extension.group.voters.status(timeout=self.timeout) if extension.has_voters else []
         return [{**asdict(each), "voters": [*map(_row, each.voters)]} for each in groups]

@@ -424,6 +424,8 @@ def summary_of(group: Row) -> str:
 
 def summary_of_etcd(etcd: Row) -> str:
     """The endpoints of etcd with their problems, and the prefix of the keys, in one line."""
+    if not etcd["endpoints"]:
+        return "this node cannot use locks and keys"
     endpoints = (each["address"] + (f" ({each['problem']})" if each["problem"] else "") for each in etcd["endpoints"])
     return f"{', '.join(endpoints)}; keys below {etcd['prefix']}" + ("; reads fail" if etcd["problem"] else "")
 
@@ -436,9 +438,9 @@ def _etcd(etcd: Row, groups: Sequence[Row]) -> Iterator[Finding]:
         yield Finding("bad", text, "start or reconnect the endpoints that do not answer, or correct --consensus")
     else:
         yield Finding("ok", text)
-    if groups:
+    if groups and etcd["endpoints"]:
         text = "this node uses etcd, and the mesh also has voters: members that use those do not see its locks"
-        yield Finding("note", text, "give every member the same --consensus")
+        yield Finding("note", text, "move all members with: gossamer consensus use etcd")
 
 
 def _voters(groups: Sequence[Row]) -> Iterator[Finding]:

@@ -17,6 +17,7 @@ OPEN_TO_READERS = frozenset({
     "mesh/load", "mesh/links", "mesh/metrics/history", "mesh/metrics/agents", "mesh/traces/spans", "mesh/traces/latest",
     "mesh/records/3/list", "mesh/records/list", "mesh/blobs/list", "mesh/tasks/pending", "mesh/tasks/delayed",
     "mesh/archive/find", "mesh/archive/stays", "mesh/audit/heads", "mesh/trust/positions", "mesh/tasks/running",
+    "mesh/consensus",
     # They concern only the sender.
     "mesh/audit/witness", "mesh/search", "mesh/boot", "mesh/boot/ask", "mesh/restore/positions",
     # They carry reads and writes, and their handlers check each.

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator
-from typing import ClassVar, Literal
+from typing import Literal
 
 from msgspec import Struct
 
@@ -167,7 +167,10 @@ class Backend(ABC):
     ``Compacted`` with a revision that will do. Other backends ignore both fields.
     """
 
-    remembers_ids: ClassVar[bool] = False
+    @property
+    def remembers_ids(self) -> bool:
+        """See the class."""
+        return False
 
     @abstractmethod
     async def read(
@@ -209,6 +212,10 @@ class Backend(ABC):
     @abstractmethod
     async def revoke(self, lease: int, *, timeout: float) -> bool:
         """End it and delete its keys, in one revision. False: it had ended before."""
+
+    async def break_lock(self, lease: int, key: bytes, *, timeout: float) -> bool:
+        """``revoke`` the lease with which another caller has put ``key``. A member records that in its audit log."""
+        return await self.revoke(lease, timeout=timeout)
 
     async def close(self) -> None:  # noqa: B027
         """Release connections. Leases stay until they expire."""

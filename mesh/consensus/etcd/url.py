@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from urllib.parse import quote, urlencode
 
 from mesh.base.urls.errors import InvalidUrl
-from mesh.base.urls.url import Url
+from mesh.base.urls.url import FILE_OPTIONS, Url
 from mesh.transport.address import join_address
 
 FORM = "etcd://[USER@]HOST[:PORT],…[/PREFIX][?OPTION=FILE&…]"
@@ -22,6 +23,21 @@ class EtcdUrl:
     addresses: tuple[str, ...]
     prefix: str
     server: Url
+
+    @property
+    def public(self) -> str:
+        """The URL without user, password and files, for other members."""
+        scheme = "etcds" if self.server.has_tls else "etcd"
+        return f"{scheme}://{','.join(self.addresses)}{quote(self.prefix.rstrip('/'))}"
+
+    @property
+    def local(self) -> str:
+        """The URL with its user and the full paths of its files, for another process on this machine."""
+        server = self.server
+        user = f"{quote(server.user, safe='')}@" if server.user else ""
+        options = {name: value for name in (*FILE_OPTIONS, "password_env") if (value := getattr(server, name))}
+        query = f"?{urlencode(options, quote_via=quote)}" if options else ""
+        return self.public.replace("://", f"://{user}", 1) + query
 
     @classmethod
     def parse(cls, text: str) -> EtcdUrl:

@@ -58,6 +58,7 @@ class Group:
         self.voters = Voters(context, self.directory, self._ask, self._on_directory)
         self.replica: Replica | None = None
         self.leader_changes = 0
+        self.is_in_use: Callable[[], bool] = lambda: True  # false once the mesh has chosen etcd
         self._announced: object = None
         self._is_closed = False
         if (found := self._disk.load()) is not None:
@@ -177,7 +178,9 @@ class Group:
             case wire.Consensus():
                 self._on_consensus(sender, note)
             case wire.Batch():
-                if (replica := self._replica_of(note.group)) is None or not replica.serve(sender, note):
+                # The sender may not know of a move to etcd, as a member of 0.3 never does.
+                replica = self._replica_of(note.group) if self.is_in_use() else None
+                if replica is None or not replica.serve(sender, note):
                     self._send(sender, wire.Refused(note.attempt, "unavailable"))
             case wire.Results():
                 self.forwarder.on_results(note)

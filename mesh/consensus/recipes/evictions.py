@@ -19,11 +19,17 @@ KEY = b"evicted"
 PAUSE_S = 0.5  # before the watch begins, so that a short hold costs none, and after it has failed
 
 
-async def evict(backend: Backend, lease: int) -> None:
-    """End the lease of another caller. ``KEY`` is deleted in the same revision. Raises ``NoQuorum``."""
+async def evict(backend: Backend, lease: int, broken_key: bytes = b"") -> None:
+    """End the lease of another caller. ``KEY`` is deleted in the same revision. Raises ``NoQuorum``.
+
+    ``broken_key``: that caller's key, unless its own task takes the hold over.
+    """
     with suppress(LeaseLost):
         await backend.transact(Transaction((), (Put(KEY, b"", lease),)), timeout=TIMEOUT_S)
-        await backend.revoke(lease, timeout=TIMEOUT_S)
+        if broken_key:
+            await backend.break_lock(lease, broken_key, timeout=TIMEOUT_S)
+        else:
+            await backend.revoke(lease, timeout=TIMEOUT_S)
 
 
 class EvictionWatch:

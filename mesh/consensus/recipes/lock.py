@@ -275,7 +275,7 @@ class Lock:
         with needed_for(f"breaking {self.name!r}"):
             for each in (await self._read(service := self._service()))[0]:
                 if each.created == token:
-                    await evict(service.backend, each.lease)
+                    await evict(service.backend, each.lease, each.key)
                     return True
         return False
 

@@ -105,5 +105,8 @@ class RemoteBackend(Backend):
         if self._connection.leave_if_silent(session):
             channel.fail(Lost())
 
+    async def break_lock(self, lease: int, key: bytes, *, timeout: float) -> bool:
+        return bool(await self._connection.ask(ChangeLease("revoke", lease, timeout, key=key)))
+
     async def revoke(self, lease: int, *, timeout: float) -> bool:
         return bool(await self._connection.ask(ChangeLease("revoke", lease, timeout)))

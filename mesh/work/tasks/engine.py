@@ -308,8 +308,7 @@ class Engine(Reasons):
         if submission.key is None:
             return None
         consensus = ConsensusExtension.of(self._node)
-        has_consensus = consensus.url or consensus.is_founded
-        if not has_consensus or not self._may_be_exclusive(submission):
+        if not consensus.has_consensus or not self._may_be_exclusive(submission):
             return None
         if self._registry is None:
             from mesh.consensus.coordination import CoordinationExtension

@@ -23,7 +23,7 @@ ALLOWED = {
         request publish dead-letters redeliver pending-letters discard-letters drain blob-put consensus.etcd import""",
     "admin": "audit.read audit.heads",
     "writer": """blob-upload blob-delete* consensus.transact consensus.lease* voters.found voters.add voters.remove
-        voters.replace route-dismiss voters.choose voters.recover""",
+        voters.replace route-dismiss voters.choose voters.recover consensus.use""",
     "reader": """status* members* explain* topology* findings* readiness* metrics* metrics-history* agent-metrics*
         agents* pools* watch-mesh* trace* traces* history* questions* task-list* client-list* spaces* subscribe
         blob-get* blob-list* consensus.read* consensus.watch* voters.list* voters.status* client-now* member-rights*

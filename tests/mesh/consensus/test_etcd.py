@@ -109,7 +109,7 @@ async def test_a_node_with_a_url_shows_its_endpoints_and_becomes_no_voter(script
         async with Node("bob", bootstrap=ann.addresses, **local) as bob:
             while len(bob.members()) < 2:  # noqa: ASYNC110
                 await asyncio.sleep(0.01)
-            with pytest.raises(ConsensusRefused, match="do not use etcd"):
+            with pytest.raises(ConsensusRefused, match=r"do not use etcd|uses an etcd"):
                 await bob.voters.found("ann", timeout=0.3)
 
 

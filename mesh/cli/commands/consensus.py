@@ -1,0 +1,37 @@
+"""``gossamer consensus``: moves a mesh between its voters and etcd clusters."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+
+from mesh.cli.commands.dangers import ask_dangerous, dry_run_option, yes_option
+from mesh.cli.input.group import Command
+from mesh.cli.input.options import client_of, join_options, node_options
+from mesh.cli.output.printer import Output
+
+consensus = click.Group("consensus", help="Choose between voters and etcd.")
+consensus.command_class = Command
+
+
+@consensus.command()
+@click.argument("target", type=click.Choice(("etcd", "voters")))
+@yes_option
+@dry_run_option
+@node_options
+def use(target: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
+    """Keep the locks and keys of the whole mesh in this node's etcd, or on voters.
+
+    For etcd, first start one member with the new --consensus, and choose it with --data or --join. Members without a
+    URL follow at once. Those with another URL refuse locks and keys until you correct or remove it.
+
+    Nothing is copied, and fencing tokens can fall, so stop all holders of locks first. A member that is cut off
+    continues as before until it reconnects. Voters that were used earlier still have their keys of that time.
+    """
+    with client_of(data, mesh, is_any=target == "voters") as client:
+        ask_dangerous(client, "consensus.use", target=target)
+    Output(json=as_json).value(True, f"the mesh uses {target}")
+
+
+use.params += join_options()
