@@ -70,6 +70,7 @@ nav:
   - Tutorials:
       - Quick start: quick-start.md
       - A cluster on a LAN: lan-cluster.md
+      - Windows: windows.md
       - The simulator: simulator.md
       - A task that survives its node: first-task.md
       - Examples: examples.md

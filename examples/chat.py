@@ -5,6 +5,7 @@ python examples/chat.py mesh.secret anna
 
 import asyncio
 import sys
+import threading
 from pathlib import Path
 
 from gossamer import Node
@@ -18,13 +19,19 @@ async def read(node: Node) -> None:
                 print(f"{message.body['from']}: {message.body['text']}", flush=True)
 
 
+def read_keyboard(loop: asyncio.AbstractEventLoop, lines: asyncio.Queue[str]) -> None:
+    for line in sys.stdin:
+        loop.call_soon_threadsafe(lines.put_nowait, line)
+    loop.call_soon_threadsafe(lines.put_nowait, "")
+
+
 async def main(secret: str, name: str) -> None:
     async with Node(name, secret=secret) as node:
         reading = asyncio.create_task(read(node))
-        lines = asyncio.StreamReader()
-        await asyncio.get_running_loop().connect_read_pipe(lambda: asyncio.StreamReaderProtocol(lines), sys.stdin)
-        while line := await lines.readline():
-            await node.publish("chat.lobby", {"from": name, "text": line.decode().strip()})
+        lines: asyncio.Queue[str] = asyncio.Queue()
+        threading.Thread(target=read_keyboard, args=(asyncio.get_running_loop(), lines), daemon=True).start()
+        while line := await lines.get():
+            await node.publish("chat.lobby", {"from": name, "text": line.strip()})
         reading.cancel()
 
 

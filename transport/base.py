@@ -1,6 +1,6 @@
 """The interface to the outside world: clock, network, disk, randomness, threads.
 
-Production (``transport.system_env``) and the simulator (``sim.machine.env``) are two implementations of ``Env``. Time is
+Production (``transport.system_env``) and the simulator (``sim.machine.env``) both implement ``Env``. Time is
 int nanoseconds. Callbacks run on the event loop, one at a time, never inside the call that caused them.
 """
 

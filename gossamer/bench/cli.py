@@ -21,7 +21,7 @@ def command(names: tuple[str, ...], as_json: bool) -> int:
     if unknown := [each for each in names if each not in BENCHES]:
         raise click.UsageError(f"there is no bench {unknown[0]!r}; there are: {', '.join(BENCHES)}")
     if not HAS_UNIX_SIGNALS:
-        raise Misused("`gossamer bench` needs the signals and process counters of Unix", "run it on Linux, or in WSL")
+        raise Misused("`gossamer bench` cannot measure processes on Windows", "run it on Linux, or in WSL")
     return run(names or tuple(BENCHES), as_json=as_json)
 
 

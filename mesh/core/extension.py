@@ -274,7 +274,7 @@ class Context:
     @property
     def is_simulated(self) -> bool:
         """Whether the node runs in a simulated world, from which nothing may reach the real one."""
-        from mesh.transport.system import SystemEnv
+        from mesh.transport.system_env import SystemEnv
 
         return not isinstance(self._env, SystemEnv)
 

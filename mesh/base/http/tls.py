@@ -16,10 +16,10 @@ from cryptography.x509.oid import NameOID
 
 from mesh.base.http.callers import Caller
 from mesh.base.loggers import escaping_logger
+from mesh.base.pem_files import FILE_BYTES_MAX, for_openssl, plain_pem
 
 log = escaping_logger("gossamer.gateway")
 
-FILE_BYTES_MAX = 1 << 20
 CLIENT = "gossamer.client"  # the key in a connection's state for the name in the client's certificate
 KEY = re.compile(rb"-----BEGIN ([A-Z ]*PRIVATE KEY)-----.+?-----END \1-----", re.DOTALL)
 
@@ -105,7 +105,8 @@ class Tls:
     def _context(self) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
-        context.load_cert_chain(*self._paths)
+        with for_openssl(self._paths[0]) as certificate, for_openssl(self._paths[1]) as key:
+            context.load_cert_chain(certificate, key)
         context.set_alpn_protocols(["http/1.1"])
         if self.clients is not None:
             context.load_verify_locations(cadata=self.clients.decode("ascii", "ignore"))
@@ -147,7 +148,7 @@ def _read(path: File) -> bytes:
         raw = file.read(FILE_BYTES_MAX + 1)
     if len(raw) > FILE_BYTES_MAX:
         raise ValueError(f"{fspath(path)} has more than {FILE_BYTES_MAX} bytes: is it the right file?")
-    return raw
+    return plain_pem(raw)
 
 
 def _certificates(raw: bytes, path: File) -> list[x509.Certificate]:

@@ -14,8 +14,9 @@ import click
 from mesh.cli.input.group import Command
 from mesh.cli.input.options import PathName, client_of, command, join_options, node_options
 from mesh.cli.input.times import now_ms, read_duration_ms
-from mesh.cli.output.printer import Output, complain, protect_stdout
+from mesh.cli.output.printer import Output, complain
 from mesh.control.errors import ControlError, Misused
+from mesh.transport.system.console import protect_stdout
 
 if TYPE_CHECKING:
     from mesh.transport.identity import NodeId

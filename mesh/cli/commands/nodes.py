@@ -25,7 +25,8 @@ from mesh.cli.input.options import (
     log_format_option,
     node_options,
 )
-from mesh.cli.output.printer import Output, complain, protect_stdout
+from mesh.cli.output.printer import Output, complain
+from mesh.transport.system.console import protect_stdout
 
 if TYPE_CHECKING:
     from mesh import Agent

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tempfile
+from codecs import BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -26,7 +27,8 @@ def edited(base: str) -> Iterator[str]:
     file.write_bytes(base.encode())
     try:
         click.edit(filename=str(file))
-        new = file.read_bytes().decode()
+        raw = file.read_bytes()
+        new = raw.decode("utf-16" if raw.startswith((BOM_UTF16_LE, BOM_UTF16_BE)) else "utf-8")
     except click.ClickException as failed:
         raise _error_with_file(file, base, f"the editor failed ({failed.format_message()}); nothing was sent") from None
     except FileNotFoundError:

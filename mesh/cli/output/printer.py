@@ -11,7 +11,6 @@ from typing import Any, TextIO
 from mesh.base.escaping import escape, escape_lines
 from mesh.cli.output.values import show, show_lines, to_json
 from mesh.transport.system.console import is_same_output
-from mesh.transport.system.console import protect_stdout as protect_stdout
 
 STYLES = {"alive": "green", "suspect": "yellow", "down": "red", "left": "dim"}  # of a member's state, on a terminal
 

@@ -1,0 +1,89 @@
+"""What differs between operating systems is in ``transport/system``, and files from Windows are read everywhere."""
+
+import contextlib
+import json
+import re
+import ssl
+from datetime import datetime
+from pathlib import Path
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
+from hypothesis import given
+from hypothesis import strategies as st
+
+from mesh.base.http.tls import Tls
+from mesh.base.urls.tls import load_context
+from mesh.cli.output.values import ascii_json
+from mesh.transport.mesh_keys import new_secret, spelled
+from tests.test_house import imports, sources, uses
+
+NOT_PORTABLE = re.compile(
+    r"""fcntl|resource|pwd|grp|termios|tty|pty|msvcrt|winreg|_winapi|sys\.platform|platform\.system|time\.clock_gettime
+    |os\.(name|fork|register_at_fork|kill|killpg|setsid|setpgid|waitpid|nice|umask|uname|get(e?[ug]id|loadavg)|f?chown
+        |fchmod|f?statvfs|fdatasync|pread|pwrite|link|symlink|mkfifo|posix_\w+|O_(NO\w+|CLOEXEC|DIRECTORY|BINARY))
+    |signal\.(SIG(?!INT|TERM|_)\w+|pthread_\w+|alarm|setitimer)|select\.\w+|socket\.(AF_UNIX|SO_REUSE\w+)
+    |.*\.(add_signal_handler|\w+_unix_(server|connection)|connect_read_pipe|chmod|symlink_to|NamedTemporaryFile)""",
+    re.VERBOSE,
+)
+ENCODINGS = ("utf-8", "utf-16-le", "utf-16-be")
+
+
+def not_portable(path: Path) -> list[str]:
+    return [f"{path}:{line}: {name}" for line, name in (*imports(path), *uses(path)) if NOT_PORTABLE.fullmatch(name)]
+
+
+def test_only_one_folder_knows_the_operating_system() -> None:
+    checked = {*sources("crdt/*", "transport/*", "mesh/*", "gossamer/*")}
+    checked -= {*sources("transport/system/*", "gossamer/bench/*")}
+    wrong = [place for path in sorted(checked) for place in not_portable(path)]
+    assert not wrong, "move these to transport/system:\n" + "\n".join(wrong)
+
+
+@pytest.mark.parametrize("source", ["import fcntl", "from os import killpg", "signal.SIGHUP", "Path(x).chmod(0)"])
+def test_code_for_one_system_is_found(source: str, tmp_path: Path) -> None:
+    (tmp_path / "module.py").write_text(source)
+    assert not_portable(tmp_path / "module.py")
+
+
+def from_windows(text: str, encoding: str) -> bytes:
+    return ("\ufeff" + text.replace("\n", "\r\n")).encode(encoding)
+
+
+@pytest.mark.parametrize("encoding", ENCODINGS)
+@pytest.mark.parametrize("code_page", ["cp1250", "cp1251", "cp1252"])
+def test_a_secret_that_was_read_by_a_code_page_is_the_same(encoding: str, code_page: str, tmp_path: Path) -> None:
+    for secret in (new_secret(lambda count: bytes(range(count))), "correct horse battery"):
+        (tmp_path / "secret").write_bytes(from_windows(secret + "\n", encoding))
+        text = (tmp_path / "secret").read_text(code_page)
+        assert spelled(text) == spelled(text.strip()) == secret.encode()
+
+
+def test_a_phrase_that_only_begins_like_a_byte_order_mark_is_unchanged() -> None:
+    assert spelled("яюэьыъ") == "яюэьыъ".encode()
+
+
+@given(st.dictionaries(st.text(), st.text()))
+def test_json_in_ascii_has_the_same_value(value: dict[str, str]) -> None:
+    assert json.loads(ascii_json(json.dumps(value, ensure_ascii=False)).encode("ascii")) == value
+
+
+@pytest.mark.parametrize("encoding", ENCODINGS)
+def test_certificates_from_windows_serve_both_ends_of_tls(encoding: str, tmp_path: Path) -> None:
+    key = Ed25519PrivateKey.generate()
+    name = x509.Name.from_rfc4514_string("CN=shop")
+    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, datetime(2000, 1, 1), datetime(2999, 1, 1))
+    pem = builder.sign(key, None).public_bytes(Encoding.PEM)
+    pem += key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    file = tmp_path / "shop.pem"
+    file.write_bytes(from_windows(pem.decode(), encoding))
+
+    up, down = ssl.MemoryBIO(), ssl.MemoryBIO()
+    server = Tls(file, clients=file).context().wrap_bio(up, down, server_side=True)
+    client = load_context(file, file, None).wrap_bio(down, up, server_hostname="shop")
+    for end in (client, server, client, server):
+        with contextlib.suppress(ssl.SSLWantReadError):
+            end.do_handshake()
+    assert server.getpeercert()["subject"] == ((("commonName", "shop"),),)
