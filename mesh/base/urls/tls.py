@@ -3,10 +3,21 @@
 from __future__ import annotations
 
 import ssl
+from collections.abc import Mapping
 from pathlib import Path
 from typing import NoReturn
 
 from mesh.base.urls.errors import AdapterError
+
+
+def check_readable(files: Mapping[str, Path | None]) -> None:
+    """Raises ``AdapterError``, with the option that names the file."""
+    for option, path in files.items():
+        try:
+            if path is not None:
+                path.open("rb").close()
+        except OSError as failed:
+            raise AdapterError(f"{path} cannot be read: {failed.strerror}", f"Check {option}= in the URL") from None
 
 
 def load_context(cacert: Path | None, cert: Path | None, key: Path | None) -> ssl.SSLContext:
@@ -17,12 +28,7 @@ def load_context(cacert: Path | None, cert: Path | None, key: Path | None) -> ss
             f"the private key in {key or cert} has a passphrase", "Remove that: openssl pkey -in FILE -out NEW"
         )
 
-    for option, path in (("cacert", cacert), ("cert", cert), ("key", key)):
-        try:
-            if path is not None:
-                path.open("rb").close()
-        except OSError as failed:
-            raise AdapterError(f"{path} cannot be read: {failed.strerror}", f"Check {option}= in the URL") from None
+    check_readable({"cacert": cacert, "cert": cert, "key": key})
     try:
         context = ssl.create_default_context(cafile=cacert)
     except OSError:

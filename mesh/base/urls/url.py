@@ -5,7 +5,8 @@ from __future__ import annotations
 import math
 import os
 import re
-from collections.abc import Iterable, Mapping, MutableMapping
+from collections.abc import Iterable, Mapping, MutableMapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
@@ -14,6 +15,7 @@ from urllib.parse import quote, unquote
 
 from mesh.base.urls.errors import AdapterError, InvalidUrl
 from mesh.transport.address import OTHER_URL, join_address
+from mesh.transport.mesh_keys import text_of
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -25,6 +27,8 @@ PASSWORD_BYTES_MAX = 4096
 HIDDEN = "***"
 
 _ALIASES = {"postgres": "postgresql", "rabbitmq": "amqp", "valkey": "redis", "zk": "zookeeper", "sqlite3": "sqlite"}
+_ALIASES |= {f"postgresql+{client}": "postgresql" for client in ("asyncpg", "psycopg", "psycopg2", "pg8000")}
+_ALIASES |= {"postgres+asyncpg": "postgresql", "sqlite+aiosqlite": "sqlite", "redis+socket": "redis+unix"}
 _WITH_TLS = {f"{each}s": each for each in ("amqp", "consul", "etcd", "kafka", "redis", "valkey", "zookeeper", "zk")}
 _SECRET_OPTION = re.compile(r"(password|passwd|secret|token)$", re.IGNORECASE)
 
@@ -42,7 +46,7 @@ class Url:
     """The URL of a broker, registry or archive, as a driver receives it. ``str(url)`` has no password.
 
     - ``scheme``: the usual name of the system, so "redis" also for ``rediss://``, and "postgresql" for ``postgres://``.
-    - ``hosts``: each host with its port, or with None. IPv6 addresses have no brackets.
+    - ``hosts``: each host with its port, or with None. IPv6 addresses have no brackets. A Unix socket is a path.
     - ``path``: decoded, and without its first slash.
     - ``options``: those of the driver. The options for passwords and TLS are not among them.
     - ``has_tls``: the scheme asks for TLS, or the URL has ``tls=true``, ``cacert`` or ``cert``.
@@ -68,7 +72,7 @@ class Url:
         """Raises ``InvalidUrl``. It reads no file."""
         if not isinstance(text, str):
             raise TypeError(f"the URL of a server must be str, not {type(text).__name__}")
-        if (parts := _URL.fullmatch(text := text.strip())) is None or not text.isprintable():
+        if (parts := _URL.fullmatch(text := text.strip().removeprefix("jdbc:"))) is None or not text.isprintable():
             raise InvalidUrl("the URL of a server is malformed", f"Write {FORM}")
         typed = parts["scheme"].lower()
         scheme = _WITH_TLS.get(typed, typed)
@@ -80,7 +84,7 @@ class Url:
         if "key" in files and "cert" not in files:
             raise _invalid(scheme, "has key= without cert=", "Add the file of the client certificate")
         hosts = enumerate(parts["hosts"].split(","), 1) if parts["hosts"] else ()
-        asks_for_tls = _flag(scheme, "tls", options.pop("tls", "false"))
+        asks_for_tls = _flag(scheme, "tls", options.pop("tls", "true" if scheme == "mongodb+srv" else "false"))
         return cls(
             scheme,
             tuple(dict.fromkeys(_host(scheme, each, at) for at, each in hosts)),
@@ -100,9 +104,7 @@ class Url:
         """For logs, metrics and pages. It leaves out the password, and the options for passwords and TLS."""
         scheme = f"{self.scheme}s" if self.has_tls and f"{self.scheme}s" in _WITH_TLS else self.scheme
         user = f"{quote(self.user, safe='')}@" if self.user else ""
-        hosts = (
-            join_address(host, port) if port else join_address(host, 0).removesuffix(":0") for host, port in self.hosts
-        )
+        hosts = (_shown(host, port) for host, port in self.hosts)
         query = "&".join(
             f"{name}={HIDDEN if _SECRET_OPTION.search(name) else quote(value, safe='/:,*')}"
             for name, value in self.options.items()
@@ -125,8 +127,15 @@ class Url:
             names = ", ".join((*known, *SHARED_OPTIONS))
             raise self.invalid(f"has the unknown option {unknown[0]!r}", f"The options are {names}")
 
-    def addresses(self, default_port: int, *, at_most: int | None = None) -> list[tuple[str, int]]:
-        """Host and port of each server. Raises ``InvalidUrl`` if there is none, or more than ``at_most``."""
+    def addresses(
+        self, default_port: int, *, at_most: int | None = None, sockets: bool = False
+    ) -> list[tuple[str, int]]:
+        """Host and port of each server. Raises ``InvalidUrl`` if there is none, or more than ``at_most``.
+
+        With ``sockets``, a host may be the path of a Unix socket.
+        """
+        if not sockets and any(is_socket(host) for host, _ in self.hosts):
+            raise self.invalid("has a path as its host", f"Write {self.scheme}://HOST[:PORT]")
         if not self.hosts:
             raise self.invalid("has no host", f"Write {self.scheme}://HOST[:PORT]")
         if at_most is not None and len(self.hosts) > at_most:
@@ -155,12 +164,25 @@ class Url:
         """The option ``name`` as true or false. Raises ``InvalidUrl``."""
         return _flag(self.scheme, name, self.options[name]) if name in self.options else default
 
+    def choice(self, name: str, choices: Sequence[str], default: str = "") -> str:
+        """The option ``name`` in lower case, which is one of ``choices``. Raises ``InvalidUrl``."""
+        if name not in self.options:
+            return default
+        if (text := self.options[name].lower()) not in choices:
+            raise self.invalid(f"has an invalid {name}=", f"Give one of {', '.join(choices)}")
+        return text
+
+    def file(self, name: str) -> Path | None:
+        """The option ``name`` as an absolute path. Raises ``InvalidUrl``."""
+        return _file(self.scheme, name, self.options[name]) if name in self.options else None
+
     # -- credentials, which a driver reads each time it connects, so that their files can be replaced ------------------
 
     @property
     def password_variable(self) -> str:
         """The environment variable for the password: that of ``password_env``, or ``GOSSAMER_SCHEME_PASSWORD``."""
-        return self.password_env or f"GOSSAMER_{re.sub('[^a-z0-9]', '_', self.scheme).upper()}_PASSWORD"
+        system = {"mongodb+srv": "mongodb", "redis+unix": "redis"}.get(self.scheme, self.scheme)
+        return self.password_env or f"GOSSAMER_{re.sub('[^a-z0-9]', '_', system).upper()}_PASSWORD"
 
     @property
     def has_inline_password(self) -> bool:
@@ -183,6 +205,15 @@ class Url:
             raise AdapterError(f"the variable {self.password_env} has no password", "Set it, or check password_env=")
         self._seen.add(found)
         return found or None
+
+    @property
+    def has_padded_password(self) -> bool:
+        """Whether the password in ``password_file`` begins or ends with white space, which is rarely meant."""
+        with suppress(AdapterError, OSError):
+            if self.password_file is not None and self.password_file.is_file():
+                password = _read_password(self.password_file)
+                return password != password.strip()
+        return False
 
     def required_password(self) -> str:
         """As ``password``, and it also raises ``AdapterError`` if there is none."""
@@ -230,6 +261,15 @@ def without_passwords(text: str, environment: MutableMapping[str, str]) -> str:
     return OTHER_URL.sub(move, text)
 
 
+def is_socket(host: str) -> bool:
+    """Whether this host of a URL is the path of a Unix socket."""
+    return host.startswith("/")
+
+
+def _shown(host: str, port: int | None) -> str:
+    return join_address(quote(host, safe="") if is_socket(host) else host, port or 0).removesuffix(":0")
+
+
 def _spellings(passwords: Iterable[str]) -> Iterable[str]:
     for each in passwords:
         raw = each.encode(errors="surrogateescape")
@@ -237,6 +277,8 @@ def _spellings(passwords: Iterable[str]) -> Iterable[str]:
 
 
 def _host(scheme: str, text: str, position: int) -> tuple[str, int | None]:
+    if socket := re.fullmatch(r"(%2[Ff][^:]*)(?::([0-9]{1,5}))?", text):
+        return unquote(socket[1]), int(socket[2]) if socket[2] else None
     found = _ADDRESS.fullmatch(text.strip().lower())
     if found is None or not 0 < int(found["port"] or 1) < 65536:
         raise _invalid(scheme, f"has an invalid address at position {position}", "Write HOST, HOST:PORT or [IPV6]:PORT")
@@ -276,8 +318,11 @@ def _read_password(path: Path) -> str:
             raw = file.read(PASSWORD_BYTES_MAX + 1)
     except OSError as failed:
         raise AdapterError(f"{path} cannot be read: {failed.strerror}", "Check password_file= in the URL") from None
-    found = raw.decode("utf-8-sig", "replace").rstrip("\r\n")
-    if not found or len(raw) > PASSWORD_BYTES_MAX or "\ufffd" in found:
+    try:
+        found = re.sub(r"\A\s*[\r\n]|[\r\n]\s*\Z", "", text_of(raw))  # blank lines
+    except UnicodeDecodeError:
+        found = ""
+    if not found or len(raw) > PASSWORD_BYTES_MAX or "\0" in found:
         raise AdapterError(f"{path} must hold the password as one line of UTF-8", "Check that it is the right file")
     return found
 

@@ -11,6 +11,7 @@ from msgspec import Meta
 
 from mesh.cli.input.arguments import text_of
 from mesh.cli.input.spelling import choices
+from mesh.cli.output.printer import complain
 from mesh.cli.process.program import file_of
 from mesh.control.errors import Misused
 from mesh.work.agents.records import check_word
@@ -85,6 +86,7 @@ def read_crew(path: Path) -> Crew:
     if crew.topology == "star" and crew.center not in crew.agents:
         remedy = f"write {_EXAMPLES['center']}; {choices(crew.center or '', crew.agents, 'agents')}"
         raise Misused(f"{path}: a star needs a center that is one of its agents", remedy)
+    _warn_of_unused_keys(crew, path)
     owners: dict[str, str] = {}
     for name, role in crew.agents.items():
         try:
@@ -101,6 +103,15 @@ def read_crew(path: Path) -> Crew:
             if owners.setdefault(node, name) != name:
                 raise Misused(f"{path}: agents.{owners[node]} and agents.{name} both have a node {node}", "rename one")
     return crew
+
+
+def _warn_of_unused_keys(crew: Crew, path: Path) -> None:
+    """They look like restrictions, and restrict nothing."""
+    if crew.center is not None and crew.topology != "star":
+        complain(f"{path}: center restricts no call with the topology {crew.topology}", 'write topology = "star"')
+    if crew.topology != "layers" and any(role.layer or role.gateway for role in crew.agents.values()):
+        text = f"{path}: layer and gateway restrict no call with the topology {crew.topology}"
+        complain(text, 'write topology = "layers"')
 
 
 def _convert(table: dict[str, Any], kind: type[S], place: str) -> S:

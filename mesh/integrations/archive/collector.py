@@ -17,6 +17,7 @@ import msgspec
 from msgspec import Struct
 
 from mesh.base.errors import StorageFault
+from mesh.base.setting_names import how_to_set
 from mesh.core.extension import Context
 from mesh.integrations.archive.interface import valid_time
 from mesh.integrations.archive.items import Item, Journal, encode, holders_of, row_id_of
@@ -181,7 +182,8 @@ class Collector:
 
     async def _prune(self) -> None:
         while (removed := await self._local.prune(self._expired_ms(), self._bytes_max))[0]:
-            self._losses.add(removed[1], "the node's archive was full before the database took them. Raise bytes_max")
+            remedy = f"Raise {how_to_set('archive.bytes_max')}"
+            self._losses.add(removed[1], f"the node's archive was full before the database took them. {remedy}")
 
     async def keep_pruning(self) -> None:
         """Remove old items for as long as the node runs."""

@@ -16,10 +16,11 @@ PUT_ROWS = 500  # in one call of the driver
 
 
 class Database:
-    """``sent`` counts the rows that it has taken."""
+    """``sent`` counts the rows that it has taken. ``last_sent`` is the last task or call among them."""
 
     def __init__(self, context: Context, target: Target, losses: Losses) -> None:
         self.url, self._losses, self.sent = target.url, losses, 0
+        self.last_sent: ArchiveRow | None = None
         self.supervisor = AdaptersExtension.of(context.node).supervise("archive", *target)
 
     async def put(self, rows: Sequence[ArchiveRow]) -> None:
@@ -33,6 +34,8 @@ class Database:
     async def _put(self, rows: list[ArchiveRow]) -> None:
         if (refusal := await self.supervisor.retry(partial(_refusal, rows))) is None:
             self.sent += len(rows)
+            if rows[-1].kind in ("task", "call"):
+                self.last_sent = rows[-1]
         elif len(rows) == 1:
             [row] = rows
             what = f"the {row.kind} {row.id!r:.80} of {row.name!r:.80}"

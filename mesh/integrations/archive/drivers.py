@@ -15,7 +15,10 @@ BUILT_IN = {
     "sqlite": "mesh.integrations.archive.sqlite:SqliteArchive",
     "postgresql": "mesh.integrations.archive.postgresql:PostgresArchive[postgres]",
     "mongodb": "mesh.integrations.archive.mongodb:MongoArchive[mongodb]",
+    "mongodb+srv": "mesh.integrations.archive.mongodb:MongoArchive[mongodb]",
     "redis": "mesh.integrations.archive.redis:RedisArchive[redis]",
+    "redis+unix": "mesh.integrations.archive.redis:RedisArchive[redis]",
+    "unix": "mesh.integrations.archive.redis:RedisArchive[redis]",
 }
 DRIVERS = Drivers[AbstractAsyncContextManager[Archive]]("archive", BUILT_IN)
 
@@ -53,7 +56,8 @@ def keep_ms_of(url: Url) -> int:
 
 def checked_prefix(url: Url, *own_options: str) -> str:
     """Check the options of ``url``, and return the beginning of the names of its tables. Raises ``InvalidUrl``."""
-    url.check_options("prefix", "keep_days", *own_options)
+    # The value of resend has no meaning: a node sends all its rows to a URL that is new to it.
+    url.check_options("prefix", "keep_days", "resend", *own_options)
     keep_ms_of(url)
     if not re.fullmatch(r"[a-z][a-z0-9_]{0,31}", prefix := url.options.get("prefix", "gossamer")):
         raise url.invalid("has an invalid prefix=", "Give up to 32 of a-z, 0-9 and _, beginning with a letter")

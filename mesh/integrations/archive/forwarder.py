@@ -6,6 +6,7 @@ Each keeper of a task sends it, so the task arrives while any of them lives. A r
 from __future__ import annotations
 
 import asyncio
+import logging
 from contextlib import suppress
 
 from mesh.base.errors import StorageFault
@@ -13,7 +14,7 @@ from mesh.base.urls.errors import AdapterError
 from mesh.core.extension import Context
 from mesh.integrations.archive.database import Database
 from mesh.integrations.archive.drivers import keep_ms_of
-from mesh.integrations.archive.interface import ArchiveQuery, HasClock, Kind
+from mesh.integrations.archive.interface import Archive, ArchiveQuery, ArchiveRow, HasClock, Kind
 from mesh.integrations.archive.local import LocalArchive
 from mesh.integrations.archive.losses import Losses
 
@@ -24,6 +25,8 @@ PRUNE_EVERY_S = 3600.0
 PRUNE_S = 600.0
 PRUNED: tuple[Kind, ...] = ("task", "event", "call")
 
+log = logging.getLogger("gossamer.archive")
+
 
 class Forwarder:
     """One for each node with a database."""
@@ -31,6 +34,9 @@ class Forwarder:
     def __init__(self, context: Context, local: LocalArchive, database: Database, losses: Losses) -> None:
         self._context, self._local, self._database, self._losses = context, local, database, losses
         self._has_work, self._turn = asyncio.Event(), asyncio.Lock()
+        self._sample: ArchiveRow | None = None  # a row that the database must still have at the next check
+        self._check_at = 0.0
+        self._has_warned = False
         self.wake = self._has_work.set
         database.supervisor.detail = lambda: f"{database.sent} rows sent, {self.unsent} tasks and calls wait"
 
@@ -45,12 +51,33 @@ class Forwarder:
             self._has_work.clear()
             try:
                 await self.flush()
+                self._sample = self._sample or self._database.last_sent
+                if self._sample is not None and self._context.clock() >= self._check_at:
+                    with suppress(AdapterError):
+                        async with self._database.supervisor.use() as driver:
+                            await self._check(driver)
                 async with asyncio.timeout(CHECK_EVERY_S if self._database.supervisor.state == "up" else 0):
                     await self._has_work.wait()
             except StorageFault:
                 await asyncio.sleep(AGAIN_S)
             except TimeoutError:
-                await self._database.supervisor.retry(lambda driver: driver.find(ArchiveQuery(limit=1)))
+                await self._database.supervisor.retry(self._check)
+
+    async def _check(self, driver: Archive) -> None:
+        """Notice that the database has lost rows. They are not sent again unasked: its owner may have deleted them."""
+        self._check_at = self._context.clock() + CHECK_EVERY_S
+        row = self._sample
+        keep_ms = keep_ms_of(self._database.url)
+        if row is None or self._has_warned or 0 < keep_ms < 2 * (self._context.now_ms() - row.at_ms):  # or soon pruned
+            await driver.find(ArchiveQuery(limit=1))
+        elif not await driver.find(ArchiveQuery(row.kind, row.id, since_ms=row.at_ms, limit=1)):
+            self._has_warned = True
+            log.warning(
+                "%s lacks rows that it had taken. If it was restored or has lost data, restart the nodes with a new "
+                "value of resend= in that URL, such as today's date. They then send all that they still have",
+                self._database.url,
+            )
+        self._sample = self._database.last_sent
 
     async def flush(self) -> None:
         """Return when all is sent, however long that takes. Raises ``StorageFault``."""

@@ -10,16 +10,18 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Self
 
-from redis.asyncio import Redis
+from redis.asyncio import ConnectionPool, Redis
 from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
+from redis.exceptions import AuthenticationError, NoPermissionError, OutOfMemoryError, ReadOnlyError, ResponseError
 
+from mesh.base.urls.errors import AdapterError
 from mesh.base.urls.url import Url
 from mesh.integrations.archive.columns import TABLES
 from mesh.integrations.archive.drivers import checked_prefix
 from mesh.integrations.archive.interface import ArchiveQuery, ArchiveRow, Kind
+from mesh.integrations.connections.redis_url import OPTIONS, RedisUrl
 
-PORT = 6379
 PAGE = 500  # rows that one script removes, or one command reads
 BY_TIME = "time/"
 
@@ -52,31 +54,38 @@ end
 return #old
 """
 
+REMEDIES = {
+    AuthenticationError: "Check the user and the password",
+    NoPermissionError: "Allow the user EVAL, TIME, and reading and writing the keys that begin with the prefix",
+    OutOfMemoryError: "Raise the server's maxmemory, or add keep_days= to the URL",
+    ReadOnlyError: "Give the primary server in the URL",
+}
+OTHER_REFUSAL = "See the server's log. The archive needs one server, not a cluster, and a prefix= of its own"
+
+
+class _Client(Redis):  # type: ignore[misc, unused-ignore]
+    """Gives each refusal of the server its remedy."""
+
+    async def execute_command(self, *words: Any, **options: Any) -> Any:
+        try:
+            return await super().execute_command(*words, **options)
+        except (AuthenticationError, ResponseError) as failed:
+            raise AdapterError(
+                f"{type(failed).__name__}: {failed}", REMEDIES.get(type(failed), OTHER_REFUSAL)
+            ) from None
+
 
 class RedisArchive:
     """See ``Archive``. A write is as durable as the server's ``appendonly`` and ``appendfsync`` make it."""
 
     def __init__(self, url: Url) -> None:
-        self._url, self._prefix = url, checked_prefix(url)
-        [(self._host, self._port)] = url.addresses(PORT, at_most=1)
-        if url.path and not (url.path.isascii() and url.path.isdecimal()):
-            raise url.invalid("has a path that is not the number of a database", "Write redis://HOST/0")
+        self._prefix = checked_prefix(url, *OPTIONS)
+        self._server = RedisUrl(url)
 
     async def __aenter__(self) -> Self:
-        url, tls = self._url, dict[str, Any]()
-        if url.tls():  # it checks the files, and the client takes only their names
-            files = {"ssl_ca_certs": url.cacert, "ssl_certfile": url.cert, "ssl_keyfile": url.key}
-            tls = {"ssl": True, "ssl_check_hostname": True, **{name: str(path) for name, path in files.items() if path}}
-        self._redis = Redis(
-            host=self._host,
-            port=self._port,
-            db=int(url.path or 0),
-            username=url.user or None,
-            password=url.password(),
-            socket_timeout=None,  # the supervisor limits the time, and repeats
-            retry=Retry(NoBackoff(), 0),
-            **tls,
-        )
+        never = Retry(NoBackoff(), 0)  # the supervisor repeats
+        pool = ConnectionPool(connection_class=self._server.connection_class, retry=never, **self._server.arguments())
+        self._redis = _Client.from_pool(pool)
         return self
 
     async def __aexit__(self, *_: object) -> None:

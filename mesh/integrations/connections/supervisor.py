@@ -172,5 +172,9 @@ class Supervisor(Generic[T]):
             reason = f"{type(failed).__name__}: {failed}".removesuffix(": ")
             is_certificate = isinstance(failed, ssl.SSLCertVerificationError) or "certificate verify" in reason
             remedy = CHECK_CERTIFICATE if is_certificate else CHECK_SERVER
+        if self.url.has_padded_password:
+            remedy = (
+                f"Remove the spaces around the password in {self.url.password_file}, unless they belong to it. {remedy}"
+            )
         line = "".join(each if each.isprintable() else " " for each in self.url.hide(reason)[:REASON_CHARS_MAX])
         return AdapterError(" ".join(line.split()).rstrip("."), remedy)

@@ -1,6 +1,6 @@
 """``consul://HOST,…[/SERVICE]``: each node is an instance of one service, with a TTL check, and its agents as tags.
 
-Source  Consul's HTTP API: ``/agent/service``, ``/agent/check`` and ``/health``.
+Source  Consul's HTTP API: ``/agent/service``, ``/agent/check``, ``/catalog/nodes`` and ``/health``.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class ConsulRegistry(Registry):
         self._announced: dict[str, tuple[RegistryEntry, float]] = {}  # by node
 
     async def __aenter__(self) -> Self:
-        token = self._url.password() or os.environ.get(TOKEN_VARIABLE, "")
+        token = (self._url.password() or os.environ.get(TOKEN_VARIABLE, "")).strip()
         if not (token.isascii() and token.isprintable()):
             raise AdapterError("the token for Consul has invalid characters", "Give only the token, on one line")
         self._session = aiohttp.ClientSession(
@@ -74,9 +74,13 @@ class ConsulRegistry(Registry):
     async def entries(self) -> Sequence[RegistryEntry]:
         raw = await self._ask("GET", f"health/service/{self._service}?passing=true")
         try:
-            return [_entry(each) for each in msgspec.json.decode(raw, type=list[_Instance])]
+            entries = [_entry(each) for each in msgspec.json.decode(raw, type=list[_Instance])]
         except msgspec.DecodeError:
             raise AdapterError("its answer is not Consul's", "Give the HTTP port of a Consul agent") from None
+        # Consul leaves out what a token may not read, without an error. A cluster always has a node.
+        if not entries and (await self._request("GET", "catalog/nodes"))[1].strip() == b"[]":
+            raise self._refusal(403, b"")
+        return entries
 
     async def announce(self, entry: RegistryEntry, ttl: float) -> None:
         if self._announced.get(entry.node) == (entry, ttl):

@@ -31,6 +31,7 @@ from gossamer import (
 )
 from mesh.cli.commands.history import history as history_command
 from mesh.cli.output.values import plain
+from mesh.integrations.archive.drivers import DRIVERS
 from sim import SimNode, World
 from sim.scenarios.split import everybody_sees_everybody
 from tests.mesh.adapters.archives import TEXTS, VALUE, define
@@ -521,3 +522,33 @@ def test_history_has_one_current_row_for_a_key_of_several_mirrors(world: World) 
         assert [row.value for row in world.run(stays.node.history(kind="key"))] == [value]
         ends.stop()
         ends.restart(mirror=[])
+
+
+@pytest.mark.parametrize("tasks_after", [0, 4])
+def test_a_database_that_has_lost_rows_is_reported(
+    world: World, server: MemoryArchive, caplog: pytest.LogCaptureFixture, tasks_after: int
+) -> None:
+    [node] = start(world, 1, archive="test://")
+    finish(world, node, [1, "bad"])
+    world.run_for(60)
+    assert "resend=" not in caplog.text
+    world.run(server.prune("task", 1 << 60))
+    for number in range(4):
+        if number < tasks_after:
+            finish(world, node, [number])
+        world.run_for(10)
+    assert caplog.text.count("resend=") == 1
+
+
+async def test_a_new_value_of_resend_fills_a_database_again(tmp_path: Path) -> None:
+    url = f"sqlite:///{tmp_path}/shared.db"
+    async with Node(data=tmp_path / "node", archive=url, **LOCAL) as node:
+        node.add(define(Agent("worker")))
+        await (await node.submit("echo", 1))
+    for file in tmp_path.glob("shared.db*"):  # noqa: ASYNC240
+        file.unlink()
+    for query, count in (("", 0), ("?resend=monday", 1)):
+        async with Node(data=tmp_path / "node", archive=url + query, **LOCAL):
+            pass
+        async with DRIVERS.create(DRIVERS.parse(url)) as archive:
+            assert len(await archive.find(ArchiveQuery())) == count

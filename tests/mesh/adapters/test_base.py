@@ -190,3 +190,10 @@ async def test_a_connection_that_opens_during_the_close_is_closed_too() -> None:
     with pytest.raises(Closed):
         await server.use()
     assert (len(server.attempts), server.connections) == (1, 0)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("form", ["{}\r\n", "{}\n  \n", "\n{}"])
+def test_blank_lines_are_no_part_of_a_password(form: str, encoding: str, tmp_path: Path) -> None:
+    (file := tmp_path / "password").write_bytes(form.format("hü sh ").encode(encoding))
+    assert Url.parse(f"x://a?password_file={file}").password() == "hü sh "

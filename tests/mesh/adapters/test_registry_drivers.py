@@ -310,3 +310,18 @@ async def test_a_slow_consul_agent_is_used_if_no_other_answers(monkeypatch: pyte
         for hosts in permutations([consul.address, f"127.0.0.1:{free_port()}"]):
             async with opened(f"consul://{','.join(hosts)}") as registry:
                 assert await registry.entries() == []
+
+
+@services
+async def test_a_consul_token_that_sees_no_node_is_reported_and_can_be_replaced(tmp_path: Path) -> None:
+    with Consul(password=PASSWORD) as server:
+        admin = {"X-Consul-Token": PASSWORD}
+        server.http("PUT", "/v1/acl/policy", {"Name": "own", "Rules": 'service "mesh" { policy = "write" }'}, admin)
+        token = json.loads(server.http("PUT", "/v1/acl/token", {"Policies": [{"Name": "own"}]}, admin))
+        (file := tmp_path / "token").write_text(token["SecretID"])
+        async with AsyncExitStack() as stack:
+            one, _ = await start(stack, f"consul://{server.address}/mesh?password_file={file}", range(1, 3), 0)
+            await until_state("down", one)
+            assert "node:read" in str(one.explain())
+            file.write_text(PASSWORD)
+            await one.wait_for_members(2, NEVER_S)
