@@ -37,6 +37,9 @@ __all__ = [
     "AuditLogAltered",
     "Backend",
     "BacklogFull",
+    "Backup",
+    "BackupError",
+    "BackupMember",
     "BlobDamaged",
     "BlobNotDeleted",
     "BlobRef",
@@ -285,10 +288,13 @@ __all__ = [
     "WritesLost",
     "WritesRefused",
     "WritesUndone",
+    "create_backup",
     "register_archive",
     "register_broker",
     "register_registry",
     "register_type",
+    "restore_backup",
+    "verify_backup",
 ]
 
 if TYPE_CHECKING:
@@ -306,6 +312,8 @@ if TYPE_CHECKING:
     from gossamer.root import MayHaveHappened, NotPermitted, TryAgain, UsageError
     from mesh.agent_types import Agent
     from mesh.audit.events import AuditLogAltered
+    from mesh.backup.file import Backup, BackupMember
+    from mesh.backup.local import create_backup, restore_backup, verify_backup
     from mesh.base.archive_config import ArchiveConfig
     from mesh.base.audit_config import AuditConfig
     from mesh.base.errors import (
@@ -315,6 +323,7 @@ if TYPE_CHECKING:
         AnotherThread,
         AnswerLost,
         BacklogFull,
+        BackupError,
         BodyInvalid,
         Busy,
         CannotListen,
@@ -639,6 +648,12 @@ else:
         "ArchiveQuery": "mesh.integrations.archive.interface.ArchiveQuery",
         "ArchiveRow": "mesh.integrations.archive.interface.ArchiveRow",
         "RowRefused": "mesh.integrations.archive.errors.RowRefused",
+        "Backup": "mesh.backup.file.Backup",
+        "BackupMember": "mesh.backup.file.BackupMember",
+        "BackupError": "mesh.base.errors.BackupError",
+        "create_backup": "mesh.backup.local.create_backup",
+        "verify_backup": "mesh.backup.local.verify_backup",
+        "restore_backup": "mesh.backup.local.restore_backup",
         "ArchiveList": "mesh.integrations.archive.history.ArchiveList",
         "ArchiveRowsLost": "mesh.integrations.archive.events.ArchiveRowsLost",
         "MemoryArchive": "mesh.integrations.archive.memory.MemoryArchive",

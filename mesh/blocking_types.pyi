@@ -32,6 +32,7 @@ from crdt.types.text import Text
 from datetime import datetime
 from datetime import timedelta
 from mesh.agent_types import Agent
+from mesh.backup.file import Backup
 from mesh.consensus.group.status import Voter
 from mesh.consensus.group.status import VoterGroup
 from mesh.consensus.recipes.keys import KeyEntry
@@ -427,6 +428,14 @@ class BlockingNode:
     @property
     def addresses(self) -> tuple[str, ...]: ...
     def metrics(self) -> str: ...
+    def backup(
+        self,
+        file: str | PathLike[str],
+        *,
+        all: bool = False,
+        skip: str | Iterable[str] = ...,
+        progress: Callable[[str, int, int], object] | None = None,
+    ) -> Backup: ...
     def history(
         self,
         id: str = "",
@@ -489,6 +498,8 @@ class BlockingNode:
     def remote(
         self, name: str, *, context: str = "", namespace: str = "default", backend: Backend | None = None
     ) -> BlockingRemote: ...
+    @property
+    def data(self) -> Any: ...
     @property
     def sources(self) -> Any: ...
     @property

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast, overload
 from crdt import Map
 from gossamer.moved import warn_renamed
 from mesh.audit.extension import AuditExtension
+from mesh.backup.extension import BackupExtension
 from mesh.base.durations import to_seconds
 from mesh.control.extension import ClientsExtension
 from mesh.core import data_in_use
@@ -48,6 +49,7 @@ if TYPE_CHECKING:
     from ssl import SSLContext
 
     from mesh.agent_types import Agent
+    from mesh.backup.file import Backup
     from mesh.blocking_types import BlockingNode
     from mesh.consensus.group.voters import Voters
     from mesh.consensus.recipes.service import Service
@@ -124,6 +126,7 @@ class Node(CoreNode, Work):
         TasksLoader,
         PrivacyExtension,
         ArchiveExtension,
+        BackupExtension,
         ClientsExtension,
         MetricsExtension,
         BridgesExtension,
@@ -172,6 +175,7 @@ class Node(CoreNode, Work):
             profile=profile,
         )
         ArchiveExtension.of(self).configure(archive, data=self._data, mirror=mirror, calls=archive_calls)
+        BackupExtension.of(self).data = self._data
         for extension in extensions:
             if not (isinstance(extension, type) and issubclass(extension, Extension)):
                 raise TypeError(
@@ -234,6 +238,27 @@ class Node(CoreNode, Work):
     def metrics(self) -> str:
         """The current metrics of this node in the text format of Prometheus, as ``/metrics`` serves them."""
         return self._use(MetricsExtension, "node.metrics()").text()
+
+    async def backup(
+        self,
+        file: str | PathLike[str],
+        *,
+        all: bool = False,
+        skip: str | Iterable[str] = (),
+        progress: Callable[[str, int, int], object] | None = None,
+    ) -> Backup:
+        """Copy this node's data, or with ``all`` that of every member with a disk, to ``file``. Returns the manifest.
+
+        ``file`` holds private keys, so only its owner can read it. It is replaced only by a complete backup.
+        ``progress(stage, done, total)`` receives numbers of bytes. See also ``verify_backup`` and ``restore_backup``.
+
+        Raises ``BackupError``, also if a member is offline or refuses, unless ``skip`` has its name or id. With
+        invitations, ``all`` raises ``AccessDenied`` unless this node has the role admin.
+        """
+        from mesh.backup.collect import write_backup
+
+        skipped = [skip] if isinstance(skip, str) else [str(member) for member in skip]
+        return await write_backup(self._use(BackupExtension, "node.backup()").context, file, all, skipped, progress)
 
     async def history(
         self, id: str = "", *, state: str | Iterable[str] | None = None, name: str | None = None,

@@ -89,6 +89,7 @@ DOORS = (
     "mesh/cli/process/stopping.py",  # the time between two signals, also while the loop is blocked
     "mesh/cli/output/logs.py", "mesh/cli/output/json_logs.py",  # which thread of the program prints, or has crashed
     "mesh/cli/output/thread.py",  # how long a real reader is waited for
+    "mesh/backup/file.py",  # when a real file was made
     "mesh/cli/input/times.py",  # what `--since 1d` means now
     "mesh/base/http/tls.py",  # whether a certificate has expired
     "mesh/base/http/token_file.py",  # how long ago a real file has changed
@@ -377,6 +378,7 @@ PLAIN_ENGLISH = (
     "mesh/integrations/*",
     "mesh/observe/web/*",
     "mesh/audit/*",
+    "mesh/backup/*",
     "mesh/work/*",
     "mesh/cli/*",
     "mesh/control/*",

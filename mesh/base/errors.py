@@ -227,6 +227,10 @@ class NotAdmitted(NotPermitted):
         self.reason, self.trouble, self.remedy = reason, trouble, remedy
 
 
+class BackupError(MeshError):
+    """A backup cannot be made, verified or restored. No existing file was changed."""
+
+
 class UnknownDataFormat(StorageFault):
     """The file ``path`` says that its data directory has the format ``found``, and this version reads formats up to
     ``supported``. ``found`` is None if the file is damaged. Nothing was changed."""
@@ -449,6 +453,7 @@ __all__ = [
     "AnotherThread",
     "AnswerLost",
     "BacklogFull",
+    "BackupError",
     "BodyInvalid",
     "Busy",
     "CannotListen",

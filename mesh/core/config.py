@@ -61,6 +61,9 @@ class NodeConfig:
     events_max: int = 1024
     # Memory for the latest spans, which `gossamer trace` reads. A span takes about 150 bytes. 0 keeps none.
     spans_bytes_max: int = 4 << 20
+    # Give this node's data directory, with its key, to a member that runs `gossamer backup --all`. With invitations,
+    # that member needs the role admin. A node of an open mesh does so only if it listens on loopback.
+    serve_backups: bool = True
     # While a large space is loaded, shorten Python's switch interval and postpone full garbage collections. Both are
     # settings of the whole process, so this is for programs that run little else than the node.
     tune_interpreter: bool = False

@@ -173,14 +173,14 @@ class Context:
     ``metrics.counter(name, description)`` and ``metrics.gauge(name, description, read)`` declare metrics.
 
     Internal: ``absences``, ``accept_clients``, ``admission``, ``allows``, ``announce``, ``began``, ``can_write``,
-    ``entered``, ``extension``, ``guard``, ``has_audience``, ``has_space``, ``heartbeat_clock``, ``hint``, ``identity``,
-    ``is_linked``, ``is_new``, ``is_partial``, ``is_private``, ``is_retired``, ``is_revoked``, ``joining``, ``joins``,
-    ``left_behind``, ``listen``, ``may_be_alone``, ``may_keep``, ``may_see``, ``may_write``, ``member``, ``mesh``,
-    ``name_of``, ``namespace``, ``on_rights``, ``principal``, ``private``, ``query``, ``reach_mesh``, ``require``,
-    ``require_clearance``, ``require_open``, ``require_still_inside``, ``rights_changed``, ``root``, ``search``,
-    ``sees_less_than_caller``, ``send``, ``skipped_s``, ``spans``, ``table``, ``title``, ``trust``, ``unheard``,
-    ``uptime_ms``, ``voters``, ``wait_for_mesh``, ``within``,
-    ``dangers``, ``renew_space``, ``is_copy``, ``restore``, ``save_restore``.
+    ``dangers``, ``entered``, ``extension``, ``flush``, ``guard``, ``has_audience``, ``has_space``, ``heartbeat_clock``,
+    ``hint``, ``identity``, ``is_copy``, ``is_linked``, ``is_new``, ``is_partial``, ``is_private``, ``is_retired``,
+    ``is_revoked``, ``joining``, ``joins``, ``left_behind``, ``listen``, ``may_be_alone``, ``may_keep``, ``may_see``,
+    ``may_write``, ``member``, ``mesh``, ``name_of``, ``namespace``, ``on_rights``, ``principal``, ``private``,
+    ``query``, ``reach_mesh``, ``renew_space``, ``require``, ``require_clearance``, ``require_open``,
+    ``require_still_inside``, ``restore``, ``rights_changed``, ``root``, ``save_restore``, ``search``,
+    ``sees_less_than_caller``, ``send``, ``skipped_s``, ``spans``, ``stopped_disks``, ``table``, ``title``, ``trust``,
+    ``unheard``, ``uptime_ms``, ``voters``, ``wait_for_mesh``, ``within``.
     """
 
     namespace: str | None = None  # the private one that it serves: see ``mesh/work/private/context.py``
@@ -316,6 +316,10 @@ class Context:
     def dangers(self) -> Dangers:
         """The path of operations that destroy data or override a safeguard."""
         return self._runtime.spaces.dangers
+
+    async def flush(self) -> None:
+        """Return when the writes to all spaces so far are on disk. Raises ``StorageFault``."""
+        await self._runtime.spaces.flush()
 
     def has_space(self, name: str) -> bool:
         """Whether this node has that space. ``space`` would create it."""
@@ -541,6 +545,10 @@ class Context:
     def unheard(self) -> list[NodeId]:
         """The ``voters`` with a disk that are not in ``peers``: this node has not heard of them since it started."""
         return self._runtime.spaces.unheard()
+
+    def stopped_disks(self) -> list[NodeId]:
+        """The members with a disk that have left, and are not retired."""
+        return self._runtime.spaces.stopped_disks()
 
     def absences(self) -> dict[NodeId, float]:
         """The members with a disk that are down, or stopped together with this node, each with the seconds of its

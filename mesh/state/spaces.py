@@ -80,6 +80,7 @@ class Spaces:
         self.unheard, self.counts = self._quorum.unheard, self._quorum.counts
         self.remembered_name = self._quorum.remembered_name
         self.may_return = self._quorum.may_return
+        self.stopped_disks = self._quorum.stopped_disks
         self.absences = self._quorum.absences
         self.on_stopping = self._quorum.on_stopping
         self.holders = Holders(services, self._replicas, self, Directory(self._directory), self._quorum)
@@ -240,6 +241,11 @@ class Spaces:
     def keep(self, puts: Sequence[Put], cuts: Sequence[Cut] = ()) -> None:
         """Make other rooms' records durable with the next commit; a disk that refuses gets them later."""
         self.journal.append(puts, cuts, saved=nothing)
+
+    async def flush(self) -> None:
+        """Return when all that spaces wrote so far is on disk. Raises ``StorageFault``."""
+        self._seal_all()
+        await self.journal.write([])
 
     def _seal_all(self) -> None:
         for replica in self._replicas.values():

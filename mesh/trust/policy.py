@@ -24,6 +24,8 @@ OPEN_TO_READERS = frozenset({
     "mesh/records/3", "mesh/records", "mesh/blobs", "mesh/voters", "mesh/voters/request", "mesh/tasks/forward",
 })  # fmt: skip
 
+BACKUP_REQUEST = "mesh/backup"  # its answer has the key of a node, so the role writer is not enough
+
 SHUT_OUT = "Members refuse it as revoked: ask for a new invitation, and use a new data directory"
 
 
@@ -75,6 +77,7 @@ WRITE_RECORDS = Need(None, "write the records of tasks")
 WRITE_BLOBS = Need(None, "store or delete blobs")
 WRITE_KEYS = Need(None, "take locks or write keys")
 USE_QUOTAS = Need(None, "use quotas")
+BACK_UP = Need(None, "back up other members", role="admin")
 VOTE = Need(None, "vote or change the voters")
 
 
@@ -86,6 +89,8 @@ def private_name(request: str, namespace: str) -> str:
 @lru_cache(4096)
 def request_need(name: str) -> Need:
     """For the request or stream ``name``, or for a message if that is empty."""
+    if name == BACKUP_REQUEST:
+        return BACK_UP
     if name.startswith("mesh/"):
         request, _, namespace = name.partition("@")
         if namespace:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from mesh.cli.commands import agents, blobs, exports, messages, nodes, state, tasks
+from mesh.cli.commands import agents, backups, blobs, exports, messages, nodes, state, tasks
 from mesh.cli.commands.admin import admin, invite, revoke
 from mesh.cli.commands.audit import audit
 from mesh.cli.commands.history import history
@@ -47,7 +47,7 @@ gossamer = Group(
         "Locks and consensus": ("voters", "lock", "leader", "kv"),
         "Other systems": ("mcp", "gateway", "bridge"),
         "Access": ("secret", "admin", "invite", "revoke", "grant", "namespace", "audit"),
-        "Maintenance": ("drain", "retire", "id"),
+        "Maintenance": ("backup", "restore", "drain", "retire", "id"),
         "Tools": ("sim", "bench", "completion"),
     },
 )  # fmt: skip
@@ -78,7 +78,7 @@ def _result(code: int | None) -> int:
     return code or 0
 
 
-for _module in (nodes, state, exports, messages, agents):
+for _module in (nodes, state, exports, backups, messages, agents):
     for _each in vars(_module).values():
         if isinstance(_each, click.Command):
             gossamer.add_command(_each)

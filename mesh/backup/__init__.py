@@ -1,0 +1,3 @@
+"""Backups: the file, restoring from it, and collecting the data of all members."""
+
+__all__: list[str] = []

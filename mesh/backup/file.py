@@ -1,0 +1,245 @@
+"""The backup file: a ZIP archive, followed by one line with the SHA-256 of all that precedes it.
+
+    ID/NAME        the files of each member's data directory, uncompressed
+    manifest.json  ``Backup``
+
+ZIP's own checksums cover only the content of files. The last line also covers their names, and shows that the file is
+complete. All functions block.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import shutil
+import tempfile
+import zipfile
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+from typing import IO, TypeAlias, cast
+
+import msgspec
+
+from mesh.base.errors import BackupError
+from mesh.base.version import own_version
+from mesh.core.directory_copy import FILES, REQUIRED_FILES, is_data_directory
+from mesh.transport.system.files import replace, sync_folder
+from mesh.transport.system.private_files import create_private
+
+FORMAT = 1
+MANIFEST = "manifest.json"
+MANIFEST_BYTES_MAX = 16 << 20
+TRAILER = b"\ngossamer backup sha256 "
+TRAILER_BYTES = len(TRAILER) + 64 + 1
+BLOCK_BYTES = 1 << 20
+
+Progress: TypeAlias = Callable[[str, int, int], object]
+"""Receives the name of a stage, the bytes of it that are done, and their total."""
+
+
+class BackupMember(msgspec.Struct, frozen=True):
+    """One node in a backup. ``files`` has the size of each file in bytes.
+
+    A data directory does not record the name of its node, so ``name`` may be that of the directory.
+    """
+
+    name: str
+    id: str
+    files: dict[str, int]
+
+    @property
+    def size(self) -> int:
+        """The bytes that its restored directory needs."""
+        return sum(self.files.values())
+
+
+class Backup(msgspec.Struct, frozen=True):
+    """The manifest of a backup. ``version`` is that of the gossamer that wrote it, and ``format`` that of the file.
+
+    A backup of all members lacks those that the caller has ``skipped``, and those that are ``diskless``.
+    """
+
+    created: datetime
+    members: tuple[BackupMember, ...]
+    skipped: tuple[str, ...] = ()
+    diskless: tuple[str, ...] = ()
+    version: str = msgspec.field(default_factory=own_version)
+    format: int = FORMAT
+
+    @property
+    def size(self) -> int:
+        """The bytes of all members."""
+        return sum(member.size for member in self.members)
+
+
+class _Format(msgspec.Struct):
+    """What the manifest of every later format must keep."""
+
+    format: int
+
+
+class Stage:
+    """Reports the bytes of one stage to ``progress``."""
+
+    def __init__(self, progress: Progress | None, name: str, total: int) -> None:
+        self._progress = progress
+        self._name = name
+        self._total = total
+        self._done = 0
+
+    def advance(self, size: int) -> None:
+        self._done += size
+        if self._progress is not None:
+            self._progress(self._name, self._done, max(self._done, self._total))
+
+
+def now() -> datetime:
+    """The time for a manifest."""
+    return datetime.now(UTC).replace(microsecond=0)
+
+
+@contextmanager
+def explained(action: str) -> Iterator[None]:
+    """Turn the errors of the disk into ``BackupError``."""
+    try:
+        yield
+    except OSError as failed:
+        raise BackupError(f"cannot {action}: {failed}. Check the path, its permissions and the free space") from failed
+
+
+class _HashedOutput:
+    """It cannot seek, so ``zipfile`` writes each byte once."""
+
+    def __init__(self, file: IO[bytes]) -> None:
+        self._file = file
+        self.digest = hashlib.sha256()
+        self.flush = file.flush
+
+    def write(self, block: bytes) -> int:
+        self.digest.update(block)
+        return self._file.write(block)
+
+
+class BackupWriter:
+    """Call ``begin``, ``write`` the files in the order of the manifest, ``finish``, and always ``close``.
+
+    ``path`` changes only in ``finish``. Until then the data is in ``scratch``, a private folder beside it.
+    """
+
+    def __init__(self, path: str | os.PathLike[str]) -> None:
+        self._path = Path(path).expanduser().resolve()
+        if self._path.exists() and not self._path.is_file():
+            raise BackupError(f"{path} is a folder or a device. Give the name of a file")
+        if self._path.name.startswith(FILES) and is_data_directory(self._path.parent):
+            raise BackupError(f"{path} belongs to a node. Give the backup another name")
+        if not self._path.parent.is_dir():
+            raise BackupError(f"the folder {self._path.parent} does not exist. Create it first")
+        self.scratch = Path(tempfile.mkdtemp(prefix=".gossamer-backup-", dir=self._path.parent))
+        self._draft = self.scratch / "draft"
+        self._opened = ExitStack()
+        self._entry = ExitStack()
+        self._left = 0  # bytes of the current entry
+
+    def begin(self, backup: Backup) -> None:
+        self._file = self._opened.enter_context(create_private(self._draft))
+        self._output = _HashedOutput(self._file)
+        self._zip = self._opened.enter_context(zipfile.ZipFile(cast(IO[bytes], self._output), "w"))
+        self._opened.push(self._entry)
+        self._zip.writestr(zipfile.ZipInfo(MANIFEST), msgspec.json.format(msgspec.json.encode(backup)))
+        self._expected = iter(_entries(backup).items())
+
+    def write(self, block: bytes) -> None:
+        """A block belongs to one file."""
+        if not self._left:
+            self._entry.close()
+            name, self._left = next(self._expected)
+            self._target = self._entry.enter_context(self._zip.open(name, "w", force_zip64=True))
+        self._target.write(block)
+        self._left -= len(block)
+
+    def finish(self) -> None:
+        if self._left or next(self._expected, None):
+            raise BackupError("the data does not match its manifest, so no backup was written. Try again")
+        self._entry.close()
+        self._zip.close()
+        self._file.write(_trailer(self._output.digest.hexdigest()))
+        self._file.flush()
+        os.fsync(self._file.fileno())
+        self._file.close()
+        replace(self._draft, self._path)
+        sync_folder(self._path.parent)
+
+    def close(self) -> None:
+        with suppress(OSError):  # a full disk fails again, and the draft is discarded anyway
+            self._opened.close()
+        shutil.rmtree(self.scratch, ignore_errors=True)
+
+
+class BackupReader:
+    """A backup whose every byte has been checked. Raises ``BackupError``."""
+
+    def __init__(self, file: IO[bytes], progress: Progress | None) -> None:
+        self._name = file.name
+        self._check_sum(file, progress)
+        try:
+            self._zip = zipfile.ZipFile(file)
+            self.backup = self._read_manifest()
+        except (zipfile.BadZipFile, KeyError, msgspec.MsgspecError) as wrong:
+            raise self._damaged(f"its manifest cannot be read ({wrong})") from wrong
+        sizes = {entry.filename: entry.file_size for entry in self._zip.infolist() if entry.filename != MANIFEST}
+        if not sizes or sizes != _entries(self.backup) or not all(map(is_valid, self.backup.members)):
+            raise self._damaged("its files do not match its manifest")
+
+    def blocks(self, member: BackupMember, name: str) -> Iterator[bytes]:
+        """The content of one file."""
+        try:
+            with self._zip.open(f"{member.id}/{name}") as entry:
+                yield from iter(partial(entry.read, BLOCK_BYTES), b"")
+        except (zipfile.BadZipFile, EOFError) as wrong:
+            raise self._damaged(f"{name} cannot be read") from wrong
+
+    def _check_sum(self, file: IO[bytes], progress: Progress | None) -> None:
+        size = max(0, file.seek(0, os.SEEK_END) - TRAILER_BYTES)
+        file.seek(size)
+        trailer = file.read(TRAILER_BYTES)
+        file.seek(0)
+        if not trailer.startswith(TRAILER):
+            if MANIFEST.encode() in file.read(64):
+                raise self._damaged("it does not end with its checksum")
+            raise BackupError(
+                f"{self._name} is not a backup, or is damaged. Give a file of `gossamer backup`, "
+                "and unpack it first if you have compressed it"
+            )
+        digest = hashlib.sha256()
+        stage = Stage(progress, "verifying", size)
+        while block := file.read(min(BLOCK_BYTES, size - file.tell())):
+            digest.update(block)
+            stage.advance(len(block))
+        if trailer != _trailer(digest.hexdigest()):
+            raise self._damaged("its checksum does not match")
+
+    def _read_manifest(self) -> Backup:
+        with self._zip.open(MANIFEST) as entry:
+            raw = entry.read(MANIFEST_BYTES_MAX)
+        if msgspec.json.decode(raw, type=_Format).format > FORMAT:
+            raise BackupError(f"a newer gossamer wrote {self._name}. Upgrade gossamer")
+        return msgspec.json.decode(raw, type=Backup)
+
+    def _damaged(self, why: str) -> BackupError:
+        return BackupError(f"{self._name} is damaged or incomplete: {why}. Copy it again, or use another backup")
+
+
+def is_valid(member: BackupMember) -> bool:
+    """Whether it has the files of a data directory, and no other. So no name can lead out of a directory."""
+    return set(REQUIRED_FILES) <= member.files.keys() <= set(FILES) and min(member.files.values()) > 0
+
+
+def _entries(backup: Backup) -> dict[str, int]:
+    return {f"{member.id}/{name}": size for member in backup.members for name, size in member.files.items()}
+
+
+def _trailer(checksum: str) -> bytes:
+    return TRAILER + checksum.encode() + b"\n"

@@ -1,0 +1,39 @@
+"""Shows the progress of a long command on standard error."""
+
+from __future__ import annotations
+
+import sys
+
+from mesh.base.escaping import escape
+from mesh.base.sizes import show_size
+
+LOGGED_BYTES = 16 << 20  # a smaller stage is over at once
+
+
+class ProgressLine:
+    """A terminal gets one line that changes. A log gets a line for each quarter of a large stage."""
+
+    def __init__(self) -> None:
+        self._is_terminal = sys.stderr.isatty()
+        self._shown = ("", 0)
+        self._width = 0
+
+    def __call__(self, stage: str, done: int, total: int) -> None:
+        percent = 100 * done // max(total, 1)
+        step = (stage, percent if self._is_terminal else percent // 25)
+        if step == self._shown:
+            return
+        self._shown = step
+        text = escape(f"{stage}: {percent}% of {show_size(total)}" if total else stage)
+        if self._is_terminal:
+            self._replace(text)
+        elif total >= LOGGED_BYTES:
+            print(text, file=sys.stderr, flush=True)
+
+    def _replace(self, text: str) -> None:
+        print(text.ljust(self._width), end="\r", file=sys.stderr, flush=True)
+        self._width = len(text)
+
+    def close(self) -> None:
+        if self._width:
+            self._replace("")

@@ -1,0 +1,167 @@
+"""Copies a data directory as it was at one moment, whether or not its node runs. All functions block."""
+
+from __future__ import annotations
+
+import os
+import sqlite3
+import tempfile
+from collections.abc import Callable, Generator, Iterator
+from contextlib import ExitStack, closing, contextmanager
+from functools import partial
+from pathlib import Path
+
+from mesh.state.disk import data_format
+from mesh.state.disk.space_budget import pragma
+from mesh.state.disk.sqlite import FILE as STATE
+from mesh.state.disk.sqlite import is_broken, is_whole, while_stopped
+from mesh.transport.base import StorageFault, StorageInUse
+from mesh.transport.errors import KeyFileUnsafe
+from mesh.transport.keyfile import KEY_FILE, read_identity
+from mesh.transport.system.private_files import create_private
+
+ARCHIVE = "archive.db"
+DATABASES = (STATE, ARCHIVE)
+REQUIRED_FILES = (KEY_FILE, STATE)
+FILES = (*DATABASES, KEY_FILE, data_format.FILE)  # a node makes all others anew
+STEP_BYTES = 4 << 20
+SNAPSHOT_TRIES = 100
+
+
+def is_data_directory(path: Path) -> bool:
+    """Whether a node has used it."""
+    return os.path.isfile(path / STATE)  # noqa: PTH113 - also False for another user's folder, such as lost+found
+
+
+class DirectoryCopy:
+    """``begin`` fixes the moment, ``take`` makes a temporary copy, ``blocks`` reads it, and ``close`` removes it.
+
+    The directory is not changed. Raises ``StorageFault`` and ``OSError``.
+    """
+
+    def __init__(self, directory: Path) -> None:
+        self._directory = directory
+        self._source = ExitStack()
+        self._copy = ExitStack()
+        self._snapshots: dict[str, sqlite3.Connection] = {}
+        self._plain_files = [KEY_FILE, data_format.FILE]
+        self.size = 0  # of what ``take`` copies
+
+    def begin(self) -> None:
+        data_format.read_format(self._directory)
+        try:
+            self._source.enter_context(while_stopped(self._directory))
+        except StorageInUse:
+            with self._explained():
+                self._open_snapshots()
+        else:
+            # Opening a database would create files, which fails on a full or read-only volume.
+            self._plain_files += [name + suffix for name in DATABASES for suffix in ("", "-wal")]
+        self._plain_files = [name for name in self._plain_files if (self._directory / name).exists()]
+        if KEY_FILE not in self._plain_files:
+            raise StorageFault(f"{self._directory} has no {KEY_FILE}. Put it back, or start the node to get a new one")
+        self.size += sum((self._directory / name).stat().st_size for name in self._plain_files)
+
+    def _open_snapshots(self) -> None:
+        """A read transaction sees one moment, and does not delay the node's writes."""
+        for name in DATABASES:
+            path = (self._directory / name).absolute()
+            if path.exists():
+                connection = sqlite3.connect(f"{path.as_uri()}?mode=ro", uri=True, isolation_level=None)
+                self._snapshots[name] = self._source.enter_context(closing(connection))
+        archive = self._snapshots.get(ARCHIVE)
+        # If the archive has not changed meanwhile, both are of the same moment. Should it never pause, it is the later
+        # one, so a task that moves there from the state is in at least one of them.
+        for _ in range(SNAPSHOT_TRIES):
+            for connection in self._snapshots.values():
+                connection.rollback()
+            before = archive and pragma(archive, "data_version")
+            self.size = sum(map(_begin_reading, self._snapshots.values()))
+            if archive is None or pragma(archive, "data_version") == before:
+                return
+
+    def take(self, scratch: Path, advance: Callable[[int], object]) -> dict[str, int]:
+        """Copy into a private folder in ``scratch``, and return the size of each file. ``advance`` receives the bytes
+        of each step, and may raise."""
+        self._folder = Path(self._copy.enter_context(tempfile.TemporaryDirectory(prefix="gossamer-", dir=scratch)))
+        with self._explained():
+            with self._source:
+                for name, snapshot in self._snapshots.items():
+                    _copy_snapshot(snapshot, self._folder / name, advance)
+                for name in self._plain_files:
+                    _copy_file(self._directory / name, self._folder / name, advance)
+            for name in DATABASES:
+                if (self._folder / name).exists():
+                    self._settle(name)
+        paths = (self._folder / name for name in FILES)
+        self._files = {path.name: size for path in paths if path.exists() and (size := path.stat().st_size)}
+        if STATE not in self._files:
+            raise self._damaged(STATE)
+        self.node_id()
+        return self._files
+
+    def _settle(self, name: str) -> None:
+        """Check a copied database, and merge the log that a crash has left."""
+        with closing(sqlite3.connect(self._folder / name)) as connection:
+            if not is_whole(connection):
+                raise self._damaged(name)
+            connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+
+    def node_id(self) -> str:
+        try:
+            return str(read_identity(self._folder).id)
+        except KeyFileUnsafe as wrong:
+            raise StorageFault(f"{self._directory / KEY_FILE} is damaged. Take it from an earlier backup") from wrong
+
+    def blocks(self, size: int) -> Iterator[bytes]:
+        """The content of the files, in the order of ``take``."""
+
+        def read() -> Generator[bytes, None, None]:
+            for name in self._files:
+                with (self._folder / name).open("rb") as file:
+                    yield from iter(partial(file.read, size), b"")
+
+        return self._copy.enter_context(closing(read()))
+
+    def close(self) -> None:
+        with self._copy:
+            self._source.close()
+
+    @contextmanager
+    def _explained(self) -> Iterator[None]:
+        try:
+            yield
+        except sqlite3.Error as failed:
+            if is_broken(failed):
+                raise self._damaged("a database") from failed
+            raise OSError(f"{failed}, while copying {self._directory}") from failed
+
+    def _damaged(self, what: str) -> StorageFault:
+        return StorageFault(f"{what} in {self._directory} is damaged. Restart its node to repair it, and try again")
+
+
+def _begin_reading(connection: sqlite3.Connection) -> int:
+    """Returns the size of the snapshot."""
+    connection.execute("BEGIN")
+    return pragma(connection, "page_count") * pragma(connection, "page_size")
+
+
+def _copy_snapshot(snapshot: sqlite3.Connection, target: Path, advance: Callable[[int], object]) -> None:
+    page_bytes = pragma(snapshot, "page_size")
+    left = pragma(snapshot, "page_count")
+
+    def on_step(status: int, remaining: int, total: int) -> None:
+        nonlocal left
+        advance((left - remaining) * page_bytes)
+        left = remaining
+
+    create_private(target).close()
+    with closing(sqlite3.connect(target)) as copy:
+        copy.execute("PRAGMA synchronous = OFF")
+        snapshot.backup(copy, pages=STEP_BYTES // page_bytes, progress=on_step)
+
+
+def _copy_file(source: Path, target: Path, advance: Callable[[int], object]) -> None:
+    with source.open("rb") as original, create_private(target) as copy:
+        while block := original.read(STEP_BYTES):
+            copy.write(block)
+            advance(len(block))

@@ -1,0 +1,77 @@
+"""Puts restored files into a data directory, so that a node starts on all of them or not at all."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+from mesh.base.errors import BackupError
+from mesh.state.disk import data_format
+from mesh.state.disk.restore_mark import mark_restored
+from mesh.transport.system.files import replace, sync_folder
+from mesh.transport.system.private_files import make_private_folder
+
+DRAFT = "restore.tmp"
+OF_NEW_VOLUMES = ("lost+found", "System Volume Information", "$RECYCLE.BIN")
+
+
+def require_empty(directory: Path, *own: str) -> None:
+    """Raises ``BackupError`` if it has other files than ``own``."""
+    if directory.exists() and any(path.name not in (*OF_NEW_VOLUMES, *own) for path in directory.iterdir()):
+        raise BackupError(
+            f"{directory} is not empty, and a restore overwrites nothing. Choose a new directory, or move this one away"
+        )
+
+
+@contextmanager
+def restoring(directory: Path, *, as_copy: bool) -> Iterator[Path]:
+    """Yields a folder for the files. They become those of ``directory`` unless the block raises.
+
+    ``directory`` may be a mount point, which no rename can replace. So its format file keeps nodes and other restores
+    out until the last step, also after a crash.
+    """
+    guard = directory / data_format.FILE
+    draft = directory / DRAFT
+    with ExitStack() as undo:
+        if not directory.exists():
+            make_private_folder(directory)
+            undo.callback(directory.rmdir)
+        guard.touch(0o600, exist_ok=False)
+        undo.callback(guard.unlink)
+        guard.write_bytes(data_format.UNFINISHED_RESTORE)
+        sync_folder(directory)
+        require_empty(directory, guard.name)
+        make_private_folder(draft)
+        undo.callback(shutil.rmtree, draft)
+        yield draft
+        _mark(draft, as_copy)
+        for path in sorted(draft.iterdir()):
+            with path.open("r+b") as file:
+                os.fsync(file.fileno())
+            if path.name != guard.name:
+                replace(path, directory / path.name)
+                undo.callback((directory / path.name).unlink)
+        sync_folder(directory)
+        if (draft / guard.name).exists():
+            replace(draft / guard.name, guard)
+        else:
+            guard.unlink()
+        undo.pop_all()
+    draft.rmdir()
+    sync_folder(directory)
+
+
+def _mark(draft: Path, as_copy: bool) -> None:
+    """The directory keeps its format, since a backup is the way back to an earlier release. A copy does not: that
+    release would ignore the mark, and join the mesh."""
+    number = data_format.read_format(draft)
+    mark_restored(draft, as_copy=as_copy)
+    if as_copy:
+        return
+    if number is None:
+        (draft / data_format.FILE).unlink()
+    else:
+        (draft / data_format.FILE).write_bytes(b"%d\n" % number)
