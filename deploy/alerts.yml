@@ -36,6 +36,15 @@ groups:
           summary: "{{ $labels.instance }} cannot write to its disk."
           description: "`gossamer doctor` shows the error. Free disk space there; the node then continues by itself."
 
+      - alert: GossamerDiskAlmostFull
+        expr: gossamer_disk_free_bytes < clamp_max(gossamer_disk_size_bytes / 5, 5 * 2^30)
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The disk of {{ $labels.instance }} has only {{ $value | humanize1024 }}B free."
+          description: "Free space or enlarge the volume. `gossamer blob list` shows the largest blobs."
+
       # `increase` alone misses damage that a node finds while it starts. So the second part compares with the last
       # earlier value, if there is one, and the third covers a restart after which the counter has its former value.
       - alert: GossamerDataLost

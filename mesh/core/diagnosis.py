@@ -12,6 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from mesh.base.sizes import show_size
 from mesh.transport.errors import NO_NODE, PROXY_REMEDY, BadProof, InvitationFull, NeedsUpgrade, WrongVersion
 
 Row = Mapping[str, Any]
@@ -319,6 +320,11 @@ def _noticed(explained: Sequence[Row]) -> Iterator[Finding]:
         if row["kind"] == "disk":
             text = f"this node is read-only because writing to disk failed: {row['refused']}"
             yield Finding("bad", text, "free disk space or repair the directory; the node then accepts writes again")
+        elif row["kind"] == "low-disk":
+            free, total, state = (show_size(row[key]) for key in ("free", "total", "state"))
+            text = f"this node's disk is almost full: {free} of {total} are free, and its state takes {state}"
+            remedy = "free space, enlarge the volume, or delete data: gossamer blob list, blob delete, drop-space"
+            yield Finding("bad" if row["is_urgent"] else "note", text, remedy)
         elif row["kind"] == "clock-unset":
             yield Finding("note", "this machine's clock has shown a year before 2020", "set it at each boot (NTP)")
         elif row["kind"] == "clock":

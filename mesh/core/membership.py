@@ -22,6 +22,7 @@ from mesh.protocol.facts import Dropped, Fact
 from mesh.protocol.members import MemberState, MemberView
 from mesh.protocol.reasons import DropReason
 from mesh.protocol.record import MemberRecord
+from mesh.state.disk.volume import disk_space
 from mesh.transport.base import Discovery
 from mesh.transport.errors import PROXY_REMEDY, KeyCopied, WrongVersion
 from mesh.transport.identity import NodeId
@@ -234,7 +235,9 @@ class Membership:
             {"kind": "refused", "address": each, "reason": KeyCopied.reason, "peer": me} for each in runtime.copies
         ]
         fault = runtime.spaces.journal.fault
-        disk = [{"kind": "disk", "refused": str(fault)}] if fault else []
+        disk: list[dict[str, Any]] = [{"kind": "disk", "refused": str(fault)}] if fault else []
+        if (space := disk_space(runtime.storage)) is not None and space.is_low:
+            disk.append({"kind": "low-disk", **space._asdict(), "is_urgent": space.free < 2 * space.headroom})
         trust = [runtime.admission.explain()] if runtime.admission else []
         return [*sources, *candidates, *copies, *disk, *trust, *_limited_members(runtime), *runtime.spaces.delays()]
 

@@ -10,6 +10,7 @@ from mesh.core.metrics import Fill, Labels, Metrics
 from mesh.core.runtime import Runtime
 from mesh.protocol import facts
 from mesh.protocol.reasons import DropReason
+from mesh.state.disk.volume import DiskSpace, disk_space
 from mesh.transport.base import Lane
 
 MEMBER_STATES = ("alive", "suspect", "down", "left", "retired")
@@ -38,6 +39,7 @@ def declare_metrics(metrics: Metrics, runtime: Runtime) -> None:
         ("direction",),
         lambda: {("in",): traffic.received, ("out",): traffic.sent},
     )
+    _declare_disk(metrics, runtime)
     metrics.gauge("links", "Open links to other members.", lambda: len(runtime.dialer.links))
     metrics.computed(
         "gauge",
@@ -72,6 +74,21 @@ def declare_metrics(metrics: Metrics, runtime: Runtime) -> None:
         "Events of this node, by name.",
         ("event",),
         lambda: {(name,): runtime.event_counts[name] for name in (*EVENTS, *runtime.event_counts)},
+    )
+
+
+def _declare_disk(metrics: Metrics, runtime: Runtime) -> None:
+    def space() -> DiskSpace:
+        return disk_space(runtime.storage) or DiskSpace(0, 0, 0)
+
+    metrics.gauge("disk_size_bytes", "Size of the data directory's volume. 0 without a disk.", lambda: space().total)
+    metrics.gauge(
+        "disk_free_bytes",
+        "Free space on that volume, with the unused pages of `state.db`. 0 without a disk.",
+        lambda: space().free,
+    )
+    metrics.gauge(
+        "state_size_bytes", "Spaces, tasks, blobs and all other records in `state.db`.", lambda: space().state
     )
 
 

@@ -22,8 +22,8 @@ STDIN = Path("-")
 
 
 @command("blob")
-@click.argument("action", type=click.Choice(("put", "get", "delete")))
-@click.argument("what", metavar="FILE|REF")
+@click.argument("action", type=click.Choice(("put", "get", "delete", "list")))
+@click.argument("what", metavar="[FILE|REF]", required=False)
 @click.option("--copies", type=click.IntRange(1, 16), default=2, show_default=True, help="put: on how many members.")
 @click.option("--keep", type=click.FloatRange(min=1), default=None, help="put: seconds after which it may go.")
 @click.option(
@@ -32,23 +32,36 @@ STDIN = Path("-")
 @click.option("--namespace", default="default", help="A private namespace, which has blobs of its own.")
 @node_options
 def blob(
-    action: str, what: str, copies: int, keep: float | None, output: Path | None, data: Path | None, mesh: str | None,
-    namespace: str, as_json: bool,
+    action: str, what: str | None, copies: int, keep: float | None, output: Path | None, data: Path | None,
+    mesh: str | None, namespace: str, as_json: bool,
 ) -> None:  # fmt: skip
     """Keep a file on some members, get it on any, or delete it.
 
     `put FILE` prints the reference that `get REF` takes; FILE may be - for standard input. What is kept already is not
     sent again. Without -o the data goes to standard output. `delete REF` removes it from all members.
+    `list` shows the blobs of all members that answer, largest first.
 
-    The JSON of put has the keys ref, bytes and copies, and that of delete has ref and deleted.
+    The JSON of put has the keys ref, bytes and copies, that of delete ref and deleted, and that of list ref and bytes.
     """
+    if action == "list" and what is not None:
+        raise click.UsageError("list takes no further argument")
+    if action != "list" and what is None:
+        raise click.UsageError("Missing argument 'FILE|REF'.")
     with client_of(data, mesh) as client:
-        if action == "get":
+        if what is None:
+            _list(client, namespace, Output(json=as_json))
+        elif action == "get":
             _get(client, namespace, what, output)
         elif action == "delete":
             _delete(client, namespace, what, Output(json=as_json))
         else:
             _put(client, namespace, Path(what), copies, keep, Output(json=as_json))
+
+
+def _list(client: Client, namespace: str, out: Output) -> None:
+    sizes = dict(client.stream("blob-list", namespace=namespace))
+    largest_first = sorted(sizes, key=lambda ref: -sizes[ref])
+    out.table([{"ref": ref, "bytes": sizes[ref]} for ref in largest_first], ("ref", "bytes"))
 
 
 def _put(client: Client, namespace: str, file: Path, copies: int, keep: float | None, out: Output) -> None:

@@ -15,6 +15,14 @@ tests:
       - {series: 'up{job="not ours", instance="a"}', values: 0x40}
       - {series: 'up{job="dark", instance="a"}', values: 1x10 0x30}
       - {series: 'gossamer_node_info{job="dark", instance="a"}', values: 1x10 stale}
+      - {series: 'gossamer_disk_free_bytes{job="ill", instance="a"}', values: 1e8x40}
+      - {series: 'gossamer_disk_size_bytes{job="ill", instance="a"}', values: 1e9x40}
+      - {series: 'gossamer_disk_free_bytes{job="well", instance="a"}', values: 3e8x40}
+      - {series: 'gossamer_disk_size_bytes{job="well", instance="a"}', values: 1e9x40}
+      - {series: 'gossamer_disk_free_bytes{job="well", instance="large"}', values: 1e10x40}
+      - {series: 'gossamer_disk_size_bytes{job="well", instance="large"}', values: 1e12x40}
+      - {series: 'gossamer_disk_free_bytes{job="well", instance="no disk"}', values: 0+0x40}
+      - {series: 'gossamer_disk_size_bytes{job="well", instance="no disk"}', values: 0+0x40}
       - {series: 'gossamer_disk_writable{job="ill", instance="a"}', values: 1x36 0 1x3}
       - {series: 'gossamer_disk_writable{job="well", instance="a"}', values: 0x30 1x10}
       - {series: 'gossamer_events_total{job="ill", instance="a", event="state.damaged"}', values: _x35 1x5}
@@ -64,6 +72,7 @@ tests:
           - {labels: '{alertname="GossamerMemberDown", job="ill"}', value: 1}
           - {labels: '{alertname="GossamerMeshUnreachable", job="dark"}', value: 1}
           - {labels: '{alertname="GossamerDiskNotWritable", job="ill"}', value: 1}
+          - {labels: '{alertname="GossamerDiskAlmostFull", job="ill"}', value: 1}
           - {labels: '{alertname="GossamerDataLost", job="ill"}', value: 1}
           - {labels: '{alertname="GossamerVotersCannotDecide", job="ill"}', value: 1}
           - {labels: '{alertname="GossamerCertificateExpiring", job="ill"}', value: 1}
