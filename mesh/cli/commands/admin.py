@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from mesh.cli.commands.dangers import announce, dry_run_option
 from mesh.cli.input.group import Command
 from mesh.cli.input.options import PathName, client_of, command, join_options, node_options
 from mesh.cli.input.times import now_ms, read_duration_ms
@@ -251,6 +252,7 @@ def invite(
     "--unused", is_flag=True, help="End only the unused invitations for the name MEMBER, and admit no further replicas."
 )
 @force_option
+@dry_run_option
 @node_options
 def revoke(
     member: str, key_file: Path, unused: bool, force: bool, data: Path | None, mesh: str | None, as_json: bool
@@ -258,7 +260,7 @@ def revoke(
     """Remove MEMBER for good: a name with all its invitations so far, one replica, or the id of one key.
 
     Its writes count as far as reachable members have them now. It refuses if unreachable ones may hold further
-    confirmed writes. Each member closes its links when the news arrives.
+    confirmed writes, or if the voters would lose their majority. Each member closes its links when the news arrives.
 
     MEMBER hands nothing over: tasks, blobs and partial spaces that no other member holds are lost. If you still trust
     it, stop it first.
@@ -273,6 +275,10 @@ def revoke(
     with administer(key, data) as (client, trust, held):
         name_or_id = _replica_id(member, trust, client) or member
         meant = _unused_name(name_or_id, trust) if unused else _resolve(name_or_id, trust)
+        if unused:
+            announce([])
+        else:
+            _announce_removal(client, trust.keys(meant) if isinstance(meant, str) else [meant], trust, force)
         behind_ms = held["now_ms"] - now_ms()
         until_ms = held["now_ms"] if behind_ms < -SKEW_MS_MAX else now_ms()  # a future date would block the name
         ending = Ending(client, key, trust, force)
@@ -280,7 +286,6 @@ def revoke(
             revocation = key.revoke_unused(member, trust, until_ms)
         else:
             revocation = key.revoke(meant, trust, until_ms, ending.cut)
-        spaces = client.ask("status").get("spaces", [])
         ending.publish(revocation)
     Output(json=as_json).value(True, f"revoked {'the unused invitations for ' if unused else ''}{escape(member)}")
     if unused and (users := [each.short for each in trust.keys(member) if not trust.is_revoked(each)]):
@@ -288,15 +293,6 @@ def revoke(
             f"these keys have used an invitation for {escape(member)}, and stay members: {', '.join(users)}",
             "if one of them is not yours: gossamer revoke ID",
         )
-    lost_before = _without_holder(spaces, trust)
-    trust.add([revocation])
-    if lost := [escape(each) for each in _without_holder(spaces, trust) if each not in lost_before]:
-        complain(
-            f"no other member has a complete copy of these spaces, so their data is lost: {', '.join(lost)}",
-            "keep the data directory of the revoked node: it has the only copy",
-        )
-    if not isinstance(meant, str):
-        _report_open_invitation(trust, meant)
     if isinstance(meant, str) and abs(behind_ms) > SKEW_MS_MAX:
         complain(
             f"this clock and the node's differ by {abs(behind_ms) // 1000} s: an unused invitation may remain valid",
@@ -307,15 +303,20 @@ def revoke(
         complain("with the secret it can still join under another key", f"gossamer admin close --key {key_file}")
 
 
-def _without_holder(spaces: list[dict[str, Any]], trust: Trust) -> list[str]:
-    """The partial spaces of which only revoked members have a complete copy."""
-    from mesh.transport.identity import NodeId
+def _announce_removal(client: Any, keys: Sequence[NodeId], trust: Trust, force: bool) -> None:
+    """A revocation is final, so a warning about the voters' majority would come too late."""
+    from mesh.base.dangers import Removal
 
-    return [
-        space["name"]
-        for space in spaces
-        if all(trust.is_revoked(NodeId.parse(each["id"])) for each in space["holders"] if each["ready"])
-    ]
+    groups = client.ask("voters.status")
+    voters = [[voter for voter in group["voters"] if voter["role"] != "learner"] for group in groups]
+    ids = {str(key) for key in keys if not trust.is_revoked(key)}
+    removal = Removal(ids, client.ask("status").get("spaces", []), voters)
+    announce(removal.losses())
+    if removal.ends_majority and not force:
+        raise ControlError(
+            "nothing was revoked, since the voters would have no majority",
+            "first run `gossamer voters replace` or `remove`; or add --force",
+        )
 
 
 def _spare_renamed(name: str, trust: Trust) -> None:

@@ -10,6 +10,7 @@ from typing import Any
 
 import click
 
+from mesh.cli.commands.dangers import ask_dangerous, dry_run_option
 from mesh.cli.commands.nodes import up
 from mesh.cli.config.command import MemberCommand, current_configuration
 from mesh.cli.input.files import read_input, value_parameters
@@ -247,6 +248,7 @@ def _print_items(out: Output, items: Iterator[Any]) -> None:
     "--timeout", type=click.FloatRange(min=0.001, max=86_400), default=300.0, show_default=True,
     help="Seconds to wait for running calls and steps.",
 )  # fmt: skip
+@dry_run_option
 @node_options
 def drain(
     member: str | None, end: bool, timeout: float, data: Path | None, mesh: str | None, as_json: bool
@@ -257,5 +259,5 @@ def drain(
     running calls and steps have ended. The node stays a member; its agents are listed as in maintenance.
     """
     with client_of(data, mesh, is_any=member is not None) as client:
-        client.ask("drain", wait=timeout + 5, member=member, end=end, timeout=timeout)
+        ask_dangerous(client, "drain", wait=timeout + 5, member=member, end=end, timeout=timeout)
     Output(json=as_json).value(True, "accepts calls again" if end else "drained: no call is running")

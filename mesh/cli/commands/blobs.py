@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from mesh.cli.commands.dangers import ask_dangerous, dry_run_option, is_dry_run
 from mesh.cli.input.options import PathName, client_of, command, node_options
 from mesh.cli.output.printer import Output
 from mesh.transport.system.private_files import create_private
@@ -30,6 +31,7 @@ STDIN = Path("-")
     "-o", "--output", type=PathName(dir_okay=False, readable=False), default=None, help="get: write it to this file."
 )
 @click.option("--namespace", default="default", help="A private namespace, which has blobs of its own.")
+@dry_run_option
 @node_options
 def blob(
     action: str, what: str | None, copies: int, keep: float | None, output: Path | None, data: Path | None,
@@ -47,6 +49,8 @@ def blob(
         raise click.UsageError("list takes no further argument")
     if action != "list" and what is None:
         raise click.UsageError("Missing argument 'FILE|REF'.")
+    if is_dry_run() and action != "delete":
+        raise click.UsageError("--dry-run is only for delete")
     with client_of(data, mesh) as client:
         if what is None:
             _list(client, namespace, Output(json=as_json))
@@ -104,5 +108,5 @@ def _get(client: Client, namespace: str, ref: str, output: Path | None) -> None:
 
 
 def _delete(client: Client, namespace: str, ref: str, out: Output) -> None:
-    was_there = client.ask("blob-delete", wait=DELETE_WAIT_S, ref=ref, namespace=namespace)
+    was_there = ask_dangerous(client, "blob-delete", wait=DELETE_WAIT_S, ref=ref, namespace=namespace)
     out.value({"ref": ref, "deleted": was_there}, "deleted" if was_there else "no member has it")

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, Unpack
 
 import click
+from click.core import ParameterSource
 
 from mesh.base.escaping import escape
 from mesh.cli.commands.state import Done
@@ -83,12 +84,14 @@ def import_(file: Path, dry_run: bool, **done: Unpack[Done]) -> None:
     """Make a space equal to the export in FILE, on all members.
 
     Keys that FILE lacks are deleted. A damaged file changes nothing. FILE may be - for standard input.
+    Without --space, a file that does not fit the keys of the space main is refused.
 
     The JSON has the keys space, added, changed, deleted, conflicts, durable and confirmed.
     """
     from mesh.control.session import PART_BYTES
 
     fields = {"space": done["space"], "dry_run": dry_run, "confirm": done["confirm"], "timeout": done["timeout"]}
+    fields["is_space_given"] = click.get_current_context().get_parameter_source("space") is not ParameterSource.DEFAULT
     with click.open_file(str(file), "rb") as source, client_of(done["data"], done["mesh"]) as client:
         parts = iter(partial(source.read, PART_BYTES), b"")
         try:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from pathlib import Path
+from typing import Any
 
 import click
 from click.core import ParameterSource
 
+from mesh.cli.commands.dangers import announce, dry_run_option, is_dry_run
 from mesh.cli.input.group import Command
 from mesh.cli.input.options import Seconds, node_options
 from mesh.cli.output.printer import Output, complain
@@ -56,6 +58,16 @@ class _Runs(Command):
         return rest
 
 
+def _break(lock: Any, token: int) -> bool:
+    from mesh.base.dangers import broken_lock
+
+    for caller in lock.queue():
+        if caller.token == token:
+            announce(broken_lock(lock.name, caller.name, token).losses)
+            return bool(lock.evict(token))
+    return False
+
+
 def _holding(kind: str, ttl_s: float, first: str) -> click.Command:
     @click.command(kind, cls=_Runs, help=_HELP.format(first=first))
     @click.argument("name")
@@ -74,6 +86,7 @@ def _holding(kind: str, ttl_s: float, first: str) -> click.Command:
         "--break", "token", type=int, default=None, metavar="TOKEN",
         help="Take NAME from the holder with this token, which must have stopped.",
     )  # fmt: skip
+    @dry_run_option
     @node_options
     def hold(
         name: str, words: tuple[str, ...], no_wait: bool, timeout: float | None, conflict_exit_code: int, ttl: float,
@@ -95,10 +108,12 @@ def _holding(kind: str, ttl_s: float, first: str) -> click.Command:
                 f"`gossamer {kind}` runs no COMMAND on Windows, where it cannot stop one safely if the lease is lost",
                 f"use client.{kind}(NAME) in a Python program",
             )
+        if is_dry_run() and token is None:
+            raise click.UsageError("--dry-run is only for --break")
         with own_client(data, mesh) as client:
             if not words:
                 with client as blocking:
-                    if token is not None and not getattr(blocking, kind)(name).evict(token):
+                    if token is not None and not _break(getattr(blocking, kind)(name), token):
                         complain(f"no caller of {name!r} has the token {token}. `gossamer {kind} NAME` lists them")
                         return 1
                     queue = getattr(blocking, kind)(name).queue()

@@ -9,6 +9,7 @@ from typing import Any
 
 import click
 
+from mesh.cli.commands.dangers import ask_dangerous, dry_run_option
 from mesh.cli.input.options import client_of, command, node_options
 from mesh.cli.output.printer import Output
 
@@ -161,6 +162,7 @@ def tap(data: Path | None, mesh: str | None, as_json: bool) -> None:
 @command("pending-letters")
 @click.argument("action", type=click.Choice(("list", "discard")), default="list")
 @click.argument("to", metavar="[TO]", required=False)
+@dry_run_option
 @node_options
 def pending_letters(action: str, to: str | None, data: Path | None, mesh: str | None, as_json: bool) -> None:
     """List durable messages that are not handled yet, or discard those for one member.
@@ -173,7 +175,7 @@ def pending_letters(action: str, to: str | None, data: Path | None, mesh: str | 
     out = Output(json=as_json)
     with client_of(data, mesh) as client:
         if action == "discard":
-            count = client.ask("discard-letters", to=to)
+            count = ask_dangerous(client, "discard-letters", to=to)
             out.value(count, f"{count} discarded")
         else:
             _show_letters(out, client.ask("pending-letters", to=to), "tries", "{} tries")

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from mesh.cli.commands.admin import role_cells
+from mesh.cli.commands.dangers import ask_dangerous, dry_run_option
 from mesh.cli.commands.gateways import gateway_options
 from mesh.cli.commands.voters import consensus_of
 from mesh.cli.commands.web import web_options
@@ -25,7 +26,7 @@ from mesh.cli.input.options import (
     log_format_option,
     node_options,
 )
-from mesh.cli.output.printer import Output, complain
+from mesh.cli.output.printer import Output
 from mesh.transport.system.console import protect_stdout
 
 if TYPE_CHECKING:
@@ -167,6 +168,7 @@ def leave(data: Path | None, mesh: str | None, as_json: bool) -> None:
 
 @command()
 @click.argument("member")
+@dry_run_option
 @node_options
 def retire(member: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
     """Declare that MEMBER will not return, so that nothing waits for it.
@@ -179,12 +181,8 @@ def retire(member: str, data: Path | None, mesh: str | None, as_json: bool) -> N
     again. Retire only a member that is stopped and lost for good.
     """
     with client_of(data, mesh) as client:
-        client.ask("retire", member=member)
+        ask_dangerous(client, "retire", member=member)
     Output(json=as_json).value(True, "retired")
-    complain(
-        f"warning: if {member} still runs, or alone knew that a step had begun, a `once` of a task can run again",
-        "make sure that it is stopped, and check the effects of the tasks that it ran",
-    )
 
 
 @command(name="id")

@@ -7,6 +7,7 @@ import click
 from mesh.cli.commands import agents, backups, blobs, exports, messages, nodes, state, tasks
 from mesh.cli.commands.admin import admin, invite, revoke
 from mesh.cli.commands.audit import audit
+from mesh.cli.commands.consensus import consensus
 from mesh.cli.commands.history import history
 from mesh.cli.commands.kv import kv
 from mesh.cli.commands.locks import leader, lock
@@ -44,7 +45,7 @@ gossamer = Group(
             "export", "import", "blob",
         ),
         "Messages": ("send", "request", "publish", "subscribe", "tap", "pending-letters", "dead-letters"),
-        "Locks and consensus": ("voters", "lock", "leader", "kv"),
+        "Locks and consensus": ("voters", "consensus", "lock", "leader", "kv"),
         "Other systems": ("mcp", "gateway", "bridge"),
         "Access": ("secret", "admin", "invite", "revoke", "grant", "namespace", "audit"),
         "Maintenance": ("backup", "restore", "drain", "retire", "id"),
@@ -84,7 +85,7 @@ for _module in (nodes, state, exports, backups, messages, agents):
             gossamer.add_command(_each)
 gossamer.add_command(tasks.task)  # groups: their commands are below them
 gossamer.add_command(blobs.blob)
-for _each in (audit, history, trace, voters, lock, leader, kv, admin, invite, revoke):
+for _each in (audit, history, trace, voters, consensus, lock, leader, kv, admin, invite, revoke):
     gossamer.add_command(_each)
 for _name in ANY_MEMBER & gossamer.commands.keys():
     _each = gossamer.commands[_name]

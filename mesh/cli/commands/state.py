@@ -9,6 +9,7 @@ from typing import Any, TypedDict, Unpack
 
 import click
 
+from mesh.cli.commands.dangers import ask_dangerous, dry_run_option
 from mesh.cli.input.options import client_of, command, complete_key, node_options, space_option, write_options
 from mesh.cli.output.printer import Output
 
@@ -160,6 +161,7 @@ def watch(key: str | None, space: str, data: Path | None, mesh: str | None, as_j
 
 @command("drop-space")
 @click.argument("space")
+@dry_run_option
 @node_options
 def drop_space(space: str, data: Path | None, mesh: str | None, as_json: bool) -> int:
     """Remove SPACE and its values from all members. Exit 1 if it does not exist.
@@ -167,6 +169,6 @@ def drop_space(space: str, data: Path | None, mesh: str | None, as_json: bool) -
     Writes by members that have not heard of it yet are removed, too. Opening SPACE again creates it empty.
     """
     with client_of(data, mesh) as client:
-        was_there = client.ask("drop-space", space=space)
+        was_there = ask_dangerous(client, "drop-space", space=space)
     Output(json=as_json).value(was_there, "dropped" if was_there else f"this node has no space {space!r}")
     return 0 if was_there else 1

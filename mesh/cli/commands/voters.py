@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -10,6 +9,7 @@ from typing import Any
 
 import click
 
+from mesh.cli.commands.dangers import ask_dangerous, dry_run_option, yes_option
 from mesh.cli.input.group import Command
 from mesh.cli.input.options import F, client_of, node_options
 from mesh.cli.output.printer import Output
@@ -33,13 +33,16 @@ def _change(function: F) -> click.Command:
     timeout: Callable[[F], F] = click.option(
         "--timeout", type=click.FloatRange(0.001, 86_400), default=30.0, show_default=True, help="In seconds."
     )
-    return voters.command()(timeout(node_options(function)))
+    return voters.command()(timeout(dry_run_option(node_options(function))))
 
 
 def _ask(what: str, data: Path | None, mesh: str | None, as_json: bool, **fields: Any) -> None:
     """Send a request, and print the voters as they are afterwards."""
     with client_of(data, mesh, is_any=what != "recover") as client:
-        rows = client.ask(f"voters.{what}", wait=fields.get("timeout", 0) + ANSWER_S, **fields)
+        if what == "list":
+            rows = client.ask("voters.list", wait=ANSWER_S)
+        else:
+            rows = ask_dangerous(client, f"voters.{what}", wait=fields["timeout"] + ANSWER_S, **fields)
     shown = [{**row, "id": row["id"][:8]} for row in rows]
     problem = ("problem",) if any(row["problem"] for row in rows) else ()
     Output(json=as_json).table(shown, ("name", "id", "role", "term", "lag", *problem), full=rows)
@@ -103,15 +106,10 @@ def choose(**options: Any) -> None:
 
 @_change
 @click.option("--force", is_flag=True, help="Also if a majority answers: it has voters from a backup.")
-@click.option("--yes", is_flag=True, help="Do not ask.")
-def recover(yes: bool, **options: Any) -> None:
+@yes_option
+def recover(**options: Any) -> None:
     """Continue after a majority of the voters is lost for good.
 
     Writes that only the lost voters had are lost. Make sure that these voters are stopped, and stay so.
     """
-    if not yes:
-        warning = "Recent writes may be lost, and the missing voters must not run"
-        if not sys.stdin.isatty():
-            raise click.UsageError(f"{warning}: confirm this with --yes")
-        click.confirm(f"{warning}. Continue?", abort=True, err=True)
     _ask("recover", **options)
