@@ -97,6 +97,7 @@ DOORS = (
     "mesh/base/http/refusal_log.py",  # the rate of a real server's log
     "mesh/integrations/mcp/transports.py",  # a thread reads the error output of a real process
     "mesh/observe/tracing/pipeline.py",  # threads send the last spans to a real collector
+    "mesh/integrations/brokers/rabbitmq.py",  # the time from which a real stream is read
     "mesh/integrations/connections/worker.py",  # a thread for the client library of a real server
     "crdt/typed/validation.py", "mesh/work/tasks/journal/failures.py",  # import the class UUID, and generate none
     "mesh/work/tasks/execution/context.py",  # makes a UUID from the entropy of its node

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from crdt.typed.schema_reader import ANY_KIND, PARAMETERS, Schema, is_binary, kinds_of, options_of
 from mesh.integrations.brokers.broker import Record
-from mesh.integrations.brokers.errors import NotNow, Unusable
+from mesh.integrations.brokers.errors import Unusable
 
 CONTENT_TYPE = "content-type"
 FIELDS = "gossamer-fields"  # a header: the body was made of fields. It lists those that are now Base64
@@ -159,22 +159,18 @@ def _kinds(option: Schema) -> frozenset[str]:
 ANYTHING = Shape(())
 
 
-def decode(records: Sequence[Record], shape: Shape | None) -> list[Any]:
-    """The value of each record. Raises ``Unusable``.
-
-    ``shape`` is what takes such a value. It is None if no agent is known yet: a field such as ``42`` may then be a text
-    or a number, which raises ``NotNow``.
-    """
-    only = shape and shape.only_parameter()
+def decode(records: Sequence[Record], shape: Shape) -> list[Any]:
+    """The value of each record, for the function with this ``shape``. Raises ``Unusable``."""
+    only = shape.only_parameter()
     if any(map(_headers, records)):
         records = [_restore_fields(each) if FIELDS in each.headers else each for each in records]
-    if shape is not None and (only or shape).kinds <= _RAW_KINDS:
+    if (only or shape).kinds <= _RAW_KINDS:
         return [_as_it_is(each, shape, only) for each in records]
-    if shape is not None and (name := shape.object_parameter()):
+    if name := shape.object_parameter():
         values = [_for_object_parameter(each, shape, name) for each in records]
     else:
         values = _values(records, shape)
-    if shape is None or None not in values:
+    if None not in values:
         return values
     return [
         shape.null_arguments(is_empty=not record.body) if value is None else value
@@ -182,7 +178,7 @@ def decode(records: Sequence[Record], shape: Shape | None) -> list[Any]:
     ]
 
 
-def _values(records: Sequence[Record], shape: Shape | None) -> list[Any]:
+def _values(records: Sequence[Record], shape: Shape) -> list[Any]:
     if not any(map(_headers, records)):
         try:
             return [_parse(each.body) for each in records]  # type: ignore[arg-type]
@@ -255,7 +251,7 @@ def _of_bytes(raw: bytes, content_type: str) -> Any:
         return _text(raw) if raw else None
 
 
-def _of_fields(fields: dict[bytes, bytes], shape: Shape | None) -> dict[str, Any]:
+def _of_fields(fields: dict[bytes, bytes], shape: Shape) -> dict[str, Any]:
     """A field is text, unless its parameter takes none."""
     value = {}
     for key, raw in fields.items():
@@ -263,19 +259,14 @@ def _of_fields(fields: dict[bytes, bytes], shape: Shape | None) -> dict[str, Any
             name = key.decode()
         except UnicodeDecodeError:
             raise Unusable("the name of one of its fields is not UTF-8") from None
-        wanted = ANYTHING if shape is None else shape.field(name)
-        if shape is not None and ("string" in wanted.kinds or "bytes" in wanted.kinds):
+        wanted = shape.field(name)
+        if "string" in wanted.kinds or "bytes" in wanted.kinds:
             value[name] = _plain(raw, wanted)
             continue
         try:
             value[name] = _of_field(raw, wanted)
         except _NOT_JSON:
-            if shape is not None:
-                raise Unusable(f"its field {name!r:.80} is not JSON, and the function takes no text there") from None
-            value[name] = _text(raw)
-        else:
-            if shape is None:
-                raise NotNow(f"the type of the field {name!r:.80} is not known until an agent offers the function")
+            raise Unusable(f"its field {name!r:.80} is not JSON, and the function takes no text there") from None
     return value
 
 

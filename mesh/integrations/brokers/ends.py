@@ -29,6 +29,7 @@ TASKS_PARALLEL = 64  # enough for the keepers to commit them in groups
 TOPIC_BATCH = 256  # messages that are acknowledged together
 CALL_S = 300.0  # as the default limit of a function
 RETRIES = 3
+SOURCE = "source"  # as a dead-letter target: the source has its own
 
 _USUAL_PORTS = {"amqp": (5671, 5672), "kafka": (9092,), "redis": (6379,)}
 _USUAL_PATHS = {"amqp": "/", "redis": "0"}
@@ -85,12 +86,14 @@ class BrokerEnd:
 
 @dataclass(frozen=True, slots=True)
 class Ends:
-    """``is_inbound``: messages go from the broker into the mesh. ``rejected``: where dead letters go."""
+    """``is_inbound``: messages go from the broker into the mesh. ``rejected``: where dead letters go, unless the
+    route ``rejects_at_source``."""
 
     broker: BrokerEnd
     mesh: MeshEnd
     is_inbound: bool
     rejected: BrokerEnd | None
+    rejects_at_source: bool = False
 
     @classmethod
     def parse(cls, source: str | Broker, target: str | Broker, rejected: str | Broker | None = None) -> Ends:
@@ -105,6 +108,12 @@ class Ends:
         broker, rejected_in_url = _broker_end(outer)
         if (rejected := rejected_in_url if rejected is None else rejected) is None:
             return cls(broker, mesh, is_inbound, None)
+        if rejected == SOURCE:
+            if not (is_inbound and broker.create(broker.url).can_reject):
+                raise ValueError(
+                    "only a source such as a RabbitMQ queue has dead letters of its own: give a URL for them"
+                )
+            return cls(broker, mesh, is_inbound, None, rejects_at_source=True)
         if not isinstance(rejected, Broker) and not is_url(rejected):
             raise ValueError("dead letters go to a broker: give a URL such as redis://HOST?stream=rejected")
         dead, _ = _broker_end(rejected)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Hashable, Mapping
 
 from gossamer.root import MeshError
 
@@ -36,3 +36,11 @@ class Unusable(Exception):
 
 class NotNow(MeshError):
     """The mesh cannot take a message at the moment, whatever it contains."""
+
+
+class WorkerLost(Exception):
+    """A node has ended or fallen silent during a call. ``worker`` is different for each node, and each run of it."""
+
+    def __init__(self, reason: object, worker: Hashable) -> None:
+        super().__init__(str(reason))
+        self.worker = worker

@@ -36,7 +36,8 @@ class RouteCounts:
     - ``delivered``: the target has them. One that the broker delivers again counts again.
     - ``rejected``: they could not be used, and went to the dead-letter target if the route has one.
     - ``looped``: they were dropped, because they had come from the target.
-    - ``lost``: a topic or channel was faster than the route, a stream was trimmed, or a dead letter was refused.
+    - ``lost``: a topic or channel was faster than the route, the broker has dropped them unfinished, or a dead letter
+      was refused.
     """
 
     delivered: int = 0
@@ -158,9 +159,12 @@ class Flow(ABC):
             return False
         if trouble and self._dead_letters is not None:
             self.lose(1, _line(f"a message was rejected, and {trouble}"))
-        self.counts.rejected += 1
-        self._report(RouteRejected(self.name, record.id, reason, self.counts.rejected))
+        self.count_rejection(record, reason)
         return True
+
+    def count_rejection(self, record: Record, reason: str) -> None:
+        self.counts.rejected += 1
+        self._report(RouteRejected(self.name, record.id, _line(reason), self.counts.rejected))
 
 
 async def send(supervisor: Supervisor[Broker], records: Sequence[Record]) -> Mapping[int, str] | None:

@@ -9,31 +9,33 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from itertools import groupby
+from itertools import groupby, takewhile
+from math import inf
 from operator import attrgetter
 from typing import TypeVar
 
 from mesh.base.error_texts import summary
-from mesh.base.errors import MeshError, StorageFault
+from mesh.base.errors import MeshError
 from mesh.base.urls.errors import AdapterError
 from mesh.core.extension import Context
+from mesh.integrations.brokers.bookmarks import Bookmarks
 from mesh.integrations.brokers.broker import RECEIVE_S, Broker, Record
+from mesh.integrations.brokers.delivery import Delivery, is_set_within
 from mesh.integrations.brokers.ends import Ends
 from mesh.integrations.brokers.errors import Unusable
 from mesh.integrations.brokers.flow import Flow
+from mesh.integrations.brokers.read_ahead import ReadAhead
 from mesh.integrations.brokers.table import RouteTable
 from mesh.integrations.brokers.targets import TARGETS, Publication
 from mesh.integrations.brokers.via import digest
 from mesh.integrations.connections.supervisor import CALL_S, CHECK_SERVER
-from mesh.transport.backoff import Backoff
 
 T = TypeVar("T")
 
 WINDOW_LEAST, WINDOW_MAX = 16, 20_000  # records that are not acknowledged; beyond them the rest waits in the broker
 ROUNDS_AHEAD = 4  # the window holds this many rounds of deliveries
-WAIT_MIN_S, WAIT_MAX_S = 0.05, 1.0  # before the mesh is asked again; doubled each time
-RETRY_MIN_S, RETRY_MAX_S = 0.25, 10.0  # before a function that has failed is called again; doubled each time
-REPORT_AFTER_S = 3.0  # a shorter wait is usual, for example after a start
+LAG_EVERY_S = 5.0
+DELIVERIES_MAX = 10  # of a record for a call, which may end the route's own process; a guess, above restarts by chance
 
 log = logging.getLogger("gossamer.adapters")
 
@@ -49,7 +51,8 @@ class Inbound(Flow):
         self.joined = asyncio.Event()
         self._group = _group_of(context.node.mesh_name, str(ends.mesh))
         self._session: _Session | None = None
-        self._delivered_at = context.clock()
+        self.delivery = Delivery(self, self.target)
+        self._bookmarks = Bookmarks(context.within(ends.mesh.namespace))
 
     def loops(self) -> list[Callable[[], Awaitable[None]]]:
         return [self._join, self._stay_subscribed]
@@ -59,6 +62,7 @@ class Inbound(Flow):
             was_subscribed = False
             with suppress(AdapterError):  # the supervisor has reported it, and pauses before it connects again
                 async with self.broker.use(None) as broker:
+                    await _in_time(broker.prepare_receiver(self.target.body_bytes_max, self._bookmarks.open))
                     await _in_time(broker.subscribe(self.window, self._group))
                     was_subscribed = True
                     await self._read(broker)
@@ -74,42 +78,19 @@ class Inbound(Flow):
         self._session = _Session(self, broker)
         try:
             await self._session.run()
+        except MemoryError:
+            raise AdapterError(
+                "this process has too little memory for the next messages",
+                "Give it more, lower read_ahead= in the URL, or remove the largest message",
+            ) from None
         finally:
             self._session, self.waiting_for = None, ""
+            if not self.stopping.is_set():
+                self.lag = None
 
     async def drain(self) -> None:
         if self._session is not None:
             await self._session.drain()
-
-    async def deliver(self, records: Sequence[Record]) -> Sequence[Publication] | None:
-        """Retry until the target has the records. Returns None if the route stops first. Raises ``Unusable``."""
-        clock, began = self.context.clock, self.context.clock()
-        rng = self.context.rng("backoff")
-        while_unreached = Backoff(WAIT_MIN_S, WAIT_MAX_S, rng)
-        while_failing = Backoff(RETRY_MIN_S, RETRY_MAX_S, rng)
-        retries = self.ends.mesh.retries
-        while True:
-            try:
-                publications = await self.target.deliver(records)
-            except Unusable as wrong:
-                if not wrong.may_pass or len(records) > 1 or not retries:
-                    self.set_waiting("")
-                    raise
-                retries -= 1
-                pause_s = while_failing.next_s()
-                reason = str(wrong)
-            except (MeshError, StorageFault) as failed:
-                pause_s = while_unreached.next_s()
-                reason = str(failed)
-            else:
-                self._delivered_at = clock()
-                if self.waiting_for:
-                    self.set_waiting("")
-                return publications
-            if clock() - max(began, self._delivered_at) >= REPORT_AFTER_S:
-                self.set_waiting(reason)
-            if await _is_set(self.stopping, pause_s):
-                return None
 
 
 @dataclass(slots=True)
@@ -129,6 +110,9 @@ class _Partition:
     jobs: deque[_Job] = field(default_factory=deque)
     running: int = 0
 
+    def unfinished(self) -> list[Record]:
+        return [*(record for job in self.jobs for part in job.parts for record in part), *self.waiting]
+
 
 class _Session:
     """The records of one connection. Those that are not acknowledged when it ends are the broker's again."""
@@ -137,11 +121,24 @@ class _Session:
         self._flow, self._broker, self._end = flow, broker, flow.ends.mesh
         self._partitions: dict[int | str, _Partition] = {}
         self._tasks: dict[asyncio.Task[None], None] = {}
-        self._held = self._running = self._lost = 0
+        self._held = ReadAhead(flow.window, broker.read_ahead_bytes, max(WINDOW_LEAST, self._end.batch))
+        self._running = self._lost = 0
+        self._measured_at = -inf
+        self._absent_since: float | None = None  # of the target, while records are left in the broker for that
+        self._rejects_at_source = flow.ends.rejects_at_source and broker.can_reject
+        self._deliveries_max = self._choose_deliveries_max()
+        self._failure: Exception | None = None  # of the driver, in a job
         self._finished: list[Record] = []  # may be acknowledged, in this order
         self._publications: deque[Publication] = deque()
         self._is_acknowledging = self._is_over = False
         self._has_finished, self._has_space, self._changed = asyncio.Event(), asyncio.Event(), asyncio.Event()
+
+    def _choose_deliveries_max(self) -> float:
+        """A record with more deliveries becomes a dead letter at once. Without a place for that, it is tried again."""
+        if self._flow.ends.rejected is None and not self._rejects_at_source:
+            return inf
+        own_limit = max(DELIVERIES_MAX, self._end.retries + 1) if self._end.kind == "call" else inf
+        return min(own_limit, self._broker.returns_max or inf)
 
     async def run(self) -> None:
         """Raises what the driver raises."""
@@ -155,9 +152,27 @@ class _Session:
             for each in (tasks := (*loops, *self._tasks)):
                 each.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
-            if self._held and not self._broker.is_durable:
-                self._flow.lose(self._held, "the connection to the broker has ended before they were delivered")
+            self._count_lost_at_end()
             raise
+
+    def _count_lost_at_end(self) -> None:
+        flow, broker = self._flow, self._broker
+        if broker.is_durable:
+            self._count_dropped()
+        elif self._held.count:
+            flow.lose(self._held.count, "the connection to the broker has ended before they were delivered")
+        if broker.returns_max is not None:
+            unfinished = (record for partition in self._partitions.values() for record in partition.unfinished())
+            if count := sum(record.deliveries == broker.returns_max + 1 for record in unfinished):
+                reason = f"the broker drops them after {broker.returns_max} returns, or passes them to its dead letters"
+                flow.lose(count, reason)
+
+    def _count_dropped(self) -> None:
+        if self._broker.lost > self._lost:
+            self._flow.lose(
+                self._broker.lost - self._lost, "the broker has dropped them before the route had read them"
+            )
+            self._lost = self._broker.lost
 
     async def drain(self) -> None:
         while not self._is_over and (self._running or self._finished or self._is_acknowledging):
@@ -167,24 +182,55 @@ class _Session:
     async def _receive(self) -> None:
         flow, broker = self._flow, self._broker
         while True:
-            if not self._is_open() or 2 * self._held > flow.window:
+            if not self._is_open() or not self._held.is_low:
                 self._has_space.clear()
-                await _is_set(self._has_space if flow.joined.is_set() else flow.joined, RECEIVE_S)
-            records = await _in_time(broker.receive(flow.window - self._held if self._is_open() else 0))
-            flow.broker.succeeded()
-            is_mine = broker.is_durable or (flow.joined.is_set() and flow.is_first())
-            if broker.lost > self._lost and is_mine:
-                flow.lose(broker.lost - self._lost, "the broker has dropped them before the route had read them")
-            self._lost = broker.lost if flow.joined.is_set() else self._lost
-            if is_mine:
-                self._add(records)
+                await is_set_within(self._has_space if flow.joined.is_set() else flow.joined, RECEIVE_S)
+            if self._failure is not None:
+                raise self._failure
+            if flow.context.clock() - self._measured_at >= LAG_EVERY_S:
+                self._measured_at = flow.context.clock()
+                flow.lag = await _in_time(broker.measure_lag())
+            await self._take(self._held.limit if self._is_open() else 0)
             await asyncio.sleep(0)  # a driver with records at hand may never have to wait
 
+    async def _take(self, limit: int) -> None:
+        flow, broker = self._flow, self._broker
+        records = await _in_time(broker.receive(limit))
+        flow.broker.succeeded()
+        if broker.is_durable or (flow.joined.is_set() and flow.is_first()):
+            self._count_dropped()
+            self._add(records)
+        elif flow.joined.is_set():
+            self._lost = broker.lost
+
     def _is_open(self) -> bool:
-        return self._flow.joined.is_set() and not self._flow.stopping.is_set()
+        return self._flow.joined.is_set() and not self._flow.stopping.is_set() and not self._waits_for_target()
+
+    def _waits_for_target(self) -> bool:
+        """Records that wait here return at each restart or timeout, so they stay in a broker that limits returns."""
+        flow = self._flow
+        try:
+            flow.target.check_present()  # with any broker, so that the target sees an agent before that restarts
+        except MeshError as absent:
+            if self._broker.returns_max is None:
+                return False
+            if self._absent_since is None:
+                self._absent_since = flow.context.clock()
+            if flow.lag != 0:
+                flow.delivery.report_wait(self._absent_since, str(absent))
+            return True
+        if self._absent_since is not None:
+            self._absent_since = None
+            flow.set_waiting("")
+        return False
+
+    def _release(self, records: Sequence[Record]) -> None:
+        self._held.remove(records)
+        if self._held.is_low:
+            self._has_space.set()
 
     def _add(self, records: Sequence[Record]) -> None:
-        self._held += len(records)
+        self._held.add(records)
         touched: dict[int | str, _Partition] = {}
         for name, some in groupby(records, attrgetter("partition")):
             touched[name] = self._partitions.setdefault(name, _Partition())
@@ -221,6 +267,8 @@ class _Session:
         try:
             while job.parts and await self._deliver_part(job):
                 pass
+        except MemoryError:
+            self._flow.fail("this process has too little memory for a message", "Give it more, or remove the message")
         except Exception as failed:
             log.exception("the route %s has failed", self._flow.name)
             self._flow.fail(summary(failed), "This is a bug in gossamer; please report it")
@@ -230,18 +278,29 @@ class _Session:
         self._changed.set()
 
     async def _deliver_part(self, job: _Job) -> bool:
-        """Deliver, split or reject the next part of a job. False: the route stops."""
+        """Deliver, split, reject or drop the next part of a job. False: the route stops, or the connection ends."""
         flow, part = self._flow, job.parts[-1]
+        is_assigned = self._broker.is_still_assigned
+        if not is_assigned(part[0]):
+            # The next receiver of the partition gets them again, and may be far ahead already.
+            stale = [*takewhile(lambda record: not is_assigned(record), part)]
+            job.parts[-1:] = [part[len(stale) :]] if len(stale) < len(part) else []
+            self._release(stale)
+            return True
         fresh = [each for each in part if not (each.headers and flow.target.is_loop(each))]
         if self._end.kind == "task" and not part[0].id:  # so that the route's own retries give one task
             part[0].id = f"{flow.context.rng('bridges').getrandbits(128):032x}"
         try:
-            if (publications := await flow.deliver(fresh) if fresh else ()) is None:
-                return False
+            self._check_deliverable(fresh)
+            publications = await flow.delivery.deliver(fresh, is_assigned) if fresh else ()
+            if publications is None:
+                return not flow.stopping.is_set()
         except Unusable as wrong:
             if len(part) > 1:  # the halves show which of them is at fault
                 job.parts[-1:] = part[len(part) // 2 :], part[: len(part) // 2]
                 return not flow.stopping.is_set()
+            if self._rejects_at_source:
+                return await self._reject_at_source(job, str(wrong))
             if not await flow.reject(part[0], str(wrong)):
                 return False
         else:
@@ -249,6 +308,25 @@ class _Session:
             flow.counts.delivered += len(fresh) - len(publications)
             job.publications += publications
         job.finished += job.parts.pop()
+        return True
+
+    def _check_deliverable(self, records: Sequence[Record]) -> None:
+        """Raises ``Unusable`` for what the broker has reported about one of them."""
+        for record in records:
+            if record.omitted_bytes:
+                raise Unusable(f"its body of {record.omitted_bytes:,} bytes is too large, and was left in the source")
+            if record.deliveries > self._deliveries_max:
+                raise Unusable(f"it was delivered {record.deliveries - 1} times, and each time its route ended first")
+
+    async def _reject_at_source(self, job: _Job, reason: str) -> bool:
+        (record,) = job.parts[-1]
+        try:
+            await _in_time(self._broker.reject_record(record))
+        except Exception as failed:  # noqa: BLE001 - ``_receive`` raises it
+            self._failure = failed
+            return False
+        self._flow.count_rejection(record, reason)
+        self._release(job.parts.pop())
         return True
 
     async def _acknowledge(self) -> None:
@@ -269,11 +347,9 @@ class _Session:
                 flow.lose(len(publications), "the route was interrupted after it had acknowledged them")
                 raise
             finally:
-                self._held -= len(records)
+                self._release(records)
             self._is_acknowledging = False
             self._changed.set()
-            if 2 * self._held <= flow.window:
-                self._has_space.set()
 
 
 def _group_of(mesh: str, target: str) -> str:
@@ -282,13 +358,6 @@ def _group_of(mesh: str, target: str) -> str:
     name = target.replace(":", ".", 1)
     is_plain = re.fullmatch(r"[\w.-]{1,100}", name, re.ASCII)
     return f"gossamer.{name if is_plain else digest(target.encode())}"
-
-
-async def _is_set(event: asyncio.Event, timeout_s: float) -> bool:
-    with suppress(TimeoutError):
-        async with asyncio.timeout(timeout_s):
-            await event.wait()
-    return event.is_set()
 
 
 async def _in_time(call: Awaitable[T]) -> T:

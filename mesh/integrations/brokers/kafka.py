@@ -6,21 +6,22 @@ import asyncio
 import re
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from itertools import groupby, repeat
 from typing import Any, Self
 
-from confluent_kafka import Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
+from confluent_kafka import OFFSET_END, Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
 
 from mesh.base.urls.errors import AdapterError
 from mesh.base.urls.url import Url
-from mesh.integrations.brokers.broker import NO_HEADERS, Broker, Record, RecordsRefused
+from mesh.integrations.brokers.broker import NO_HEADERS, Broker, Record, RecordsRefused, read_ahead_of, starts_at_newest
 from mesh.integrations.connections.worker import Worker
 from mesh.transport.address import join_address
 
 POLL_S = 0.25  # of one call that blocks the thread; closing waits for it
 ASK_S = (0.25, 0.5, 1.0, 2.0, 4.0)  # of each attempt to get metadata; together less than the supervisor allows
+LAG_S = 1.0  # for each answer that the lag needs; no poll runs meanwhile
 PAUSE_AFTER_S = 2.0  # pausing discards what was fetched ahead, so a short stall does not pause
 SESSION_S = 10  # then the partitions of a member that crashed go to the others
 MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512")
@@ -40,8 +41,7 @@ CONSUMER = {
     "auto.offset.reset": "earliest",
     "isolation.level": "read_committed",
     "max.poll.interval.ms": 300_000,
-    "queued.max.messages.kbytes": 32 * 1024,  # fetched ahead
-    "fetch.queue.backoff.ms": 10,  # when that is full; the default of a second lets it run empty
+    "fetch.queue.backoff.ms": 10,  # when its queue is full; the default of a second lets it run empty
 }
 
 # After these the group shares its partitions anew, and each is read again from its last committed offset.
@@ -59,7 +59,9 @@ class KafkaBroker(Broker):
     event loop."""
 
     def __init__(self, url: Url) -> None:
-        url.check_options("group", "session", "mechanism", "compression", "bytes_max")
+        url.check_options("group", "session", "mechanism", "compression", "bytes_max", "start", "read_ahead")
+        self.read_ahead_bytes = read_ahead_of(url)
+        self._starts_at_newest = starts_at_newest(url)
         self._url, self._topic = url, url.path
         self._servers = ",".join(join_address(*each) for each in url.addresses(9092))
         if not re.fullmatch(r"[A-Za-z0-9._-]{1,249}", self._topic) or self._topic in (".", ".."):
@@ -79,6 +81,7 @@ class KafkaBroker(Broker):
         self._failure: Exception | None = None  # it stays, since the ``receive`` that met it may be cancelled
         self._fetched: list[Record] = []  # the result of one poll, which a cancelled ``receive`` must not lose
         self._assigned: set[int] = set()
+        self._generation = 0  # each rebalance takes all partitions; a receipt has this number and the offset
         self._paused: set[int] = set()
         self._next: dict[int, int] = {}  # by partition, the offset that is expected
         self._polled_at = 0.0
@@ -93,7 +96,7 @@ class KafkaBroker(Broker):
         return self
 
     async def __aexit__(self, *error: object) -> None:
-        self._assigned = set()
+        self._on_revoke()
         await self._worker.close(self._close_client)
 
     async def send(self, records: Sequence[Record]) -> None:
@@ -115,9 +118,12 @@ class KafkaBroker(Broker):
             "session.timeout.ms": self._session_ms,
             "heartbeat.interval.ms": self._session_ms // 10,
             "on_commit": self._on_commit,
+            "queued.max.messages.kbytes": self.read_ahead_bytes // 1024,  # the client limits a fetch by this too
         }
         await self._worker.run(self._replace_client, Consumer, CONSUMER | settings)
         await self._check_topic()
+        if self._starts_at_newest:
+            await self._worker.run(self._skip_if_new, (await self._metadata()).topics[self._topic].partitions)
         await self._worker.run(
             self._client.subscribe, [self._topic], on_assign=self._on_assign, on_revoke=self._on_revoke
         )
@@ -137,10 +143,24 @@ class KafkaBroker(Broker):
 
     async def acknowledge(self, records: Sequence[Record]) -> None:
         last = {each.partition: each.receipt for each in records}
-        # A commit for a partition of another member would set that one back.
-        offsets = [TopicPartition(self._topic, at, offset + 1) for at, offset in last.items() if at in self._assigned]
+        offsets = [
+            TopicPartition(self._topic, partition, offset + 1)
+            for partition, (generation, offset) in last.items()
+            if generation == self._generation  # a later commit would set another member back
+        ]
         if offsets:
             self._client.commit(offsets=offsets, asynchronous=True)  # closing waits for it
+
+    def is_still_assigned(self, record: Record) -> bool:
+        generation, _ = record.receipt
+        return bool(generation == self._generation)
+
+    async def measure_lag(self) -> int | None:
+        """That of the partitions which this member has."""
+        try:
+            return await self._worker.run(self._lag)
+        except KafkaException:
+            return None  # ``receive`` reports an outage
 
     async def _metadata(self) -> Any:
         """Raises if no broker answers, with the cause that the client has reported."""
@@ -213,6 +233,28 @@ class KafkaBroker(Broker):
                     reason = f"with its headers it is too large for bytes_max={self._bytes_max}, an option of the URL"
                     failures[at] = KafkaError(code, reason)
 
+    def _skip_if_new(self, partitions: Iterable[int]) -> None:
+        """Let a group without offsets begin at the end. ``auto.offset.reset`` would also skip at each later start."""
+        ends = [TopicPartition(self._topic, partition, OFFSET_END) for partition in partitions]
+        if all(place.offset < 0 for place in self._client.committed(ends, ASK_S[-1])):
+            self._client.commit(offsets=self._client.offsets_for_times(ends, ASK_S[-1]), asynchronous=False)
+
+    def _lag(self) -> int | None:
+        client = self._client
+        places = [TopicPartition(self._topic, partition, OFFSET_END) for partition in sorted(self._assigned)]
+        if not places:
+            return None
+        # Each fetch brings the ends of its partitions, but a route that is held up fetches nothing.
+        ends = {end.partition: end.offset for end in client.offsets_for_times(places, LAG_S)} if self._paused else {}
+        lag = 0
+        for place in client.committed(places, LAG_S):
+            first, end = client.get_watermark_offsets(place, cached=True)
+            end = max(end, ends.get(place.partition, end))
+            if end < 0:
+                return None
+            lag += max(0, end - max(0, first, place.offset))
+        return lag
+
     def _poll(self, limit: int) -> None:
         """Fetch up to ``limit`` records. With 0, only stay in the group, which excludes a member that does not poll."""
         client = self._client
@@ -235,6 +277,8 @@ class KafkaBroker(Broker):
             raise KafkaException(error)
         records: list[Record] = []
         for partition, group in groupby(messages, Message.partition):  # by columns, which takes half the time
+            if partition not in self._assigned:  # it was revoked during this poll
+                continue
             offsets = [*map(Message.offset, some := [*group])]
             self._count_deleted(partition, offsets)
             # The time distinguishes a record from that of an earlier topic with the same name.
@@ -248,7 +292,7 @@ class KafkaBroker(Broker):
                 repeat(self._topic),
                 map(Message.key, some),
                 [_as_text(each) if each else NO_HEADERS for each in headers],
-                offsets,
+                zip(repeat(self._generation), offsets),
                 headers,
             )
         self._fetched += records
@@ -256,12 +300,15 @@ class KafkaBroker(Broker):
     def _count_deleted(self, partition: int, offsets: Sequence[int]) -> None:
         """Count what retention has deleted unread. Compaction and transactions leave gaps too, but not at the start."""
         place, end = TopicPartition(self._topic, partition), offsets[-1] + 1
+        is_first_read = partition not in self._next
         if (expected := self._next.get(partition)) is None:
             expected = self._client.committed([place], ASK_S[-1])[0].offset
         self._next[partition] = end
         if 0 <= expected < end - len(offsets):
             first, _ = self._client.get_watermark_offsets(place, cached=True)
             self.lost += max(0, min(first, end) - expected - bisect_left(offsets, first))
+            if is_first_read:  # so that the next member does not count them again
+                self._client.commit(offsets=[TopicPartition(self._topic, partition, offsets[0])], asynchronous=True)
 
     def _on_assign(self, _: Any, partitions: Sequence[Any]) -> None:
         self._assigned = {each.partition for each in partitions}
@@ -269,6 +316,7 @@ class KafkaBroker(Broker):
 
     def _on_revoke(self, *_: Any) -> None:
         self._assigned = set()
+        self._generation += 1
 
     def _on_commit(self, error: Any, partitions: Sequence[Any]) -> None:
         for each in filter(None, (error, *(each.error for each in partitions))):

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from itertools import islice
 from typing import Any, Self
 
 from msgspec.structs import replace
 
 from mesh.integrations.brokers import bodies
 from mesh.integrations.brokers.broker import NO_HEADERS, RECEIVE_S, Broker, Record, RecordsRefused
+from mesh.integrations.brokers.read_ahead import is_suspect, size_of
 
 RECORDS_MAX = 100_000  # then a queue takes no more, and a channel drops its oldest
 BODY_BYTES_MAX = 1 << 20  # as Kafka's default
@@ -25,6 +25,8 @@ class _Server:
     """``epoch`` grows with each outage. ``owners``: the connection that holds records of a partition."""
 
     records: dict[int, Record] = field(default_factory=dict)
+    deliveries: dict[int, int] = field(default_factory=dict)
+    rejected: list[Record] = field(default_factory=list)
     count: int = 0
     epoch: int = 0
     is_down: bool = False
@@ -35,13 +37,16 @@ class MemoryBroker(Broker):
     """A broker without a server. Pass the same object to the routes of several nodes, also in a simulated world.
 
     With ``durable`` it is a queue, whose partitions each have one receiver at a time. Otherwise it is a channel.
-    ``name`` is part of the id of each record, so give each object another one.
+    ``name`` is part of the id of each record, so give each object another one. With ``delivery_limit``, a queue
+    drops a record that has returned more often, as a quorum queue of RabbitMQ does.
     """
 
     _is_value = True  # not bound to a node's loop
 
-    def __init__(self, name: str = "queue", *, durable: bool = True) -> None:
+    def __init__(self, name: str = "queue", *, durable: bool = True, delivery_limit: int | None = None) -> None:
         self.name, self.is_durable, self._server = name, durable, _Server()
+        self.can_reject = durable
+        self.returns_max = delivery_limit
 
     # -- for tests ---------------------------------------------------------------------------------------------------
 
@@ -53,6 +58,11 @@ class MemoryBroker(Broker):
     def records(self) -> list[Record]:
         """What a queue holds that is not acknowledged, or the latest messages of a channel, as they were sent."""
         return [*self._server.records.values()]
+
+    @property
+    def rejected_records(self) -> list[Record]:
+        """The latest dead letters of routes with ``rejected="source"``."""
+        return [*self._server.rejected]
 
     def fail(self) -> None:
         """Begin an outage: all connections fail. The records stay."""
@@ -68,13 +78,16 @@ class MemoryBroker(Broker):
 
     async def __aenter__(self) -> Self:
         self._epoch, self._beats, self.lost = self._server.epoch, 0, 0
-        self._held: dict[int | str, dict[int, None]] = {}
+        self._held: dict[int | str, dict[int, Record]] = {}
         self._heard: dict[int | str, tuple[MemoryBroker, int, float]] = {}
         await self._travel()
         return self
 
     async def __aexit__(self, *error: object) -> None:
-        for partition in self._held:
+        for partition, held in self._held.items():
+            for at in held if self.returns_max is None else ():
+                if at in self._server.deliveries:
+                    self._server.deliveries[at] = 1  # it has not killed this receiver
             if self._server.owners.get(partition) is self:
                 del self._server.owners[partition]
 
@@ -96,20 +109,45 @@ class MemoryBroker(Broker):
         for _ in range(round(RECEIVE_S / POLL_S)):
             await self._travel()
             self._beats += 1
-            if (numbers := self._claim(limit) if self.is_durable else self._follow(limit)) or not limit:
-                return [replace(self._server.records[at], id=f"{self.name}/{at}", receipt=at) for at in numbers]
+            if (records := self._claim(limit) if self.is_durable else self._follow(limit)) or not limit:
+                return records
             await asyncio.sleep(POLL_S)
         return ()
 
     async def acknowledge(self, records: Sequence[Record]) -> None:
         await self._travel()
-        for each in records if self.is_durable else ():
-            if self._server.owners.get(each.partition) is self:
-                self._server.records.pop(each.receipt, None)
-            (held := self._held.get(each.partition, {})).pop(each.receipt, None)
-            if not held and self._server.owners.get(each.partition) is self:
-                del self._server.owners[each.partition]
+        for record in records if self.is_durable else ():
+            self._settle(record)
         await self._travel()
+
+    async def reject_record(self, record: Record) -> None:
+        await self._travel()
+        if self.is_still_assigned(record):
+            self._server.rejected.append(self._server.records[record.receipt])
+            del self._server.rejected[:-RECORDS_MAX]
+            self._settle(record)
+        await self._travel()
+
+    def is_still_assigned(self, record: Record) -> bool:
+        if not self.is_durable:
+            return True
+        is_owner = self._server.owners.get(record.partition) is self
+        return is_owner and self._held.get(record.partition, {}).get(record.receipt) is record
+
+    async def measure_lag(self) -> int | None:
+        return len(self._server.records) if self.is_durable else None
+
+    def _settle(self, record: Record) -> None:
+        if self._server.owners.get(record.partition) is self:
+            held = self._held[record.partition]
+            self._remove(record.receipt)
+            held.pop(record.receipt, None)
+            if not held:
+                del self._server.owners[record.partition]
+
+    def _remove(self, at: int) -> None:
+        self._server.records.pop(at, None)
+        self._server.deliveries.pop(at, None)
 
     async def _travel(self) -> None:
         await asyncio.sleep(LATENCY_S)
@@ -125,33 +163,43 @@ class MemoryBroker(Broker):
         server.records[server.count] = record
         server.count += 1
 
-    def _follow(self, limit: int) -> list[int]:
+    def _follow(self, limit: int) -> list[Record]:
         first = max(self._next, self._server.count - RECORDS_MAX)
         self.lost += first - self._next
         self._next = min(self._server.count, first + limit)
-        return [*range(first, self._next)]
+        return [*map(self._as_received, range(first, self._next))]
 
-    def _claim(self, limit: int) -> list[int]:
-        records = [*self._server.records.items()]
-        free = (
-            (at, each.partition)
-            for at, each in records
-            if self._may_own(each.partition) and at not in self._held.get(each.partition, ())
-        )
-        found = [*islice(free, limit)]
-        for at, partition in found:
-            self._server.owners[partition] = self
-            self._held.setdefault(partition, {})[at] = None
-        return [at for at, _ in found]
+    def _as_received(self, at: int) -> Record:
+        deliveries = self._server.deliveries.get(at, 0) + 1
+        return replace(self._server.records[at], id=f"{self.name}/{at}", receipt=at, deliveries=deliveries)
+
+    def _claim(self, limit: int) -> list[Record]:
+        server = self._server
+        self._held = {partition: held for partition, held in self._held.items() if server.owners.get(partition) is self}
+        found: list[Record] = []
+        size = 0
+        for at, stored in [*server.records.items()]:
+            if len(found) == limit or size >= self.read_ahead_bytes or (found and is_suspect(found[0])):
+                break
+            if not self._may_own(stored.partition) or at in self._held.get(stored.partition, ()):
+                continue
+            record = self._as_received(at)
+            if found and is_suspect(record):
+                break
+            if self.returns_max is not None and record.deliveries - 1 > self.returns_max:
+                self._remove(at)
+                continue
+            server.deliveries[at] = record.deliveries
+            server.owners[record.partition] = self
+            self._held.setdefault(record.partition, {})[at] = record
+            found.append(record)
+            size += size_of(record)
+        return found
 
     def _may_own(self, partition: int | str) -> bool:
         """Each simulated machine has its own clock, so each receiver times the silence of the others itself."""
         owner, now = self._server.owners.get(partition), asyncio.get_running_loop().time()
-        if owner is self:
-            return True
-        if self._held.get(partition):
-            return False  # this receiver has lost the partition, and still works on old records
-        if owner is None:
+        if owner is self or owner is None:
             return True
         if self._heard.get(partition, ())[:2] != (owner, owner._beats):
             self._heard[partition] = owner, owner._beats, now

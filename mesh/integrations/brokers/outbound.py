@@ -63,6 +63,12 @@ class _Outbound(Flow):
             refused = await send(self.broker, [each.record for each in items])
             if self.broker.error is not error:
                 self.show()
+            if refused is None and len(items) > 1:
+                # Each failed attempt may leave copies, as when only one queue of an exchange is full. And a queue with
+                # space for a few would never take them all.
+                for item in items:
+                    await self._send([item])
+                return
         self.counts.delivered += len(items) - len(refused)
         for at, (record, confirmed) in enumerate(items):
             if confirmed is not None:

@@ -8,31 +8,43 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-import json
 import logging
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+import time
+from collections.abc import Awaitable, Callable, Iterator, MutableMapping, Sequence
+from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Any, Self
 
 import aio_pika
 import aiormq
+from pamqp.exceptions import AMQPInternalError
 
 from mesh.base.urls.errors import AdapterError
 from mesh.base.urls.url import Url
-from mesh.integrations.brokers.broker import RECEIVE_S, Broker, Record, RecordsRefused
-from mesh.integrations.connections.supervisor import OPEN_S
+from mesh.integrations.brokers.broker import Broker, Record, RecordsRefused, read_ahead_of, starts_at_newest
+from mesh.integrations.brokers.rabbitmq_bookmarks import Cluster, StreamPosition
+from mesh.integrations.brokers.rabbitmq_consumer import (
+    OFFSET,
+    PROPERTIES,
+    QueueConsumer,
+    check_channel,
+    consumer_cancelled,
+)
+from mesh.integrations.connections.supervisor import CALL_S, OPEN_S
+from mesh.transport.address import join_address
 
 NAME_BYTES_MAX = 255  # a short string of AMQP: names, routing keys and ids
 HEADER_NAME_BYTES_MAX = 128  # the client would cut a longer one
 HEADER_BYTES_MAX = 64 * 1024  # all headers share one frame, which has 128 KiB by default
-PREFETCH_MAX = 65_535
+DELIVERY_LIMIT = 20  # the default of a quorum queue since RabbitMQ 4; a client cannot ask for it
+SEND_S = CALL_S - 2  # leaves time to find the cause, before the supervisor gives up
 ALONE_BYTES = 64 * 1024  # a larger body is sent alone, since one that is too large closes the channel for all
 HEARTBEAT_S = 15  # the client gives up on a silent server after three of them
-BURST_LOOKS, BURST_LOOK_S = 20, 0.001  # messages come one by one; while more arrive, they are returned together
 PERSISTENT = 2
-NOT_HEADERS = ("content-type", "content-encoding", "CC", "BCC")  # properties, and more routing keys
+PRIORITY_MAX = 255
+NOT_HEADERS = (*PROPERTIES, "CC", "BCC")  # the last two are more routing keys
 
+log = logging.getLogger("gossamer.adapters")
 _is_ours = ContextVar("is_ours", default=False)  # the tasks of a connection inherit it
 
 
@@ -52,7 +64,9 @@ class RabbitBroker(Broker):
     """
 
     def __init__(self, url: Url) -> None:
-        url.check_options("queue", "exchange", "routing_key", "create", "heartbeat")
+        url.check_options(
+            "queue", "exchange", "routing_key", "create", "heartbeat", "start", "read_ahead", "delivery_limit"
+        )
         self._url, self._addresses = url, url.addresses(5671 if url.has_tls else 5672)
         self._queue, self._exchange = url.options.get("queue", ""), url.options.get("exchange", "")
         self._routing_key = url.options.get("routing_key")
@@ -63,10 +77,13 @@ class RabbitBroker(Broker):
             raise url.invalid("has routing_key= without exchange=", "Add exchange=NAME, or remove the key")
         if any(len(each.encode()) > NAME_BYTES_MAX for each in (url.path, *url.options.values())):
             raise url.invalid("has a name that is too long", f"RabbitMQ allows {NAME_BYTES_MAX} bytes")
-        self.is_durable = bool(self._queue)
-        self._delivered: list[Record] = []  # bounded by the prefetch count
-        self._acknowledged = 0  # the tag of a delivery
-        self._has_news = asyncio.Event()
+        self.is_durable = self.can_reject = bool(self._queue)
+        self.read_ahead_bytes = read_ahead_of(url)
+        self.returns_max = url.integer("delivery_limit", DELIVERY_LIMIT, least=1) if self._queue else None
+        self._starts_at_newest = starts_at_newest(url, "newest")
+        self._bookmarks: MutableMapping[str, Any] = {}
+        self._position: StreamPosition | None = None
+        self._owners: list[Any] = []  # each closes its channel when it is freed
 
     async def __aenter__(self) -> Self:
         with _as_ours():
@@ -77,9 +94,6 @@ class RabbitBroker(Broker):
             except BaseException:
                 await self.__aexit__()
                 raise
-        # Nodes may reach one cluster by different addresses, so its name stands for it.
-        cluster = self._channel.connection.server_properties.get("cluster_name", "")
-        self._origin = f"amqp:{cluster}/{self._url.path or '/'}/{self._queue or self._exchange}/"
         return self
 
     async def __aexit__(self, *error: object) -> None:
@@ -87,10 +101,30 @@ class RabbitBroker(Broker):
             await self._connection.close()
 
     async def send(self, records: Sequence[Record]) -> None:
+        try:
+            async with asyncio.timeout(SEND_S):
+                await self._send(records)
+        except TimeoutError:
+            if await self._is_blocked():
+                raise AdapterError(
+                    "RabbitMQ blocks publishers, because it is low on memory or disk space",
+                    "Let consumers empty its queues, or give it more; `rabbitmq-diagnostics alarms` shows which",
+                ) from None
+            raise TimeoutError(f"no confirmation within {SEND_S:g} s") from None
+
+    async def _is_blocked(self) -> bool:
+        try:
+            async with asyncio.timeout(0):
+                await self._channel.connection.ready()
+        except TimeoutError:
+            return not self._channel.is_closed
+        return False
+
+    async def _send(self, records: Sequence[Record]) -> None:
         refused = {at: reason for at, each in enumerate(records) if (reason := self._fault(each))}
         with _as_ours():
             for group in _groups(records, [at for at in range(len(records)) if at not in refused]):
-                self._check_channel()
+                check_channel(self._channel, self._closing)
                 outcomes = await asyncio.gather(*(self._publish(records[at]) for at in group), return_exceptions=True)
                 for at, outcome in zip(group, outcomes, strict=True):
                     if isinstance(outcome, aiormq.ChannelPreconditionFailed) and len(group) == 1:
@@ -107,47 +141,82 @@ class RabbitBroker(Broker):
         if refused:
             raise RecordsRefused(refused)
 
+    async def prepare_receiver(
+        self, body_bytes_max: int | None, open_bookmarks: Callable[[], Awaitable[MutableMapping[str, Any]]]
+    ) -> None:
+        if self._queue:
+            self._bookmarks = await open_bookmarks()
+
     async def subscribe(self, unacknowledged_max: int, group: str = "gossamer") -> None:
+        self._cluster = Cluster(
+            self._bookmarks,
+            place=f"{self._url.path or '/'}/{self._queue or self._exchange}",
+            reported=self._channel.connection.server_properties.get("cluster_name", ""),
+            hosts=[join_address(*address) for address in self._addresses],
+        )
+        self._cluster.prefixes()  # the other bridges learn of this server before its first message
         with _as_ours():
             if not (queue := self._queue):
                 queue = (await self._channel.queue_declare(exclusive=True)).queue
                 await self._bind(queue)
-            await self._channel.basic_qos(prefetch_count=min(unacknowledged_max, PREFETCH_MAX))
-            await self._channel.basic_consume(queue, self._on_message)
+            elif await self._is_stream():
+                self.can_reject = False
+                self._position = StreamPosition(self._bookmarks, self._cluster, group)
+                self._position.begin(int(time.time()) if self._starts_at_newest else 0)
+        self._consumer = QueueConsumer(
+            queue, self._new_channel, unacknowledged_max, self.read_ahead_bytes, self._position
+        )
+
+    async def _is_stream(self) -> bool:
+        """A client cannot ask for the type of a queue, but all other types refuse an offset."""
+        channel = await self._new_channel()
+        await channel.basic_qos(prefetch_count=1)
+        try:
+            await channel.basic_consume(self._queue, lambda _: None, arguments={OFFSET: "next"})
+        except aiormq.ChannelPreconditionFailed:
+            return False
+        await channel.close()
+        return True
 
     async def receive(self, limit: int) -> Sequence[Record]:
-        if limit and not self._delivered:
-            self._has_news.clear()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(RECEIVE_S):
-                    await self._has_news.wait()
-        for _ in range(BURST_LOOKS):
-            if not 0 < (count := len(self._delivered)) < limit:
-                break
-            await asyncio.sleep(BURST_LOOK_S)
-            if len(self._delivered) == count:
-                break
-        self._check_channel()
-        if not self._channel.consumers:
-            raise AdapterError("RabbitMQ has cancelled the consumer", "Check that the queue still exists")
-        records = self._delivered[:limit]
-        if not self.is_durable:
-            await self._ack(records)
-        del self._delivered[: len(records)]
+        with _as_ours():
+            try:
+                records = await self._consumer.receive(limit)
+            except aiormq.ChannelNotFoundEntity:
+                raise consumer_cancelled() from None
+            check_channel(self._channel, self._closing)
+            if not self.is_durable:
+                await self._consumer.acknowledge(records)
+        if self._position is not None:
+            self.lost = self._position.lost
+        if records:
+            self._complete_ids(records)
         return records
+
+    def _complete_ids(self, records: Sequence[Record]) -> None:
+        prefix, *former_prefixes = self._cluster.prefixes()
+        for record in records:
+            if record.id:
+                if record.deliveries > 1:
+                    record.former_ids = [former + record.id for former in former_prefixes]
+                record.id = prefix + record.id
 
     async def acknowledge(self, records: Sequence[Record]) -> None:
         if self.is_durable:
-            await self._ack(records)
-
-    async def _ack(self, records: Sequence[Record]) -> None:
-        # A queue is one partition, so all earlier deliveries of this channel are finished too. A second
-        # acknowledgement of one delivery would close the channel.
-        if records and records[-1].receipt > self._acknowledged:
             with _as_ours():
-                self._check_channel()
-                self._acknowledged = records[-1].receipt
-                await self._channel.basic_ack(self._acknowledged, multiple=True)
+                await self._consumer.acknowledge(records)
+
+    async def reject_record(self, record: Record) -> None:
+        with _as_ours():
+            await self._consumer.reject(record)
+
+    async def measure_lag(self) -> int | None:
+        """It leaves out what other consumers hold. A stream reports its length, but not its last offset."""
+        if not self._queue or self._position is not None:
+            return None
+        with _as_ours():
+            queue = await self._channel.queue_declare(self._queue, passive=True)
+        return int(queue.message_count) + self._consumer.unfinished
 
     async def _connect(self) -> Any:
         """A connection to the first host that answers."""
@@ -172,31 +241,41 @@ class RabbitBroker(Broker):
                     f"RabbitMQ refused the user {url.user or 'guest'!r} or its password",
                     f"Write amqp://USER@HOST, and give the password by password_file= or in {url.password_variable}",
                 ) from None
+            except (aiormq.InvalidFrameError, AMQPInternalError):
+                # The server has closed the connection after the login, and the client drops its reason.
+                raise AdapterError(
+                    f"RabbitMQ refused the virtual host {url.path or '/'!r} to the user {url.user or 'guest'!r}",
+                    "Check the path of the URL, the user's permissions there, and limits on connections",
+                ) from None
             except OSError as failed:
                 failure = failed
         raise failure
 
-    async def _open_channel(self) -> None:
-        self._owner = await self._connection.channel(on_return_raises=True)  # it closes the channel when it is freed
-        self._channel = await self._owner.get_underlay_channel()
-        self._closing = self._channel.closing
-        self._closing.add_done_callback(lambda _: self._has_news.set())
+    async def _new_channel(self) -> Any:
+        owner = await self._connection.channel(on_return_raises=True)
+        self._owners = [*(other for other in self._owners if not other.is_closed), owner]
+        return await owner.get_underlay_channel()
 
-    def _check_channel(self) -> None:
-        if self._channel.is_closed:
-            cause = self._closing.exception() if self._closing.done() and not self._closing.cancelled() else None
-            raise ConnectionError(str(cause or "") or "RabbitMQ has closed the channel")
+    async def _open_channel(self) -> None:
+        self._channel = await self._new_channel()
+        self._closing = self._channel.closing
 
     async def _declare(self) -> None:
+        is_new = False
         if self._exchange:
-            await self._require("exchange", self._exchange, exchange_type="topic")
+            is_new |= await self._require("exchange", self._exchange, exchange_type="topic")
         if self._queue:
-            await self._require("queue", self._queue)
-        if self._exchange and self._queue:
+            is_new |= await self._require("queue", self._queue)
+        if not (self._exchange and self._queue):
+            return
+        # A binding outlasts the route, and "#" would bring an existing queue messages that its owner has left out.
+        if is_new or self._routing_key is not None:
             await self._bind(self._queue)
+        elif not self._creates:
+            log.warning("%s leaves the queue's bindings as they are: add routing_key=KEY to bind it", self._url)
 
-    async def _require(self, kind: str, name: str, **settings: str) -> None:
-        """Only ask for it first: to declare an existing one with other arguments is an error."""
+    async def _require(self, kind: str, name: str, **settings: str) -> bool:
+        """Returns whether it was created. It asks first: declaring one again with other arguments is an error."""
         try:
             await getattr(self._channel, f"{kind}_declare")(name, passive=True)
         except aiormq.ChannelNotFoundEntity:
@@ -204,6 +283,8 @@ class RabbitBroker(Broker):
                 raise AdapterError(f"there is no {kind} {name!r}", "Create it, or add create=true to the URL") from None
             await self._open_channel()
             await getattr(self._channel, f"{kind}_declare")(name, durable=True, **settings)
+            return True
+        return False
 
     async def _bind(self, queue: str) -> None:
         await self._channel.queue_bind(queue, self._exchange, "#" if self._routing_key is None else self._routing_key)
@@ -217,8 +298,7 @@ class RabbitBroker(Broker):
         """Why AMQP cannot carry the record, or ""."""
         for what, text, bytes_max in (
             ("routing key has", self._key_of(record), NAME_BYTES_MAX),
-            ("content type has", record.headers.get("content-type", ""), NAME_BYTES_MAX),
-            ("content encoding has", record.headers.get("content-encoding", ""), NAME_BYTES_MAX),
+            *((f"{name} has", record.headers[name], NAME_BYTES_MAX) for name in PROPERTIES if name in record.headers),
             *(("header has a name of", name, HEADER_NAME_BYTES_MAX) for name in record.headers),
             ("headers have", "".join(f"{name}......{text}" for name, text in record.headers.items()), HEADER_BYTES_MAX),
         ):
@@ -228,9 +308,11 @@ class RabbitBroker(Broker):
 
     async def _publish(self, record: Record) -> None:
         is_long = len(record.id.encode()) > NAME_BYTES_MAX
+        values: dict[str, Any] = {name: record.headers.get(header) for header, name in PROPERTIES.items()}
+        priority = values.pop("priority") or ""
         properties = aiormq.spec.Basic.Properties(
-            content_type=record.headers.get("content-type"),
-            content_encoding=record.headers.get("content-encoding"),
+            **values,
+            priority=min(int(priority), PRIORITY_MAX) if priority.isdecimal() else None,
             headers={name: text for name, text in record.headers.items() if name not in NOT_HEADERS},
             delivery_mode=PERSISTENT,
             message_id=hashlib.sha256(record.id.encode()).hexdigest() if is_long else record.id,
@@ -244,17 +326,6 @@ class RabbitBroker(Broker):
             wait=False,  # for the socket; it still waits for the confirm
         )
 
-    async def _on_message(self, message: Any) -> None:
-        properties, delivery = message.header.properties, message.delivery
-        headers = {name: _text(value) for name, value in (properties.headers or {}).items()}
-        if properties.content_type:
-            headers["content-type"] = properties.content_type
-        if properties.content_encoding:
-            headers["content-encoding"] = properties.content_encoding
-        id = self._origin + properties.message_id if properties.message_id else ""
-        self._delivered.append(Record(message.body, id, 0, delivery.routing_key, None, headers, delivery.delivery_tag))
-        self._has_news.set()
-
 
 @contextmanager
 def _as_ours() -> Iterator[None]:
@@ -266,6 +337,10 @@ def _as_ours() -> Iterator[None]:
         if task is None or task.cancelling():
             raise
         raise ConnectionError("the connection to RabbitMQ was lost") from None
+    except aiormq.ChannelInvalidStateError:
+        raise ConnectionError("the channel to RabbitMQ is closed") from None
+    except aiormq.ChannelAccessRefused as refused:
+        raise AdapterError(str(refused), "Check the user's permissions for this queue or exchange") from None
     finally:
         _is_ours.reset(token)
 
@@ -283,10 +358,3 @@ def _groups(records: Sequence[Record], indexes: Sequence[int]) -> Iterator[list[
         group[id], was_large = at, is_large
     if group:
         yield list(group.values())
-
-
-def _text(value: object) -> str:
-    """The value of a header, which may be a number, a time, a list or a table."""
-    if isinstance(value, bytes | bytearray):
-        return value.decode(errors="replace")
-    return value if isinstance(value, str) else json.dumps(value, default=str)

@@ -1,6 +1,6 @@
 """The drivers for streams and channels of Redis 7 or Valkey.
 
-    redis://HOST[:PORT][/DB]?stream=NAME[&group=NAME][&maxlen=N]
+    redis://HOST[:PORT][/DB]?stream=NAME[&group=NAME][&maxlen=N][&start=newest][&read_ahead=BYTES]
     redis://HOST[:PORT]?channel=NAME
 
 They use the client's connections directly: its commands would reconnect unnoticed, and convert each reply twice.
@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, MutableMapping, Sequence
 from contextlib import suppress
 from typing import Any, Self
 
@@ -20,7 +20,18 @@ from redis.exceptions import RedisError, ResponseError
 
 from mesh.base.urls.errors import AdapterError
 from mesh.base.urls.url import Url
-from mesh.integrations.brokers.broker import ERROR, NO_HEADERS, RECEIVE_S, Broker, Record, RecordsRefused
+from mesh.integrations.brokers import redis_scripts
+from mesh.integrations.brokers.broker import (
+    ERROR,
+    NO_HEADERS,
+    RECEIVE_S,
+    Broker,
+    Record,
+    RecordsRefused,
+    read_ahead_of,
+    starts_at_newest,
+)
+from mesh.integrations.brokers.read_ahead import USUAL_DELIVERIES
 from mesh.transport.tasks import start_later
 
 PORT = 6379
@@ -40,27 +51,9 @@ _REMEDIES = {
     "WRONGTYPE": "That key is no stream, and lists are not supported. Name another one in stream=",
     "DB index is out of range": "Give a lower number of a database in the path of the URL",
     "'maxmemory'": "The server's memory is full. Trim its streams, or raise maxmemory",
+    "permissions": "Allow the key or channel, and +@stream +@pubsub +@transaction +@connection +eval +time",
+    "read only replica": "Name the primary server in the URL",
 }
-
-# Creates the group, removes the consumers of ended connections that hold nothing, and returns the id of the stream.
-# Redis has no such id, so it is the name of a consumer that never reads: that exists as long as the stream's groups.
-_PREPARE = """
-local stream, group, id = KEYS[1], ARGV[1], nil
-local made = redis.pcall('XGROUP', 'CREATE', stream, group, '0', 'MKSTREAM')
-if made.err and not string.find(made.err, 'BUSYGROUP') then return made end
-for _, each in ipairs(redis.call('XINFO', 'GROUPS', stream)) do
-  for _, consumer in ipairs(redis.call('XINFO', 'CONSUMERS', stream, each[2])) do
-    id = string.match(consumer[2], '^gossamer%.id%.(.+)') or id
-    if each[2] == group and string.find(consumer[2], '^gossamer%.reader%.') and consumer[4] == 0
-        and consumer[6] > 60000 and consumer[2] ~= ARGV[3] then
-      redis.call('XGROUP', 'DELCONSUMER', stream, group, consumer[2])
-    end
-  end
-end
-id = id or ARGV[2]
-redis.call('XGROUP', 'CREATECONSUMER', stream, group, 'gossamer.id.' .. id)
-return id
-"""
 
 
 def create(url: Url) -> Broker:
@@ -148,16 +141,20 @@ class RedisStream(_Redis):
 
     def __init__(self, url: Url) -> None:
         super().__init__(url)
-        url.check_options("stream", "group", "maxlen")
+        url.check_options("stream", "group", "maxlen", "start", "read_ahead")
+        self.read_ahead_bytes = read_ahead_of(url)
+        self._start = "$" if starts_at_newest(url) else "0"
+        self._body_bytes_max = 0  # no limit
         self._stream = url.options["stream"]
         self._trim = ("MAXLEN", "~", maxlen) if (maxlen := url.integer("maxlen", 0, least=1)) else ()
-        self._held: dict[bytes, float] = {}  # the entries that are not acknowledged, and when they were received
+        self._held: dict[bytes, float] = {}  # the entries that are not acknowledged, and when they came; oldest first
 
     async def __aexit__(self, *error: object) -> None:
         try:
             if self._held:
                 with suppress(AdapterError, RedisError, OSError):
-                    await self._renew([*self._held], idle_s=CLAIM_AFTER_S)
+                    # These have not killed their receiver, so earlier deliveries no longer count against them.
+                    await self._renew("IDLE", round(CLAIM_AFTER_S * 1000), "RETRYCOUNT", 1)
         finally:
             await super().__aexit__(*error)
 
@@ -165,13 +162,18 @@ class RedisStream(_Redis):
         if records:
             await self._run(*(("XADD", self._stream, *self._trim, "*", *_fields_of(each)) for each in records))
 
+    async def prepare_receiver(
+        self, body_bytes_max: int | None, open_bookmarks: Callable[[], Awaitable[MutableMapping[str, Any]]]
+    ) -> None:
+        self._body_bytes_max = body_bytes_max or 0
+
     async def subscribe(self, unacknowledged_max: int, group: str = "gossamer") -> None:
         self._group, self._clock = self._url.options.get("group") or group, asyncio.get_running_loop().time
         self._reader = await self._connect()
         self._consumer = f"gossamer.reader.{await self._unique()}"
         await self._prepare()
         self._began = self._tick_at = self._clock()
-        self._cursor: bytes | None = None  # of the search for entries that other consumers have left
+        self._is_claiming = True  # it looks for entries that other consumers have left
         self._is_catching_up = True
 
     async def _unique(self) -> str:
@@ -180,33 +182,60 @@ class RedisStream(_Redis):
 
     async def _prepare(self) -> None:
         unique = await self._unique()
-        found = await self._run(("EVAL", _PREPARE, 1, self._stream, self._group, unique, self._consumer))
+        found = await self._run(self._script(redis_scripts.PREPARE, unique, self._start))
+        self._start = "0"  # in a stream that is created again, all entries are new
         self._prefix = f"redis/{found.decode(errors='replace')}/"
+
+    def _script(self, text: str, *arguments: str | int) -> Sequence[Any]:
+        return "EVAL", text, 1, self._stream, self._group, self._consumer, *arguments
 
     async def receive(self, limit: int) -> Sequence[Record]:
         if (now := self._clock()) >= self._tick_at:
-            self._tick_at, self._cursor = now + RECEIVE_S / 2, self._cursor or b"0-0"
+            self._tick_at = now + RECEIVE_S / 2
+            self._is_claiming = True
             await self._prepare()  # the stream may have been created again
-            await self._renew([id for id, at in self._held.items() if now - at >= RECEIVE_S / 2], idle_s=0)
+            if now - next(iter(self._held.values()), now) >= RECEIVE_S / 2:
+                await self._renew()
         if not limit:
             return ()
-        if self._cursor is not None:
-            return await self._claim(self._cursor, limit)
+        bounds = limit, self.read_ahead_bytes // 2, self._body_bytes_max  # a route reads when half is free
+        if self._is_claiming:
+            return await self._claim(bounds)
         if self._is_catching_up and await self._has_leftovers():
             await asyncio.sleep(CATCH_UP_S)
             return ()
         self._is_catching_up = False
-        read = "COUNT", limit, "BLOCK", round(RECEIVE_S * 1000), "STREAMS", self._stream, ">"
-        reply = await _ask(self._reader, ("XREADGROUP", "GROUP", self._group, self._consumer, *read))
-        return self._hold(reply[0][1]) if reply else ()
+        records, last_id = await self._read(bounds)
+        if not records and await self._has_entry_after(last_id):
+            records, _ = await self._read(bounds)
+        return records
 
-    async def _claim(self, cursor: bytes, limit: int) -> Sequence[Record]:
+    async def _read(self, bounds: Sequence[int]) -> tuple[list[Record], bytes]:
+        lost, entries, last_id = await _ask(self._reader, self._script(redis_scripts.READ, *bounds))
+        self.lost += lost
+        return self._hold(entries), last_id
+
+    async def _has_entry_after(self, id: bytes) -> bool:
+        """Wait for one, which a script cannot do."""
+        wait = "XREAD", "COUNT", 1, "BLOCK", round(RECEIVE_S * 1000), "STREAMS", self._stream, id
+        return bool(await _ask(self._reader, wait))
+
+    async def _claim(self, bounds: Sequence[int]) -> Sequence[Record]:
         idle_ms = round(CLAIM_AFTER_S * 1000)
-        claim = "XAUTOCLAIM", self._stream, self._group, self._consumer, idle_ms, cursor, "COUNT", limit
-        cursor, entries, trimmed = await self._run(claim)
-        self._cursor = None if cursor == b"0-0" else cursor
-        self.lost += sum(each not in self._held for each in trimmed)
-        return self._hold([each for each in entries if each[0] not in self._held])
+        claim = self._script(redis_scripts.CLAIM, *bounds, idle_ms, len(self._held), USUAL_DELIVERIES)
+        lost, entries, counts = await _ask(self._reader, claim)
+        self.lost += lost
+        self._is_claiming = bool(lost or entries)
+        deliveries = {id: count for (id, _), count in zip(entries, counts, strict=True)}
+        records = self._hold([entry for entry in entries if entry[0] not in self._held])
+        for record in records:
+            record.deliveries = deliveries[record.receipt]
+        return records
+
+    async def measure_lag(self) -> int | None:
+        lost, lag = await _ask(self._reader, self._script(redis_scripts.LAG))
+        self.lost += lost
+        return None if lag is None else int(lag)
 
     async def _has_leftovers(self) -> bool:
         """Whether a consumer holds entries that it has not renewed since this one began. New entries would overtake
@@ -215,17 +244,15 @@ class RedisStream(_Redis):
         found = await self._run(("XPENDING", self._stream, self._group, "IDLE", idle_ms, "-", "+", 1))
         return bool(found)
 
-    async def _renew(self, ids: list[bytes], *, idle_s: float) -> None:
-        if ids:
-            idle = "IDLE", round(idle_s * 1000), "JUSTID"
-            await self._run(("XCLAIM", self._stream, self._group, self._consumer, 0, *ids, *idle))
+    async def _renew(self, *options: str | int) -> None:
+        await self._run(self._script(redis_scripts.RENEW, len(self._held), *options, "JUSTID"))
 
     def _hold(self, entries: list[Any]) -> list[Record]:
         self._held.update(dict.fromkeys([id for id, _ in entries], self._clock()))
         prefix, stream = self._prefix, self._stream
         return [
             Record(fields[1], prefix + id.decode(), 0, stream, None, NO_HEADERS, id)
-            if len(fields) == 2 and fields[0] == BODY
+            if type(fields) is list and len(fields) == 2 and fields[0] == BODY
             else _record_of(fields, prefix + id.decode(), stream, id)
             for id, fields in entries
         ]
@@ -245,8 +272,10 @@ def _fields_of(record: Record) -> list[Any]:
     return fields
 
 
-def _record_of(flat: list[bytes], id: str, stream: str, receipt: bytes) -> Record:
+def _record_of(flat: list[bytes] | int, id: str, stream: str, receipt: bytes) -> Record:
     """An entry with ``body`` and only headers beside it is a message. Any other entry is an object of its fields."""
+    if isinstance(flat, int):
+        return Record(b"", id, subject=stream, receipt=receipt, omitted_bytes=flat)
     fields = dict(zip(flat[::2], flat[1::2], strict=True))
     body: bytes | dict[bytes, bytes]
     if BODY in fields and all(each == BODY or each in PLAIN_HEADERS or each.startswith(HEADER) for each in fields):

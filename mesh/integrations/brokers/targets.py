@@ -4,21 +4,23 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from hashlib import blake2b
 from typing import Any, NamedTuple
 
-from mesh.base.errors import BodyInvalid, HandlerFailed, RequestTimeout, ValueRefused
+from mesh.base.errors import AnswerLost, BodyInvalid, HandlerFailed, RequestTimeout, ValueRefused
 from mesh.core.extension import Context, wait_while
 from mesh.integrations.brokers import bodies, via
 from mesh.integrations.brokers.bodies import Shape
 from mesh.integrations.brokers.broker import Record
 from mesh.integrations.brokers.ends import Ends
-from mesh.integrations.brokers.errors import NotNow, Unusable
+from mesh.integrations.brokers.errors import NotNow, Unusable, WorkerLost
 from mesh.integrations.brokers.events import RouteNotDurable
 from mesh.messaging.content.received import Encoded, Forwarded
 from mesh.messaging.content.spans import Parent
 from mesh.messaging.topics.pattern import Pattern, check_topic
+from mesh.storage.errors import UnknownRecord
+from mesh.storage.records.errors import KeepersUnreachable
 from mesh.storage.records.extension import RecordsExtension
 from mesh.transport.codec import encode_value
 from mesh.work.agents.extension import SPACE, AgentsExtension
@@ -28,6 +30,7 @@ from mesh.work.tasks.journal.errors import KeyTaken
 from mesh.work.tasks.journal.submission import prepare
 from mesh.work.tasks.journal.wire import id_of
 
+BODY_BYTES_MAX = 64 << 20  # far above what a call or a topic carries, in any encoding
 SHAPE_VALID_S = 0.5  # how long a schema from the directory is used
 
 
@@ -40,7 +43,9 @@ class Publication(NamedTuple):
 
 
 class Target(ABC):
-    """The end of a route in the mesh."""
+    """The end of a route in the mesh. It can certainly not take a body above ``body_bytes_max``."""
+
+    body_bytes_max: int | None = BODY_BYTES_MAX
 
     def __init__(self, context: Context, ends: Ends) -> None:
         self._context, self._ends, self._end = context, ends, ends.mesh
@@ -50,10 +55,15 @@ class Target(ABC):
         return False
 
     @abstractmethod
+    def check_present(self) -> None:
+        """Raises ``NotNow`` if a delivery would have to wait, whatever its records."""
+
+    @abstractmethod
     async def deliver(self, records: Sequence[Record]) -> Sequence[Publication]:
         """Return when the records may be acknowledged.
 
-        Raises ``Unusable`` if one of them is at fault. Any ``MeshError`` or ``StorageFault`` is a fault of the mesh.
+        Raises ``Unusable`` if one of them is at fault, and ``WorkerLost`` if that is possible. Any ``MeshError`` or
+        ``StorageFault`` is a fault of the mesh.
         """
 
 
@@ -87,7 +97,13 @@ class _Function(Target):
 
 
 class TaskTarget(_Function):
-    """One task for each record, however often and to whichever node the broker delivers it."""
+    """One task for each record, however often and to whichever node the broker delivers it.
+
+    Only the function's parameters decide whether ``42`` is a number, a text or bytes. So while its agent is away, the
+    last known ones apply. A record waits for the agent if there are none, or if it does not fit them.
+    """
+
+    body_bytes_max = None
 
     def __init__(self, context: Context, ends: Ends) -> None:
         super().__init__(context, ends)
@@ -98,17 +114,40 @@ class TaskTarget(_Function):
         agents = (each for each in self._directory.records() if each.namespace == self._end.namespace)
         return [offer for each in agents for offer in each.tasks if offer.name == self._end.name]
 
+    def check_present(self) -> None:
+        has_agent = self._shape() is not None
+        self._last_shape()
+        self._require_disks(has_agent=has_agent)
+
+    def _last_shape(self) -> Shape:
+        if self._known is None:
+            raise NotNow(f"no agent offers the task {self._end.name!r} in the namespace {self._end.namespace!r}")
+        return self._known[1]
+
     async def deliver(self, records: Sequence[Record]) -> Sequence[Publication]:
         (record,), end = records, self._end
         # With a retry instead, a later record could stop the route while this one pauses.
         await wait_while(lambda: self._context.joining.may_appear(SPACE) and self._shape() is None)
-        shape = self._shape()
-        (arguments,) = bodies.decode(records, shape)
-        if shape is not None:
+        has_agent = self._shape() is not None
+        shape = self._last_shape()
+        try:
+            (arguments,) = bodies.decode(records, shape)
             shape.check(arguments)
+        except Unusable as wrong:
+            if has_agent:
+                raise
+            raise NotNow(
+                f"no agent offers the task {end.name!r}, and a message does not fit the last: {wrong}"
+            ) from None
         # A sender may use an id twice by mistake. With another body, that is another message.
-        key = f"{record.id}/{blake2b(bodies.as_bytes(record.body), digest_size=8).hexdigest()}"
-        keepers = self._keepers(id_of(end.namespace, end.name, key), has_agent=shape is not None)
+        digest = blake2b(bodies.as_bytes(record.body), digest_size=8).hexdigest()
+        key = f"{record.id}/{digest}"
+        keepers = self._keepers(id_of(end.namespace, end.name, key), has_agent=has_agent)
+        for former_id in record.former_ids:
+            # Most members with a disk are present, so the route does not wait for one that is away.
+            with suppress(UnknownRecord, KeepersUnreachable):
+                await self._engine.store.find(id_of(end.namespace, end.name, f"{former_id}/{digest}"))
+                return ()
         try:
             with self._span(record):
                 submission, _ = prepare(end.name, arguments, key=key, namespace=end.namespace)
@@ -121,18 +160,28 @@ class TaskTarget(_Function):
 
     def _keepers(self, id: str, *, has_agent: bool) -> tuple[bytes, ...]:
         """Where the task must be created, or none for the usual members. Raises ``NotNow`` if it would not be safe."""
+        self._require_disks(has_agent=has_agent)
         context = self._context.within(self._end.namespace)
-        members = context.extension(RecordsExtension).records.members
-        disks = [each for each in context.peers.values() if each.has_disk and not context.is_retired(each.id)]
-        disks = [each for each in disks if context.may_keep(each.id)]
-        self._has_seen_disk |= bool(disks)
         if not self._has_seen_disk:
-            if not has_agent:
-                raise NotNow(f"no member has a data directory, and no agent offers the task {self._end.name!r}")
             if not self._has_warned:
                 self._has_warned = True
                 context.emit(RouteNotDurable(str(self._ends)))
             return ()
+        members = context.extension(RecordsExtension).records.members
+        keepers = members.place(id)
+        if not keepers or not all(peer.has_disk for each in keepers if (peer := members.peer(each))):
+            raise NotNow("no member with a data directory can store the task")
+        # Left to choose, a node without a disk would keep the task itself if those members failed meanwhile.
+        return () if context.peers[context.id].has_disk else keepers
+
+    def _require_disks(self, *, has_agent: bool) -> None:
+        """Raises ``NotNow`` if no task would be safe."""
+        context = self._context.within(self._end.namespace)
+        disks = [each for each in context.peers.values() if each.has_disk and not context.is_retired(each.id)]
+        disks = [each for each in disks if context.may_keep(each.id)]
+        self._has_seen_disk |= bool(disks)
+        if not (self._has_seen_disk or has_agent):
+            raise NotNow(f"no member has a data directory, and no agent offers the task {self._end.name!r}")
         # Behind a cut the task could not be found by a node that gets the message again.
         silent = [each.name for each in disks if each.state == "down" and each.cause == "timeout"]
         if len(silent) > sum(each.is_present for each in disks):
@@ -140,11 +189,8 @@ class TaskTarget(_Function):
                 f"most members with a data directory do not answer: {', '.join(sorted(silent)):.200} "
                 "(for one that is lost for good: `gossamer retire NAME`)"
             )
-        keepers = members.place(id)
-        if not keepers or not all(peer.has_disk for each in keepers if (peer := members.peer(each))):
+        if self._has_seen_disk and not any(peer.is_present for peer in disks):
             raise NotNow("no member with a data directory can store the task")
-        # Left to choose, a node without a disk would keep the task itself if those members failed meanwhile.
-        return () if context.peers[context.id].has_disk else keepers
 
 
 class CallTarget(_Function):
@@ -161,11 +207,22 @@ class CallTarget(_Function):
     def is_loop(self, record: Record) -> bool:
         return via.has_mark(record.headers.get(via.VIA, ""), self._mark)
 
+    def check_present(self) -> None:
+        self._offered_shape()
+        offers = self._directory.offers(self._end.namespace, self._end.name)
+        working = (node for node, agent, _ in offers if agent.is_ready and agent.state == "active")
+        if not any(map(self._context.is_present, working)):
+            raise NotNow(f"no agent that offers {self._end.name!r} takes calls; `gossamer agents` shows their states")
+
+    def _offered_shape(self) -> Shape:
+        if (shape := self._shape()) is None:
+            raise NotNow(f"no agent offers {self._end.name!r} in the namespace {self._end.namespace!r}")
+        return shape
+
     async def deliver(self, records: Sequence[Record]) -> Sequence[Publication]:
         end = self._end
-        if (shape := self._shape()) is None:
-            raise NotNow(f"no agent offers {end.name!r} in the namespace {end.namespace!r}")
-        values = bodies.decode(records, shape)
+        values = bodies.decode(records, self._offered_shape())
+        peers_before = self._context.peers
         try:
             with self._span(records[0]):
                 arguments = values if end.is_list else values[0]
@@ -174,10 +231,14 @@ class CallTarget(_Function):
             raise Unusable(wrong) from None
         except HandlerFailed as failed:
             raise Unusable(failed, may_pass=True) from None
-        except RequestTimeout as late:
-            if (peer := self._context.peers.get(late.node)) is None or peer.state != "alive":
-                raise
-            raise Unusable(late, may_pass=True) from None
+        except (AnswerLost, RequestTimeout) as unanswered:
+            peer = self._context.peers.get(unanswered.node)
+            if isinstance(unanswered, RequestTimeout) and peer is not None and peer.state == "alive":
+                raise Unusable(unanswered, may_pass=True) from None
+            called = peers_before.get(unanswered.node)
+            if called is None or called.state != "alive":
+                raise  # it was in trouble before this call
+            raise WorkerLost(unanswered, (called.id, called.incarnation)) from None
         return ()
 
 
@@ -195,9 +256,12 @@ class TopicTarget(Target):
     def is_loop(self, record: Record) -> bool:
         return via.has_left_topic(record.headers.get(via.VIA, ""), self._context.mesh.id, self._topic(record))
 
-    async def deliver(self, records: Sequence[Record]) -> Sequence[Publication]:
+    def check_present(self) -> None:
         if self._ends.broker.is_durable and not self._context.has_audience:
             raise NotNow("this node reaches no other member, and has no subscriber itself")
+
+    async def deliver(self, records: Sequence[Record]) -> Sequence[Publication]:
+        self.check_present()
         return [*map(self._prepare, records, bodies.decode(records, bodies.ANYTHING))]
 
     def _prepare(self, record: Record, value: Any) -> Publication:

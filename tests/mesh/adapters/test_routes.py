@@ -13,7 +13,7 @@ from gossamer.sim import SimNode, World
 from mesh.base.urls.url import Url
 from mesh.integrations.brokers import bodies
 from mesh.integrations.brokers.ends import BrokerEnd, Ends
-from mesh.integrations.brokers.errors import NotNow, Unusable
+from mesh.integrations.brokers.errors import Unusable
 from mesh.work.agents.parameters import Parameters
 
 TRACE = "0af7651916cd43dd8448eb211c80319c"
@@ -273,7 +273,7 @@ def binary(data: bytes) -> None: ...
         (model, {b"id": b"007", b"n": b"1"}, "", {"id": "007", "n": 1}),
         (model, {b"n": b"one"}, "", Unusable),
         (model, {b"\xff": b"1"}, "", Unusable),
-        (None, {b"n": b"1"}, "", NotNow),
+        (None, {b"n": b"1"}, "", {"n": "1"}),
         (None, {b"k": b"v"}, "", {"k": "v"}),
         (None, b'{"a":1}', "", {"a": 1}),
         (None, b"{", "", "{"),
@@ -303,10 +303,10 @@ def binary(data: bytes) -> None: ...
     ids=lambda each: repr(each)[:20] if not callable(each) else each.__name__,
 )  # fmt: skip
 def test_a_body_becomes_what_the_function_takes(function: Any, body: Any, content_type: str, value: Any) -> None:
-    shape = function and bodies.Shape.of([Parameters(function).schema])
+    shape = bodies.Shape.of([Parameters(function).schema]) if function else bodies.ANYTHING
     shape = shape.item() if function is batch else shape
     records = [Record(body, headers={"content-type": content_type} if content_type else {})]
-    if value in (Unusable, NotNow):
+    if value is Unusable:
         with pytest.raises(value):
             bodies.decode(records, shape)
     else:
