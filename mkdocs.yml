@@ -139,6 +139,7 @@ nav:
       - The simulator: reference/simulator.md
       - A2A and MCP in detail: reference/gateways.md
       - Command line: command-line.md
+      - Configuration: configuration.md
       - All commands: reference/commands.md
       - Values:
           - All types: values.md

@@ -54,6 +54,7 @@ CORES = (
     "mesh/work/tasks/execution/replay.py", "mesh/work/tasks/execution/pace.py", "mesh/work/tasks/importer/format_2.py",
     *(f"mesh/integrations/archive/{each}.py" for each in ("errors", "interface", "items", "columns", "sql")),
     "mesh/base/urls/errors.py", "mesh/base/archive_config.py", "mesh/base/audit_config.py",
+    "mesh/base/setting_names.py",
     "mesh/base/score_weights.py", "mesh/base/sizes.py",
     "mesh/base/task_names.py",
     "mesh/work/tasks/journal/lease_records.py", "mesh/work/tasks/execution/detour.py",

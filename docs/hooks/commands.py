@@ -8,6 +8,7 @@ from typing import Any
 import click
 
 from mesh.cli.commands.root import gossamer
+from mesh.cli.config.command import MemberCommand
 
 PLACEHOLDER = "*`make docs` generates"
 
@@ -25,7 +26,9 @@ def _described(context: click.Context, level: int) -> Iterator[str]:
     if context.parent is not None:
         yield f"{'#' * level} {context.command_path.removeprefix('gossamer ')}"
     yield f"```text\n{command.get_help(context)}\n```"
-    if variables := [f"`{each.envvar}` for `{each.opts[0]}`" for each in command.params if each.envvar]:
+    if isinstance(command, MemberCommand):
+        yield "Each option has [a key and an environment variable](../configuration.md)."
+    elif variables := [f"`{each.envvar}` for `{each.opts[0]}`" for each in command.params if each.envvar]:
         yield f"Environment variables: {', '.join(variables)}."
     if isinstance(command, click.Group):
         for name in command.list_commands(context):

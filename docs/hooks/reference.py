@@ -22,6 +22,9 @@ from mkdocs.structure.files import File, Files
 
 import gossamer
 from gossamer.sim import World
+from mesh.base.setting_names import variable_of
+from mesh.cli.commands.agents import run
+from mesh.cli.config.settings import setting_keys
 from mesh.integrations.gateway.http.open_requests import OpenRequests
 from mesh.observe.metrics.exposition import PREFIX
 
@@ -223,21 +226,31 @@ def setting_groups() -> dict[type, str]:
 
     add(gossamer.NodeConfig(), "config")
     add(import_module("gossamer.a2a").Limits(), "limits")
+    add(import_module("gossamer.yjs").RoomLimits(), "limits")
     return groups
 
 
 def _settings() -> Iterator[str]:
     names = {each.value: each for each in names_on("settings")}
+    keys = {(group, key.rpartition(".")[2]): key for key, group in setting_keys()}
+    yield "## Options"
+    options = (
+        f"| `{option.opts[0] if option.opts[0] != key else key.upper()}` | `{key}` | `{variable_of(key)}` |"
+        for key, option in run.options_by_key().items()
+    )
+    yield "\n".join(["| option of `up` and `run` | key | variable |", "| --- | --- | --- |", *options])
     for group, place in setting_groups().items():
         yield _described(names[group], members=False, merge_init_into_class=False)
         if "." in place:
             yield f"In `{place}`."
         defaults, comments = group(), _field_comments(group)
-        rows = ["| setting | default | meaning |", "| --- | --- | --- |"]
+        rows = ["| setting, key and variable | default | meaning |", "| --- | --- | --- |"]
         for field in dataclasses.fields(group):
             value = getattr(defaults, field.name)
             shown = names[type(value)].link if type(value) in names else _default(field.name, value)
-            rows.append(f"| `{field.name}` | {shown} | {comments[field.name]} |")
+            key = keys.get((group, field.name))
+            outside = f"<br><small>`{key}`<br>`{variable_of(key)}`</small>" if key else ""
+            rows.append(f"| `{field.name}`{outside} | {shown} | {comments[field.name]} |")
         yield "\n".join(rows)
 
 

@@ -10,6 +10,8 @@ from collections.abc import Mapping
 from enum import StrEnum
 from typing import Any
 
+from mesh.base.setting_names import how_to_set
+
 
 class DropReason(StrEnum):
     """Why something was dropped. The value is an identifier, and ``text`` is an explanation for people.
@@ -86,7 +88,7 @@ class DropReason(StrEnum):
     SNAPSHOTS_BUSY = "snapshots_busy", "too many snapshots were arriving at once", "snapshots on their way"
     SNAPSHOT_TOO_LARGE = (
         "snapshot_too_large",
-        "a space is larger than this node takes from a peer: raise StateConfig.snapshot_bytes_max",
+        f"a space is larger than this node takes from a peer: raise {how_to_set('state.snapshot_bytes_max')}",
     )
     SNAPSHOT_TOO_SLOW = "snapshot_too_slow", "a snapshot arrived too slowly", "a snapshot that came too slowly"
     SNAPSHOT_OF_READER = (

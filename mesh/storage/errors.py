@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from gossamer.root import MayHaveHappened
 from mesh.base.errors import MeshError, names_of
+from mesh.base.setting_names import how_to_set
 from mesh.transport.identity import NodeId
 
 __all__ = [
@@ -85,7 +86,7 @@ class BlobsFull(MeshError):
     def __init__(self, blob: str, nodes: Sequence[NodeId]) -> None:
         super().__init__(
             f"{blob} was not kept: {names_of(nodes)} have no room for it. "
-            "Delete other blobs, free their disks, raise `blob_bytes_max` there (NodeConfig(state=StateConfig(…))), "
+            f"Delete other blobs, free their disks, raise {how_to_set('state.blob_bytes_max')} there, "
             "or add a member with a disk"
         )
         self.blob, self.nodes = blob, tuple(nodes)

@@ -38,7 +38,8 @@ def config_options(function: F) -> F:
     return click.option(
         "--config",
         "config_file",
-        type=PathName(dir_okay=False),
+        type=PathName(readable=False),
+        metavar="FILE",
         envvar="GOSSAMER_CONFIG",
         help="TOML file with options and settings.",
     )(function)
@@ -68,7 +69,13 @@ class MemberCommand(Command):
             from mesh.cli.config.configuration import Configuration
 
             file, assignments = map(ctx.params.pop, _OWN_OPTIONS)
-            configuration = Configuration(file, assignments, self.options_by_key(), _keys_of_all_commands(ctx))
+            is_variable = ctx.get_parameter_source("config_file") is click.core.ParameterSource.ENVIRONMENT
+            is_stray = is_variable and file.suffix != ".toml"  # it may be the app's own
+            configuration = Configuration(
+                None if is_stray else file, assignments, self.options_by_key(), _keys_of_all_commands(ctx)
+            )
+            if is_stray:
+                configuration.warnings.append(("GOSSAMER_CONFIG is ignored", "name a file that ends in .toml"))
             configuration.apply(ctx)
             ctx.meta[_CONFIGURATION] = configuration
         return rest

@@ -93,12 +93,31 @@ class Configuration:
             if entry.is_variable and entry.key == "CONFIG":
                 continue
             if key := self._keys.find(entry):
+                if self._is_stray(key, entry):
+                    continue
                 is_negated = is_opposite(entry) and entry.value != ""
                 yield key, replace(entry, value=not truth_of(entry)) if is_negated else entry
             elif self._other_keys.find(entry) is None:
                 self._report_unknown(entry)
             elif entry.folder is not None:
                 self.warnings.append((f"{entry.place} is ignored", "this command has no such option"))
+
+    def _is_stray(self, key: str, entry: Entry) -> bool:
+        """Whether it is a variable of one word whose value does not fit, such as a start script's GOSSAMER_WEB=yes."""
+        option = self.options.get(key)
+        if not entry.is_variable or "_" in entry.key or (option is not None and option.envvar == entry.place):
+            return False
+        try:
+            if option is None:
+                from mesh.cli.config.settings import settings_from
+
+                settings_from({key: entry})
+            else:
+                option_value(option, entry)
+        except Misused as wrong:
+            self.warnings.append((f"{entry.place} is ignored", wrong.remedy))
+            return True
+        return False
 
     def _report_unknown(self, entry: Entry) -> None:
         """A variable may belong to another program, so it gets at most a warning. Values may be secret."""

@@ -38,8 +38,10 @@ def _single_value(option: click.Parameter, entry: Entry) -> Any:
     elif type(value) not in (str, int):
         raise Misused(f"{entry.place} must be one text", "write it in quotes")
     text = str(value)
-    if re.search(r"[\0\b\t\f\r]", text) and entry.folder is not None:
+    if re.search(r"[\0-\x1f]", text) and isinstance(option.type, click.Path):
         raise Misused(f"{entry.place} has a control character", "write a path with backslashes in 'single quotes'")
+    if option.metavar == "HOST:PORT" and ":" not in text:
+        raise Misused(f"{entry.place} is no address", "write HOST:PORT, such as 127.0.0.1:8088")
     if entry.folder is not None:
         path = entry.folder / os.path.expanduser(text)  # noqa: PTH111 - stays as it is without a home
         is_invite_file = option.name == "invite" and os.path.exists(path)  # noqa: PTH110 - any text, any length

@@ -8,6 +8,7 @@ from contextlib import suppress
 from math import inf
 
 from mesh.base.errors import StorageFault
+from mesh.base.setting_names import how_to_set
 from mesh.core.extension import Context
 from mesh.storage.records.events import TasksEvicted
 from mesh.storage.records.index import TIME_MAX, ended_ms_of, key_of
@@ -109,10 +110,11 @@ class Retention:
             self._warned_at = self._context.clock()
             log.warning(
                 "finished tasks take more than %d bytes on this node, so they are removed %d s after their end, and "
-                "their keys can run again. Raise StateConfig.finished_tasks_bytes_max (without `data=` it is at most "
-                "%d), or give frequent tasks a shorter `keep=`",
+                "their keys can run again. Raise %s, which without `data=` is at most %d, "
+                "or give frequent tasks a shorter `keep=`",
                 limit,
                 self._age_s,
+                how_to_set("state.finished_tasks_bytes_max"),
                 DISKLESS_BYTES_MAX,
             )
         self._context.emit(TasksEvicted(self._unreported, self._age_s, limit))

@@ -9,6 +9,7 @@ from math import inf
 
 from mesh.base.errors import MeshError, StorageFault
 from mesh.base.loggers import escaping_logger
+from mesh.base.setting_names import how_to_set
 from mesh.core.extension import Context
 from mesh.storage.records.index import size_of
 from mesh.storage.records.keeper import bytes_max_of
@@ -49,8 +50,9 @@ class FailedTasks:
             if self._unreported and self._context.clock() - self._reported_at >= REPORT_EVERY_S:
                 log.warning(
                     "the %d oldest failed tasks can no longer be retried, since this node holds too many or too large "
-                    "ones. Raise StateConfig.failed_tasks_max or finished_tasks_bytes_max",
+                    "ones. Raise %s or finished_tasks_bytes_max",
                     self._unreported,
+                    how_to_set("state.failed_tasks_max"),
                 )
                 self._unreported = 0
                 self._reported_at = self._context.clock()
