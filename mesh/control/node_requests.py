@@ -115,7 +115,19 @@ class Invite(ControlRequest, frozen=True, tag="invite"):
             "name": node.name,
             "addresses": list(node.addresses),
             **Process.of(node).invitation,
+            **_etcd_setting(node),
         }
+
+
+def _etcd_setting(node: CoreNode) -> dict[str, str]:
+    """Only a URL with credentials. Without one the other node inherits the address, and so follows a move."""
+    from mesh.consensus.etcd.url import EtcdUrl
+    from mesh.consensus.extension import ConsensusExtension
+
+    if (given := ConsensusExtension.of(node).url) is None:
+        return {}
+    url = EtcdUrl.parse(given)
+    return {} if url.local == url.public else {"consensus": url.local}
 
 
 class Admission(ControlRequest, frozen=True, tag="admission"):

@@ -15,7 +15,7 @@ from mesh.cli.input.options import PathName, command
 
 AS_IN_UP = (
     "secret_file", "is_open", "listen", "advertise", "join", "no_discovery", "grace", "log_level", "log_format",
-    "as_json", "invite",
+    "as_json", "invite", "consensus",
 )  # fmt: skip
 
 

@@ -9,6 +9,7 @@ from typing import Any, TypeVar
 
 import click
 
+from mesh.cli.commands.consensus import consensus_option
 from mesh.cli.config.command import MemberCommand, config_options
 from mesh.cli.input.options import (
     PathName,
@@ -78,6 +79,7 @@ def gateway_options(function: F) -> F:
     help="File with the secret of the mesh, if it is not where the running node found it.",
 )  # fmt: skip
 @invite_option
+@consensus_option
 @log_format_option
 @node_options
 def gateway(

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from mesh.cli.commands.admin import role_cells
+from mesh.cli.commands.consensus import consensus_option
 from mesh.cli.commands.dangers import ask_dangerous, dry_run_option
 from mesh.cli.commands.gateways import gateway_options
 from mesh.cli.commands.voters import consensus_of
@@ -74,10 +75,7 @@ LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
 @click.option(
     "--audit/--no-audit", default=None, envvar="GOSSAMER_AUDIT", help="Keep an audit log. Default: with an invitation."
 )
-@click.option(
-    "--consensus", metavar="URL", default=None, envvar="GOSSAMER_CONSENSUS",
-    help="Keep locks, leaders and kv in this etcd cluster (etcd://HOST:PORT), and not on voters.",
-)  # fmt: skip
+@consensus_option
 @click.option(
     "--archive", metavar="URL|off", default=None, envvar="GOSSAMER_ARCHIVE",
     help="Also archive finished tasks in this database: postgresql://, mongodb://, redis://, sqlite://. off: nowhere.",

@@ -79,7 +79,7 @@ def _beside_node(options: UpOptions, data: Path | None, mesh: str | None) -> UpO
     return replace(
         options, beside=found["name"], mesh=found["mesh"], secret_file=options.secret_file or known, open=found["open"],
         listen=options.listen or listen_address(found), join=tuple(found["addresses"]),
-        discovery=options.discovery and found["discovery"],
+        discovery=options.discovery and found["discovery"], consensus=options.consensus or found.get("consensus"),
     )  # fmt: skip
 
 

@@ -35,6 +35,7 @@ def main(
     *,
     as_json: bool,
     invite: str | None = None,
+    consensus: str | None = None,
     settings: Settings = DEFAULTS,
     **gateways: Any,
 ) -> None:
@@ -48,6 +49,7 @@ def main(
         name=None, beside=f"{invitation['name'].replace('.', '-')}-gateway", mesh=invitation["mesh"],
         secret_file=secret_file or (known and Path(known)), open=invitation["open"], listen=listen_address(invitation),
         join=tuple(invitation["addresses"]), discovery=invitation["discovery"], data=None, json=as_json, chaos=False,
+        consensus=consensus or invitation.get("consensus"),
         gateways=wanted, invite=invite, settings=settings, grace_s=settings.node.grace_s,
     )  # fmt: skip
     run_until_left(options, partial(_run, invitation=invitation))
