@@ -122,7 +122,7 @@ def diagnose(
         for each in away
     ]
     met = _met(explained, {each["id"]: each["state"] for each in others}, status.get("addresses", ()))
-    findings += _dials(met, explained, found_somebody=bool(alive))
+    findings += _dials(met, explained, {each["id"]: each["name"] for each in others}, found_somebody=bool(alive))
     findings += _sources(explained, found_somebody=bool(others), refused=any(key[1] in REFUSALS for key in met))
     findings += _adapters(status.get("adapters", ()))
     findings += _noticed(explained)
@@ -161,9 +161,9 @@ def _first_remedy(status: Row, explained: Sequence[Row]) -> str:
     )
 
 
-def whom(node: str | None, hosts: Sequence[str]) -> str:
+def whom(node: str | None, hosts: Sequence[str], name: str | None = None) -> str:
     """Somebody who was dialled, or who dialled: which node, as far as that is known, and where."""
-    return f"node {node[:8]} at {', '.join(hosts)}" if node else ", ".join(hosts)
+    return f"node {name or node[:8]} at {', '.join(hosts)}" if node else ", ".join(hosts)
 
 
 def host_of(address: str) -> str:
@@ -223,7 +223,7 @@ def _met(explained: Sequence[Row], states: Mapping[str, str], own: Sequence[str]
 
 
 def _dials(
-    met: Mapping[tuple[str, str], _Meeting], explained: Sequence[Row], *, found_somebody: bool
+    met: Mapping[tuple[str, str], _Meeting], explained: Sequence[Row], names: Mapping[str, str], *, found_somebody: bool
 ) -> Iterator[Finding]:
     """Who did not answer as they should.
 
@@ -232,7 +232,8 @@ def _dials(
     """
     for row in explained:
         if row["kind"] == "candidate" and row.get("denied") and not row.get("linked"):
-            who = whom(row.get("node") or row.get("resolved"), [each["address"] for each in row.get("addresses", ())])
+            node = row.get("node") or row.get("resolved") or ""
+            who = whom(node, [each["address"] for each in row.get("addresses", ())], names.get(node))
             yield Finding(
                 "bad", f"{who or 'a node'} is cut off on purpose (--chaos)", "start gossamer up without --chaos"
             )
@@ -248,7 +249,7 @@ def _dials(
         is_noted = harmless or (found_somebody and not named)
         level = "note" if is_noted and outcome != "copied-key" else "bad"
         places = [each.removesuffix(":") for each in meeting.places]
-        yield Finding(level, f"{whom(None if who in places else who, places)}: {means}{detail}", remedy)
+        yield Finding(level, f"{whom(None if who in places else who, places, names.get(who))}: {means}{detail}", remedy)
 
 
 def _sources(explained: Sequence[Row], *, found_somebody: bool, refused: bool) -> Iterator[Finding]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import click
 
-from mesh.cli.commands import agents, backups, blobs, exports, messages, nodes, state, tasks
+from mesh.cli.commands import agents, backups, blobs, exports, messages, nodes, overviews, state, tasks
 from mesh.cli.commands.admin import admin, invite, revoke
 from mesh.cli.commands.audit import audit
 from mesh.cli.commands.consensus import consensus
@@ -39,14 +39,14 @@ gossamer = Group(
     },
     sections={
         "Start here": ("demo", "up", "run", "members", "status", "web", "doctor", "leave"),
-        "Agents and tasks": ("agents", "call", "task", "top", "history", "trace", "pool"),
+        "Agents and tasks": ("agents", "call", "task", "schedules", "top", "history", "trace", "pool"),
         "Shared state and files": (
             "get", "put", "incr", "decr", "add", "remove", "edit", "delete", "watch", "dump", "digest", "drop-space",
             "export", "import", "blob",
         ),
         "Messages": ("send", "request", "publish", "subscribe", "tap", "pending-letters", "dead-letters"),
-        "Locks and consensus": ("voters", "consensus", "lock", "leader", "kv"),
-        "Other systems": ("mcp", "gateway", "bridge"),
+        "Locks and consensus": ("voters", "consensus", "lock", "locks", "leader", "kv"),
+        "Other systems": ("mcp", "gateway", "bridge", "routes"),
         "Access": ("secret", "admin", "invite", "revoke", "grant", "namespace", "audit"),
         "Maintenance": ("backup", "restore", "drain", "retire", "id"),
         "Tools": ("sim", "bench", "completion"),
@@ -79,7 +79,7 @@ def _result(code: int | None) -> int:
     return code or 0
 
 
-for _module in (nodes, state, exports, backups, messages, agents):
+for _module in (nodes, state, exports, backups, messages, agents, overviews):
     for _each in vars(_module).values():
         if isinstance(_each, click.Command):
             gossamer.add_command(_each)

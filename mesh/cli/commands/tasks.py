@@ -5,20 +5,25 @@ from __future__ import annotations
 import sys
 from contextlib import redirect_stdout, suppress
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
+from mesh.cli.commands.dangers import dry_run_option, is_dry_run, yes_option
 from mesh.cli.input.files import read_input, value_parameters
 from mesh.cli.input.group import Group
-from mesh.cli.input.options import client_of, join_arguments, node_options
+from mesh.cli.input.options import F, client_of, join_arguments, node_options
 from mesh.cli.output.printer import Output, complain
+
+if TYPE_CHECKING:
+    from mesh.cli.commands.task_list import Filters
 
 ENDS = {"completed": 0, "failed": 1, "canceled": 1, "rejected": 1}  # exit codes of a watcher
 
 task = Group(
     name="task",
     help="Long work that is submitted once and ends, whatever dies meanwhile.",
+    epilog="ID is the id of a task, the beginning of that, or its key.",
     no_args_is_help=True,
     lazy={},
     sections={
@@ -40,6 +45,68 @@ task = Group(
 )
 _id = click.argument("id")
 _by = click.option("--by", default="", help="Who wants it; the node's name by default.")
+_ids = click.argument("ids", metavar="[ID]...", nargs=-1)
+_FILTERS = (
+    click.option("--state", "states", multiple=True, help="Only those in this state. May be repeated."),
+    click.option("--held", "is_held", is_flag=True, help="Only those that are held after a deploy or a restore."),
+    click.option("--version", help="Only those that began with this version; '' for those without one."),
+    click.option("--name", help="Only tasks of this name."),
+    click.option("--namespace", help="Only tasks in this namespace."),
+    click.option("--key", help="Only those that were submitted with this key."),
+    click.option("--argument", metavar="TEXT", help="Only those with TEXT in an argument, among the newest 1,000."),
+    click.option("--since", metavar="TIME", help="Only those submitted since: 15m, 2h, 1d, or 2026-01-31."),
+)
+_MANY = """
+
+Give IDs, or filters, or --all. With the last two it prints how many tasks match, and asks. For many tasks the JSON
+lists id, outcome (done, skipped or failed) and text, and the exit code is 1 if the command failed for one.
+"""
+
+
+def _filter_options(function: F) -> F:
+    for option in reversed(_FILTERS):
+        function = option(function)
+    return function
+
+
+def _selection_options(function: F) -> F:
+    """Add the options of a command that ``_command_many`` can give."""
+    every = click.option("--all", "is_all", is_flag=True, help="All tasks to which this applies.")
+    return every(_filter_options(yes_option(dry_run_option(function))))
+
+
+def _filters(*, states: tuple[str, ...], since: str | None, **others: Any) -> Filters:
+    from mesh.cli.commands.task_list import Filters, read_state
+    from mesh.cli.input.times import read_since
+
+    since_ms = None if since is None else read_since(since)
+    return Filters(states=tuple(dict.fromkeys(map(read_state, states))), since_ms=since_ms, **others)
+
+
+def _is_for_many(ids: tuple[str, ...], selection: dict[str, Any]) -> bool:
+    has_selection = any(value not in (None, False, ()) for value in selection.values())
+    if ids and (has_selection or is_dry_run()):
+        raise click.UsageError("an ID cannot be combined with filters, --all or --dry-run")
+    if not ids and not has_selection:
+        raise click.UsageError("Missing argument 'ID'. For many tasks give a filter, or --all.")
+    return len(ids) != 1
+
+
+def _command_many(
+    want: str,
+    ids: tuple[str, ...],
+    selection: dict[str, Any],
+    by: str,
+    data: Path | None,
+    mesh: str | None,
+    as_json: bool,
+) -> int:
+    from mesh.cli.commands import task_batch
+
+    filters = _filters(**{name: value for name, value in selection.items() if name != "is_all"})
+    with client_of(data, mesh) as client:
+        chosen = [*dict.fromkeys(ids)] or task_batch.select(client, want, filters)
+        return task_batch.send(client, Output(json=as_json), want, chosen, by)
 
 
 def _ask(client: Any, do: str, /, **fields: Any) -> Any:
@@ -111,36 +178,20 @@ def submit(
 
 
 @task.command(name="list")
-@click.option("--state", "states", multiple=True, help="Only those in this state. May be repeated.")
 @click.option("--open", "is_open", is_flag=True, help="Only those that have not ended.")
-@click.option("--version", default=None, help="Only those that began with this version; '' for those without one.")
-@click.option("--name", default=None, help="Only tasks of this name.")
-@click.option("--namespace", default=None, help="Only tasks in this namespace.")
-@click.option("--since", metavar="TIME", default=None, help="Only those submitted since: 15m, 2h, 1d, or 2026-01-31.")
+@_filter_options
 @click.option(
     "--limit", metavar="N", type=click.IntRange(min=0, max=10**9), default=None,
     help="Only the newest N; 0 for all. Without it a terminal gets 50, and a pipe or --json all.",
 )  # fmt: skip
 @node_options
-def list_(
-    states: tuple[str, ...], is_open: bool, version: str | None, name: str | None, namespace: str | None,
-    since: str | None, limit: int | None, data: Path | None, mesh: str | None, as_json: bool,
-) -> None:  # fmt: skip
-    """List tasks of all nodes, the newest first."""
+def list_(is_open: bool, limit: int | None, data: Path | None, mesh: str | None, as_json: bool, **given: Any) -> None:
+    """List tasks of all nodes, the newest first, and why they wait."""
     from mesh.cli.commands import task_list
-    from mesh.cli.input.times import read_since
 
     if limit is None and not as_json and sys.stdout.isatty():
         limit = task_list.TERMINAL_ROWS
-    filters = task_list.Filters(
-        states=tuple(dict.fromkeys(map(task_list.read_state, states))),
-        is_open=is_open,
-        name=name,
-        namespace=namespace,
-        version=version,
-        since_ms=None if since is None else read_since(since),
-        limit=limit or None,
-    )
+    filters = _filters(is_open=is_open, limit=limit or None, **given)
     if is_open and (ended := [each for each in filters.states if each in ENDS]):
         raise click.UsageError(f"a {ended[0]} task has ended, so it is never open: leave out --open or that --state")
     with client_of(data, mesh) as client:
@@ -153,12 +204,14 @@ def list_(
 def show(id: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
     """Show all that is known of a task.
 
-    This is why it waits, its result or its last traceback, its timeline, and the tree of its children.
+    This is why it waits, the running step with its stack, its result or its last traceback, its timeline, and the tree
+    of its children. ID may also be its key.
 
     It prints at most 60 lines of the timeline and of the tree, and 2,000 characters of a value. The JSON has values of
     up to 16 MiB, and {"$large": BYTES} for larger ones. Its "timeline" lists kind, name, at_ms, duration_ms, outcome,
     node, text, traceback and task. Its "children" lists name, id, task, detached, state and children, which is null
-    beyond 200 descendants. "unresolved" names an uncertain `once`.
+    beyond 200 descendants. "unresolved" names an uncertain `once`. "running" lists kind, name, at_ms, duration_ms and
+    stack of up to 32 steps, and is null if the task's node does not answer.
     """
     from mesh.cli.output.task_details import print_details
 
@@ -294,15 +347,16 @@ def signal(
 
 
 @task.command()
-@_id
+@click.argument("id", required=False)
 @click.argument("step", required=False)
 @click.option("--result", metavar="VALUE", default=None, help="It had its effect: continue with this as its result.")
 @click.option("--run-again", is_flag=True, help="It had no effect: run it again.")
 @click.option("--accept", is_flag=True, help="Continue a held task with its recorded results. This needs no STEP.")
+@_selection_options
 @_by
 @node_options
 def resolve(
-    id: str,
+    id: str | None,
     step: str | None,
     result: str | None,
     run_again: bool,
@@ -311,23 +365,30 @@ def resolve(
     data: Path | None,
     mesh: str | None,
     as_json: bool,
-) -> None:
+    **selection: Any,
+) -> int:
     """Settle an uncertain `once` of a failed task, or continue a held task.
 
     STEP began, and has no recorded result. Check first whether it had its effect. `gossamer task show ID` names it.
     VALUE is read as the type that the step returns.
 
-    After --accept, recorded calls keep their outcomes and new ones run, also a `once` that was only renamed.
+    After --accept, recorded calls keep their outcomes and new ones run, also a `once` that was only renamed. In place
+    of ID it takes filters or --all, and then asks before it continues the held tasks that match.
     """
     from mesh.cli.input.arguments import Reading, read_result
 
+    is_for_many = _is_for_many(() if id is None else (id,), selection)
     if accept:
         if result is not None or run_again:
             raise click.UsageError("--accept continues a held task, and takes neither --result nor --run-again")
+        if is_for_many:
+            return _command_many("accept", (), selection, by, data, mesh, as_json)
         with client_of(data, mesh) as client:
             found = _ask(client, "task-accept", id=id, by=by)
         Output(json=as_json).value(found, "the task continues with the code that its nodes have")
-        return
+        return 0
+    if is_for_many:
+        raise click.UsageError("only --accept applies to many tasks: give ID and STEP")
     if step is None:
         raise click.UsageError("Missing argument 'STEP'. Only --accept needs none.")
     if (result is not None) == run_again:
@@ -341,15 +402,32 @@ def resolve(
     for warning in reading.warnings:
         complain(*warning)
     Output(json=as_json).value(found, "the step runs again" if run_again else "the task continues with this result")
+    return 0
 
 
-@task.command()
-@_id
+@task.command(
+    help=f"Send failed tasks again; their finished steps stay.{_MANY}\nA parent retries the children that it needs, so "
+    "filters select a child only with --name."
+)
+@_ids
 @click.option("--from-step", metavar="STEP", default=None, help="Also run this step again, and those after it.")
+@_selection_options
 @_by
 @node_options
-def retry(id: str, from_step: str | None, by: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
-    """Send a failed task again; its finished steps stay."""
+def retry(
+    ids: tuple[str, ...],
+    from_step: str | None,
+    by: str,
+    data: Path | None,
+    mesh: str | None,
+    as_json: bool,
+    **selection: Any,
+) -> int:
+    if _is_for_many(ids, selection):
+        if from_step is not None:
+            raise click.UsageError("--from-step applies to one task: give one ID")
+        return _command_many("retry", ids, selection, by, data, mesh, as_json)
+    (id,) = ids
     with client_of(data, mesh) as client:
         if from_step is None:
             found = _ask(client, "task-wish", id=id, want="retry", by=by)
@@ -358,6 +436,7 @@ def retry(id: str, from_step: str | None, by: str, data: Path | None, mesh: str 
     if warning := found.pop("warning", ""):
         complain(warning)
     Output(json=as_json).value(found, "it is sent again")
+    return 0
 
 
 @task.command()
@@ -387,14 +466,20 @@ def check(file: Path, data: Path | None, mesh: str | None, as_json: bool) -> int
 
 
 def _add_command(name: str, text: str, done: str) -> None:
-    @task.command(name=name, help=text)
-    @_id
+    @task.command(name=name, help=text + _MANY)
+    @_ids
+    @_selection_options
     @_by
     @node_options
-    def send(id: str, by: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
+    def send(
+        ids: tuple[str, ...], by: str, data: Path | None, mesh: str | None, as_json: bool, **selection: Any
+    ) -> int:
+        if _is_for_many(ids, selection):
+            return _command_many(name, ids, selection, by, data, mesh, as_json)
         with client_of(data, mesh) as client:
-            found = _ask(client, "task-wish", id=id, want=name, by=by)
+            found = _ask(client, "task-wish", id=ids[0], want=name, by=by)
         Output(json=as_json).value(found, done)
+        return 0
 
 
 _add_command("pause", "Let a task stop at its next step, and stay so.", "it pauses at its next step")

@@ -23,7 +23,7 @@ YJS_PREFIX = "--yjs"
 # Commands that only need some member. A client on another machine may give the first ones.
 ANY_MEMBER = frozenset({
     "members", "get", "dump", "watch", "subscribe", "agents", "pool", "call", "task", "top", "blob", "trace",
-    "voters", "lock", "leader", "kv", "history", "audit", "export",
+    "voters", "lock", "leader", "kv", "history", "audit", "export", "locks", "schedules", "routes",
 })  # fmt: skip
 ANY_NODE = (ANY_MEMBER - {"audit"}) | {
     "put",

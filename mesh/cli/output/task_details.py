@@ -7,11 +7,12 @@ from typing import Any
 
 from mesh.base.escaping import escape
 from mesh.cli.output.printer import Output
-from mesh.cli.output.task_history import print_history
+from mesh.cli.output.task_history import duration, print_history
 from mesh.cli.output.values import show_lines
 
 PROVISIONAL = "only a minority of the task's keepers has this end; it may change when the others are reached"
 VALUE_CHARS_MAX = 2000  # of a value: about one screen
+STACKS_MAX = 3  # of running steps; --json prints all
 INDENT = 11
 RETRY_IN_PYTHON = "; `await task.retry()` sends it again"  # each failed child adds it to the error of its parent
 
@@ -24,6 +25,8 @@ _SHOWN_APART = (
     "unresolved",
     "result_schemas",
     "awaited_signals",
+    "held",
+    "running",
     "timeline",
     "children",
 )
@@ -52,6 +55,7 @@ def print_details(out: Output, task: dict[str, Any], options: list[str]) -> None
         _print_field(out, field, value)
 
     print_history(out, task)
+    _print_running(out, task)
 
     def suggest(verb: str, *words: str) -> None:
         out.note(" " * INDENT + escape(shlex.join(["gossamer", "task", verb, task["id"], *words, *options])))
@@ -68,6 +72,19 @@ def print_details(out: Output, task: dict[str, Any], options: list[str]) -> None
         _print_field(out, "unresolved", f"{step!r} began and has no result. Check whether it had its effect, then:")
         suggest("resolve", step, "--result", "VALUE")
         suggest("resolve", step, "--run-again")
+
+
+def _print_running(out: Output, task: dict[str, Any]) -> None:
+    running = task.get("running", [])
+    if running is None:
+        text = f"not known, since {task['node']} does not report it. It may be blocked, or run an older release"
+        _print_field(out, "running", text)
+    for number, step in enumerate(running or ()):
+        text = "code outside of steps"
+        if step["name"]:
+            text = f"the {step['kind']} {step['name']!r}, for {duration(step['duration_ms'])}"
+        stack = step["stack"] if number < STACKS_MAX else ""
+        _print_field(out, "running", f"{text}\n{stack}".rstrip())
 
 
 def open_questions(task: dict[str, Any]) -> list[dict[str, Any]]:

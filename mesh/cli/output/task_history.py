@@ -69,6 +69,8 @@ def _branches(children: list[dict[str, Any]] | None, indent: str) -> Iterator[st
         is_last = number == len(children or ())
         words: tuple[Any, ...]
         words = child["name"], f"({child['task']})", child["id"], child["state"], child["detached"] and "detached"
+        if child.get("held"):
+            words += ("(held)",)
         if child["children"] is None:
             words += ("[not read: it may have children]",)
         yield f"{indent}{'└─' if is_last else '├─'} {escape(' '.join(filter(None, words)))}"

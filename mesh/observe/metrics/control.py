@@ -67,15 +67,21 @@ class MetricsHistory(ControlQuery, frozen=True, tag="metrics-history"):
 
 
 class AgentMetrics(ControlQuery, frozen=True, tag="agent-metrics"):
-    """The calls that each capability of each member has answered since that member started."""
+    """The calls that each capability of each member has answered since it started, and its attempts of tasks."""
 
     async def answer(self, node: CoreNode) -> Any:
-        rows: Any = Annotated[list[_Calls], Meta(max_length=SERIES_MAX + 1)]
+        rows: Any = Annotated[list[_Calls], Meta(max_length=2 * (SERIES_MAX + 1))]
         context = MetricsExtension.of(node).context
         answers, missing = await _ask_members(context, AGENTS, None, rows)
         answers = [(peer, [it for it in calls if context.may_see(it.namespace)], at) for peer, calls, at in answers]
         members = [
-            {"id": str(peer.id), "name": peer.name, "agents": msgspec.to_builtins(calls)} for peer, calls, _ in answers
+            {
+                "id": str(peer.id),
+                "name": peer.name,
+                "agents": msgspec.to_builtins([row for row in calls if row.agent]),
+                "tasks": msgspec.to_builtins([row for row in calls if not row.agent]),
+            }
+            for peer, calls, _ in answers
         ]
         return {"members": members, "missing": missing}
 

@@ -91,12 +91,20 @@ class MetricsExtension(Extension):
         return {"age_ms": age_ms, "series": self._history.series(min(max(1, request.body), POINTS_MAX))}
 
     async def _on_agents(self, request: Request[None]) -> list[dict[str, Any]]:
+        """The attempts of a task count as the calls of an agent without a name."""
         declared = self.context.metrics.declared
-        response_time, errors = declared["agent_response_time_seconds"], declared["agent_errors_total"].read()
+        response_time = declared["agent_response_time_seconds"]
+        times = {**response_time.read()}
+        errors = {**declared["agent_errors_total"].read()}
+        retries = declared["task_retries_total"].read()
+        ends = declared["tasks_finished_total"].read()
+        for (namespace, task), histogram in declared["task_processing_time_seconds"].read().items():
+            times[namespace, "", task] = histogram
+            errors[namespace, "", task] = retries[namespace, task] + ends[namespace, task, "failed"]
         return [
             dict(zip(response_time.labels, labels, strict=True))
             | {"calls": each.count, "errors": errors[labels], "p50_s": each.quantile(0.5), "p99_s": each.quantile(0.99)}
-            for labels, each in sorted(response_time.read().items())
+            for labels, each in sorted(times.items())
             if self.context.may_see(labels[0], request.sender)
         ]
 

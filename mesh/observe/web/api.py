@@ -18,9 +18,11 @@ from mesh.observe.web.own_node import OwnNode
 READS = frozenset((
     "status", "topology", "findings", "metrics-history", "task-list", "task-show", "questions", "trace", "traces",
     "agents", "pools", "agent-metrics", "spaces", "space-content", "space-value", "voters.status", "history",
+    "schedules", "locks", "routes", "kv-keys", "largest-blobs", "latest-dead-letters",
 ))  # fmt: skip
-WITH_CALLER = frozenset(("task-answer", "task-wish", "task-resolve"))  # the task records who did it
-WRITES = WITH_CALLER | {"task-submit", "call", "call-stream"}  # a call may have any effect
+# The task records who did these.
+WITH_CALLER = frozenset(("task-answer", "task-wish", "task-resolve", "task-accept", "task-signal", "task-batch"))
+WRITES = WITH_CALLER | {"task-submit", "route-dismiss", "call", "call-stream"}  # a call may have any effect
 
 
 def _line_if_any(value: Any) -> str | None:
@@ -35,6 +37,7 @@ VALUES: dict[str, Any] = {
     "task-show": {"arguments": as_text, "result": as_text, **_QUESTIONS},
     "questions": {"tasks": [_QUESTIONS]},
     "history": {"rows": [{"arguments": as_text, "result": as_text, "value": _line_if_any}]},
+    "kv-keys": {"rows": [{"value": as_line}]},
     "space-value": {"value": as_text},
     "space-content": {"rows": [{"value": as_line}], "conflict_rows": [{"shown": as_line, "others": [as_line]}]},
 }

@@ -16,7 +16,7 @@ LINKS = "mesh/links"  # a request to a member: its ``Report``
 class WebExtension(Extension):
     """Reports this node's links, and collects those of the others."""
 
-    control = ("mesh.observe.web.control",)
+    control = ("mesh.observe.web.control", "mesh.observe.web.listings")
 
     def __init__(self) -> None:
         self._survey: Survey | None = None

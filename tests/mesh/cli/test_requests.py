@@ -19,7 +19,7 @@ from tests.mesh.test_client import connect
 # By what a client needs. A star marks those that may be repeated. A new request must be entered here.
 ALLOWED = {
     "this machine": """invite admission leave retire cut heal drop-space put incr add remove field edit delete send
-        tap
+        latest-dead-letters tap
         request publish dead-letters redeliver pending-letters discard-letters drain blob-put consensus.etcd import""",
     "admin": "audit.read audit.heads",
     "writer": """blob-upload blob-delete* consensus.transact consensus.lease* voters.found voters.add voters.remove
@@ -27,7 +27,7 @@ ALLOWED = {
     "reader": """status* members* explain* topology* findings* readiness* metrics* metrics-history* agent-metrics*
         agents* pools* watch-mesh* trace* traces* history* questions* task-list* client-list* spaces* subscribe
         blob-get* blob-list* consensus.read* consensus.watch* voters.list* voters.status* client-now* member-rights*
-        watch-agents* routes* schedules* task-batch
+        watch-agents* routes* schedules* locks* kv-keys* largest-blobs* task-batch
         trust.statements* trust.cut trust.publish""",
     "by its fields": """preview*
         get* keys* text* dump* digest* watch space-content* space-value* call call-stream explain-call*

@@ -32,12 +32,14 @@ function offersOf(agents) {
 function callsIn(metrics) {
   const rows = new Map(
     (metrics?.members ?? []).flatMap((member) =>
-      member.agents.map((each) => [keyOf(member.id, each.namespace, each.agent, each.capability), each]),
+      [...member.agents, ...(member.tasks ?? [])].map((each) => [keyOf(member.id, each.namespace, each.agent, each.capability), each]),
     ),
   );
   return (offer, providers = offer.providers) => {
-    if (!metrics || offer.kind === "task") return {};
-    const found = providers.flatMap((each) => rows.get(keyOf(each.node.id, each.namespace, each.name, offer.name)) ?? []);
+    if (!metrics) return {};
+    // A node counts the attempts of a task for all its agents together.
+    const keys = providers.map(({ node, namespace, name }) => keyOf(node.id, namespace, offer.kind === "task" ? "" : name, offer.name));
+    const found = [...new Set(keys)].flatMap((key) => rows.get(key) ?? []);
     const [calls, errors] = ["calls", "errors"].map((name) => sum(found.map((each) => each[name])));
     const slowest = (name) => (found.some((each) => each[name] != null) ? largest(found.map((each) => each[name])) : null);
     return { calls, errors, p50: slowest("p50_s"), p99: slowest("p99_s") };
@@ -115,7 +117,7 @@ export function Agents() {
           )}
           ${!metrics.error?.isOutage && html`<${Problem} error=${metrics.error} />`}
           <${Missing} members=${metrics.data?.missing}>Calls there are not counted.<//>
-          <p class="hint">Calls count from the start of each node. p50 and p99 are those of the slowest node.</p>`;
+          <p class="hint">Calls count from the start of each node. For a task they are its attempts, in all versions. p50 and p99 are those of the slowest node.</p>`;
       }}
     <//>`;
 }
@@ -188,7 +190,7 @@ export function Offer({ query }) {
                 <${LongTable} first=${10} rows=${offer.providers} keyOf=${(each) => each.node.id} columns=${[
                   ["Node", (each) => html`<a href=${link("mesh", { node: each.node.id })}>${each.node.name}</a>`],
                   ["State", (each) => html`<${Badge} state=${stateOf(each)} />`],
-                  ...(offer.kind === "task" ? [] : callColumns((each) => callsOf(offer, [each]))),
+                  ...callColumns((each) => callsOf(offer, [each])),
                 ]} />
                 <${Missing} members=${metrics.data?.missing} />
               <//>

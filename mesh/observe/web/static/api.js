@@ -121,13 +121,16 @@ export function useLive(name, fields = {}, everyMs = 2000) {
   return { ...state, isLoading: state.key !== key };
 }
 
+/** The answer to a request that changes something. Throws a Failure. */
+export const write = (name, fields) => ask(name, fields, WRITE_MS);
+
 /** A request that a person sends: `run(name, fields)` returns whether it succeeded, and refreshes all views. */
 export function useAction() {
   const [state, setState] = useState({});
   async function run(name, fields) {
     setState({ isBusy: true });
     const began = performance.now();
-    const outcome = await ask(name, fields, WRITE_MS).then(
+    const outcome = await write(name, fields).then(
       (data) => ({ data, isDone: true, tookMs: performance.now() - began }),
       (error) => ({ error }),
     );

@@ -2,13 +2,17 @@
 
 import { Agents, Offer } from "./agents.js";
 import { Session, events, hasToken, setToken, useLive } from "./api.js";
+import { DeadLetters, Routes } from "./bridges.js";
 import { Archived, History } from "./history.js";
+import { Locks } from "./locks.js";
 import { Mesh } from "./mesh.js";
 import { Empty, Guard, Live, Notice } from "./parts.js";
 import { html, render, useEffect, useLayoutEffect, useRef, useState } from "./preact.js";
 import { Inbox } from "./questions.js";
 import { link, useRoute } from "./route.js";
+import { Schedules } from "./schedules.js";
 import { Space, Spaces } from "./state.js";
+import { Blobs, Keys } from "./stores.js";
 import { Task } from "./task.js";
 import { Tasks } from "./tasks.js";
 import { Trace, Traces } from "./trace.js";
@@ -31,6 +35,12 @@ const VIEWS = new Map([
   ["offer", [Offer, "agents", "namespace", "agent", "kind", "name"]],
   ["state", [Spaces, "state"]],
   ["space", [Space, "state", "name"]],
+  ["kv", [Keys, "state", "store"]],
+  ["blobs", [Blobs, "state"]],
+  ["schedules", [Schedules, "schedules"]],
+  ["locks", [Locks, "locks"]],
+  ["routes", [Routes, "routes"]],
+  ["dead-letters", [DeadLetters, "routes"]],
 ]);
 
 const SECTIONS = [
@@ -38,8 +48,11 @@ const SECTIONS = [
   ["tasks", "Tasks", "M4 7l2 2 3-4M13 7h7M4 16l2 2 3-4M13 16h7"],
   ["history", "History", "M3 12a9 9 0 1 0 3-6.7L3 8M3 3v5h5M12 7v5l3 2"],
   ["inbox", "Inbox", "M4 13l2.5-8h11l2.5 8v6H4zM4 13h5l1 2.5h4l1-2.5h5"],
+  ["schedules", "Schedules", "M4 6h16v14H4zM4 11h16M8 3v5M16 3v5"],
   ["agents", "Agents", "M7 7h10v10H7zM10 3v4M14 3v4M10 17v4M14 17v4M3 10h4M3 14h4M17 10h4M17 14h4"],
   ["state", "State", "M5 6a7 3 0 1 0 14 0 7 3 0 1 0-14 0v12a7 3 0 0 0 14 0V6M5 12a7 3 0 0 0 14 0"],
+  ["locks", "Locks", "M5 11h14v9H5zM8 11V8a4 4 0 0 1 8 0v3"],
+  ["routes", "Routes", "M4 8h15M15 4l4 4-4 4M20 16H5M9 12l-4 4 4 4"],
   ["traces", "Traces", "M4 6h9M8 12h9M12 18h8"],
 ];
 
@@ -74,6 +87,12 @@ function Frame({ session }) {
   const [View, section, ...subject] = VIEWS.get(view) ?? [];
   const key = JSON.stringify([view, subject.map((each) => query[each])]);
   const isUnreached = !status.error && status.data?.join_state === "unreached";
+  const routesDown = status.data?.adapters?.filter(({ kind, state }) => kind === "route" && state === "down").length;
+  const menu = useRef(null);
+  useLayoutEffect(() => {
+    // On a phone the menu is wider than the screen.
+    menu.current.scrollLeft = menu.current.querySelector("[aria-current]")?.offsetLeft - menu.current.clientWidth / 2;
+  }, [section]);
   const firstKey = useRef(key);
   useLayoutEffect(() => {
     if (key === firstKey.current) return;
@@ -87,11 +106,12 @@ function Frame({ session }) {
         <img src="icon.svg" alt="" width="30" height="30" />
         <span><b>gossamer</b><small><bdi>${status.data?.mesh}</bdi></small></span>
       </a>
-      <nav aria-label="Views">
+      <nav aria-label="Views" ref=${menu}>
         ${SECTIONS.map(
           ([name, title, icon]) => html`<a href=${link(name)} aria-current=${name === section ? "page" : null}>
             <svg viewBox="0 0 24 24" aria-hidden="true"><path d=${icon} /></svg>
             ${title}${name === "inbox" && html`<${InboxCount} />`}
+            ${name === "routes" && routesDown > 0 && html`<span class="count bad">${routesDown}</span>`}
           </a>`,
         )}
       </nav>

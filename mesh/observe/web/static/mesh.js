@@ -9,7 +9,7 @@ import { Badge, Card, Facts, Heading, Live, LongTable, Missing, Notice, Search, 
 import { html, useContext, useMemo, useState } from "./preact.js";
 import { link } from "./route.js";
 
-const FINDINGS_FIRST = 7;
+const FINDINGS_FIRST = 5;
 const URGENCY = ["unreachable", "crashed", "suspect", "alive", "left", "retired"];
 const LEVELS = ["bad", "note", "ok"];
 

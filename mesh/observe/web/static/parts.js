@@ -1,16 +1,17 @@
 // The parts that all views are made of.
 
+import { Session } from "./api.js";
 import { ago, count, moment, names, sentence } from "./format.js";
-import { html, useErrorBoundary, useLayoutEffect, useRef, useState } from "./preact.js";
+import { html, useContext, useErrorBoundary, useLayoutEffect, useRef, useState } from "./preact.js";
 
 const VALUE_CHARS = 4000; // are shown of a value, until the reader asks for all
 
 const TONES = new Map(
   Object.entries({
-    good: "alive completed active ok",
+    good: "alive completed active ok running",
     busy: "processing initializing checkpointing open",
-    warn: "suspect waiting_input waiting_auth retrying recovering timeout draining maintenance stopping not_ready",
-    bad: "crashed unreachable failed rejected disconnected full bad",
+    warn: "suspect waiting_input waiting_auth retrying recovering timeout draining maintenance stopping not_ready held blocked",
+    bad: "crashed unreachable failed rejected disconnected full bad stopped",
   }).flatMap(([tone, states]) => states.split(" ").map((state) => [state, tone])),
 );
 
@@ -38,6 +39,13 @@ export const Missing = ({ members, children }) =>
 
 export const ReadOnly = ({ children }) =>
   html`<p class="hint">This page is read-only. To ${children}, start it with <code>--web-write</code>.</p>`;
+
+/** A button that is disabled on a read-only page. */
+export function WriteButton({ kind, isBusy, onClick, children }) {
+  const { may_write } = useContext(Session);
+  return html`<button class=${kind} disabled=${!may_write || isBusy} title=${may_write ? null : "Needs --web-write"}
+    onClick=${onClick}>${children}</button>`;
+}
 
 export function Heading({ title, above, badge, children }) {
   useLayoutEffect(() => void (document.title = `${title} · gossamer`), [title]);

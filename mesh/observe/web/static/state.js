@@ -5,6 +5,7 @@ import { bytes, count, json } from "./format.js";
 import { Card, Empty, Heading, Live, More, Notice, Search, Table, Tiles, Value } from "./parts.js";
 import { html, useState } from "./preact.js";
 import { link } from "./route.js";
+import { StateHeading } from "./stores.js";
 
 const FIRST = 50;
 const EVERY_MS = 3000;
@@ -23,7 +24,7 @@ const holdersOf = (role) => (space) =>
 export function Spaces() {
   const [limit, setLimit] = useState(FIRST);
   const found = useLive("spaces", { limit }, EVERY_MS);
-  return html`<${Heading} title="State" />
+  return html`<${StateHeading} view="state" />
     <${Card} id="spaces">
       <${Live} of=${found}>
         ${({ spaces, has_more, partial }) =>

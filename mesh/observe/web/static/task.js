@@ -1,9 +1,10 @@
 // One task: its state, what a person can do with it, and what it has done.
 
 import { Session, now, useAction, useLive } from "./api.js";
+import { ACCEPT_WARNING } from "./batch.js";
 import { duration, moment, percent } from "./format.js";
 import { SchemaForm } from "./form.js";
-import { Badge, Card, Facts, Heading, Live, LongTable, Notice, Problem, ReadOnly, Tabs, Value, When, toneOf } from "./parts.js";
+import { Badge, Card, Facts, Guard, Heading, Live, LongTable, Notice, Problem, ReadOnly, Tabs, Value, When, WriteButton, toneOf } from "./parts.js";
 import { html, useContext, useEffect, useState } from "./preact.js";
 import { Question } from "./questions.js";
 import { link } from "./route.js";
@@ -15,12 +16,10 @@ const [OPEN_EVERY_MS, ENDED_EVERY_MS] = [1500, 10_000];
 
 const taskLink = (id, text) => html`<a href=${link("task", { id })}>${text ?? html`<code>${id}</code>`}</a>`;
 
-function Commands({ task, action }) {
-  const { may_write } = useContext(Session);
+function Commands({ task, action, onSignal }) {
   const [isAsking, setAsking] = useState(false);
   const isOpen = !ENDED.includes(task.state);
-  const button = (text, onClick, kind) => html`<button class=${kind} disabled=${!may_write || action.isBusy}
-    title=${may_write ? null : "Needs --web-write"} onClick=${onClick}>${text}</button>`;
+  const button = (text, onClick, kind) => html`<${WriteButton} kind=${kind} isBusy=${action.isBusy} onClick=${onClick}>${text}<//>`;
   const command = (want) => () => {
     setAsking(false);
     action.run("task-wish", { id: task.id, want });
@@ -30,7 +29,54 @@ function Commands({ task, action }) {
     return html`${button("Yes, cancel it", command("cancel"), "danger")}${button("Keep it", () => setAsking(false))}`;
   }
   return html`${task.pause_requested || task.state === "paused" ? button("Resume", command("resume"), "primary") : button("Pause", command("pause"))}
-    ${button("Cancel…", () => setAsking(true))}`;
+    ${button("Signal…", onSignal)} ${button("Cancel…", () => setAsking(true))}`;
+}
+
+function Held({ task }) {
+  const action = useAction();
+  return html`<${Card} title="This task is held" id="held">
+    <div class="body">
+      <p>${task.reason}</p>
+      <div class="buttons">
+        <${WriteButton} isBusy=${action.isBusy} onClick=${() => action.run("task-accept", { id: task.id })}>Accept and continue<//>
+        <span class="hint">${ACCEPT_WARNING}</span>
+      </div>
+      <${Problem} error=${action.error} />
+    </div>
+  <//>`;
+}
+
+/** A form for the signal `awaited`, or else for one of any name. */
+function Signal({ task, awaited, onSent }) {
+  const action = useAction();
+  const [name, setName] = useState(awaited ?? "");
+  const schema = new Map(Object.entries(task.awaited_signals)).get(name);
+  const send = async (value) => (await action.run("task-signal", { id: task.id, name, value })) && onSent(name);
+  return html`<${Card} title=${awaited ? `It waits for the signal “${awaited}”` : "Send a signal"}>
+    <div class="body signal">
+      ${!awaited && html`<label class="form field">Name <input value=${name} onInput=${({ target }) => setName(target.value)} /></label>`}
+      ${useContext(Session).may_write
+        ? html`<${Guard}>
+            <${SchemaForm} schema=${schema} label="Value" submit="Send" isBusy=${action.isBusy} onSubmit=${send}>
+              ${!schema?.type && html`<button type="button" disabled=${action.isBusy} onClick=${() => send(null)}>Send without a value</button>`}
+            <//>
+          <//>`
+        : html`<${ReadOnly}>send it<//>`}
+      <${Problem} error=${action.error} />
+    </div>
+  <//>`;
+}
+
+function Running({ task: { running, node } }) {
+  if (running === null) return html`<${Notice}><bdi>${node}</bdi> does not report the running step. It may be blocked, or run an older release.<//>`;
+  return running?.length > 0 && html`<${Card} title="Running now" id="running" aside=${html`<span>on <bdi>${node}</bdi></span>`}>
+    <div class="body">
+      ${running.map(({ kind, name, duration_ms, stack }) => html`<details key=${name}>
+        <summary>${name ? html`${kind} <b><bdi>${name}</bdi></b>, for ${duration(duration_ms)}` : "code outside of steps"}</summary>
+        <${Value} text=${stack || "Its stack is not known."} />
+      </details>`)}
+    </div>
+  <//>`;
 }
 
 function Unresolved({ task, step }) {
@@ -93,7 +139,7 @@ const flattened = (children, depth = 0) =>
 const Children = ({ task }) =>
   html`<${Card} title="Children" id="children">
     <${LongTable} rows=${flattened(task.children)} keyOf=${(child) => child.id} columns=${[
-      ["State", (child) => html`<${Badge} state=${child.state ?? "unknown"} />`, "tight"],
+      ["State", (child) => html`<${Badge} state=${child.held ? "held" : child.state ?? "unknown"} />`, "tight"],
       ["Name", (child) => html`<span style=${{ paddingLeft: `${16 * child.depth}px` }}>${taskLink(child.id, child.name)}</span>`],
       ["Task", (child) => html`${child.task} ${child.detached && html`<span class="tag">detached</span>`}`],
       ["Id", (child) => html`<code>${child.id}</code>`, "wide tight"],
@@ -116,16 +162,21 @@ function Outcome({ task }) {
 function Details({ task, query }) {
   const action = useAction();
   const isOpen = !ENDED.includes(task.state);
+  const [isSignaling, setSignaling] = useState(false);
+  const [sent, setSent] = useState(null);
+  const onSent = (name) => (setSignaling(false), setSent(name));
   const isTrace = query.tab === "trace";
   const tabs = html`<${Tabs} label="History" items=${[
     ["Timeline", link("task", { id: query.id }), !isTrace],
     ["Trace", link("task", { id: query.id, tab: "trace" }), isTrace],
   ]} />`;
-  return html`<${Heading} title=${task.name} badge=${task.state} above=${{ href: link("tasks"), text: "Tasks" }}>
-      <${Commands} task=${task} action=${action} />
+  return html`<${Heading} title=${task.name} badge=${task.held ? "held" : task.state} above=${{ href: link("tasks"), text: "Tasks" }}>
+      <${Commands} task=${task} action=${action} onSignal=${() => setSignaling(!isSignaling)} />
     <//>
     <${Problem} error=${action.error} />
-    ${isOpen && task.reason && !task.questions.length && html`<${Notice}>${task.reason}<//>`}
+    ${sent && html`<${Notice} tone="good">The signal <bdi>${sent}</bdi> was sent.<//>`}
+    ${task.held && html`<${Held} task=${task} />`}
+    ${isOpen && task.reason && !task.held && !task.questions.length && html`<${Notice}>${task.reason}<//>`}
     ${task.provisional &&
     html`<${Notice}>Only a minority of the task's keepers has this state. It may change when the others are reached.<//>`}
     <${Card} id="task">
@@ -140,11 +191,15 @@ function Details({ task, query }) {
         ["Namespace", task.namespace !== "default" && task.namespace],
         ["Version", task.version],
         ["Agent", task.agent],
+        ["Signals not received yet", Object.entries(task.queued_signals ?? {}).map(([name, number]) => `${name} (${number})`).join(", ")],
         ["Parent", task.parent && taskLink(task.parent)],
       ]} />
     <//>
     ${task.questions.map((each) => html`<${Question} key=${each.name} task=${task} question=${each} />`)}
+    ${isOpen && isSignaling && html`<${Signal} task=${task} onSent=${onSent} />`}
+    ${Object.keys(task.awaited_signals ?? {}).map((name) => html`<${Signal} key=${name} task=${task} awaited=${name} onSent=${onSent} />`)}
     ${task.unresolved.map((step) => html`<${Unresolved} key=${step} task=${task} step=${step} />`)}
+    <${Running} task=${task} />
     <div class="halves">
       <${Card} title="Arguments" id="arguments"><div class="body"><${Value} text=${task.arguments} /></div><//>
       <${Outcome} task=${task} />
@@ -160,7 +215,7 @@ export function Task({ query }) {
   const task = useLive("task-show", { id: query.id, history: true }, everyMs);
   const { id, state } = task.data ?? {};
   useEffect(() => setEveryMs(ENDED.includes(state) ? ENDED_EVERY_MS : OPEN_EVERY_MS), [state]);
-  useEffect(() => void (id && id !== query.id && location.replace(link("task", { ...query, id }))), [id]); // it was a prefix
+  useEffect(() => void (id && id !== query.id && location.replace(link("task", { ...query, id }))), [id]); // it was a prefix or a key
   return html`${!task.data && html`<${Heading} title="Task" above=${{ href: link("tasks"), text: "Tasks" }} />`}
     <${Live} of=${task}>${(data) => html`<${Details} task=${data} query=${query} />`}<//>
     ${task.error && !task.error.isOutage && !task.data &&

@@ -1,15 +1,18 @@
 // The view Tasks: a list with filters.
 
-import { now, useLive } from "./api.js";
+import { Session, now, useLive } from "./api.js";
+import { Batch } from "./batch.js";
 import { counted, duration, percent } from "./format.js";
 import { Badge, Card, Empty, Heading, Live, Missing, More, Table, Tabs, When } from "./parts.js";
-import { html, useMemo, useState } from "./preact.js";
+import { html, useContext, useMemo, useState } from "./preact.js";
 import { go, link } from "./route.js";
 
 export const ENDED = ["completed", "failed", "canceled", "rejected"];
 
 const FIRST = 50;
-const GROUPS = [["", "All"], ["open", "Open"], ["failed", "Failed"], ["completed", "Completed"]];
+const [EVERY_MS, SEARCH_EVERY_MS] = [2000, 30_000]; // a search by key or argument reads many tasks
+const GROUP_FILTERS = new Map([["open", { is_open: true }], ["held", { is_held: true }]]);
+const GROUPS = [["", "All"], ["open", "Open"], ["held", "Held"], ["failed", "Failed"], ["completed", "Completed"]];
 const STATES = ["pending", "processing", "waiting_input", "scheduled", "paused", "retrying", "recovering", ...ENDED];
 const SINCE = new Map([["15m", 9e5], ["1h", 36e5], ["1d", 864e5], ["7d", 6048e5]]);
 
@@ -18,21 +21,23 @@ export const Progress = ({ share }) =>
 
 function Detail({ task }) {
   if (task.error) return html`<span class="error">${task.error}</span>`;
-  if (task.question) return task.question;
+  if (task.question && !task.held) return task.question;
+  if (task.reason) return [task.reason, task.text].filter(Boolean).join(" · ");
   return !ENDED.includes(task.state) && html`${task.progress > 0 && html`<${Progress} share=${task.progress} />`} ${task.text}`;
 }
 
 const COLUMNS = [
-  ["State", (task) => html`<${Badge} state=${task.state} />`, "tight"],
+  ["State", (task) => html`<${Badge} state=${task.held ? "held" : task.state} />`, "tight"],
   [
     "Task",
     (task) => html`<a href=${link("task", { id: task.id })}>${task.name}</a>
       ${task.namespace !== "default" && html` <span class="tag">${task.namespace}</span>`}
       ${task.parent && html` <span class="tag">child</span>`}
-      ${task.provisional && html` <span class="tag">provisional</span>`}`,
+      ${task.provisional && html` <span class="tag">provisional</span>`}
+      <div class="narrow hint"><div class="brief"><${Detail} task=${task} /></div></div>`,
   ],
   ["Id", (task) => html`<code>${task.id.slice(0, 10)}</code>`, "wide tight"],
-  ["Detail", (task) => html`<${Detail} task=${task} />`, "wide rest"],
+  ["Detail", (task) => html`<div class="brief"><${Detail} task=${task} /></div>`, "wide rest whole"],
   ["Node", (task) => task.node, "wide"],
   ["Submitted", (task) => html`<${When} ms=${task.at_ms} />`, "number"],
   ["Took", (task) => duration(task.ended_ms && Math.max(0, task.ended_ms - task.at_ms)), "wide number"],
@@ -43,7 +48,7 @@ function Filters({ query, tasks }) {
   const text = (name, label) => html`<input key=${query[name]} name=${name} aria-label=${label} placeholder=${label}
       list="known-${name}" defaultValue=${query[name] ?? ""} onChange=${change} type="search" />
     <datalist id="known-${name}">
-      ${[...new Set(tasks.map((each) => each[name]))].sort().map((each) => html`<option value=${each} />`)}
+      ${[...new Set(tasks.map((each) => each[name]).filter(Boolean))].sort().map((each) => html`<option value=${each} />`)}
     </datalist>`;
   return html`<div class="filters">
     <${Tabs} label="State"
@@ -56,7 +61,7 @@ function Filters({ query, tasks }) {
       <option value="">Any time</option>
       ${[...SINCE.keys()].map((each) => html`<option value=${each}>Last ${each}</option>`)}
     </select>
-    ${text("name", "Exact name")} ${text("namespace", "Namespace")}
+    ${text("name", "Exact name")} ${text("namespace", "Namespace")} ${text("key", "Exact key")} ${text("argument", "Text in arguments")}
   </div>`;
 }
 
@@ -73,23 +78,37 @@ export function GoTo({ view, label }) {
   </form>`;
 }
 
+/** The column with a checkbox for each of `tasks`. `selected` is a set of ids. */
+function selectionColumn(tasks, selected, onSelect) {
+  function box(label, ids) {
+    const toggle = ({ target }) => onSelect(new Set(target.checked ? [...selected, ...ids] : [...selected].filter((id) => !ids.includes(id))));
+    return html`<input type="checkbox" aria-label=${label} checked=${ids.every((id) => selected.has(id))} onChange=${toggle} />`;
+  }
+  return [box("Select all that are shown", tasks.map(({ id }) => id)), (task) => box(`Select ${task.name} ${task.id}`, [task.id]), "tight"];
+}
+
 export function Tasks({ query }) {
   const [limit, setLimit] = useState(FIRST);
   const minute = Math.floor(now() / 60_000);
   const since_ms = useMemo(() => SINCE.has(query.since) ? Math.round(now() - SINCE.get(query.since)) : null, [query.since, minute]);
-  const { name, namespace, state } = query;
-  const list = useLive("task-list", {
-    name, namespace, since_ms, limit, ...(state === "open" ? { is_open: true } : { state }),
-  });
-  return html`<${Heading} title="Tasks"><${GoTo} view="task" label="Id, or its beginning" /><//>
-    <${Filters} query=${query} tasks=${list.data?.tasks ?? []} />
+  const { may_write } = useContext(Session);
+  const [selected, setSelected] = useState(new Set());
+  const { name, namespace, state, key, argument } = query;
+  const filters = { name, namespace, key, argument, since_ms, ...(GROUP_FILTERS.get(state) ?? { state }) };
+  const list = useLive("task-list", { ...filters, limit }, key || argument ? SEARCH_EVERY_MS : EVERY_MS);
+  const shown = list.data?.tasks ?? [];
+  const columns = may_write ? [selectionColumn(shown, selected, setSelected), ...COLUMNS] : COLUMNS;
+  return html`<${Heading} title="Tasks"><${GoTo} view="task" label="Id or key" /><//>
+    <${Filters} query=${query} tasks=${shown} />
+    ${may_write && html`<${Batch} tasks=${shown.filter(({ id }) => selected.has(id))} onDone=${() => setSelected(new Set())} />`}
     <${Card} id="tasks">
       <${Live} of=${list}>
-        ${({ tasks, silent, has_more }) => html`<div aria-busy=${list.isLoading}>
+        ${({ tasks, silent, has_more, searched }) => html`<div aria-busy=${list.isLoading}>
           <${Missing} members=${silent}>Tasks that are kept only there are not listed.<//>
+          ${searched && html`<p class="missing">Only the newest ${counted(searched, "task")} were searched. Add another filter.</p>`}
           ${tasks.length
-            ? html`<${Table} columns=${COLUMNS} rows=${tasks} keyOf=${(task) => task.id} />`
-            : name || namespace || state || since_ms
+            ? html`<${Table} columns=${columns} rows=${tasks} keyOf=${(task) => task.id} />`
+            : Object.values(filters).some(Boolean)
               ? html`<${Empty} title="No task matches"><a href=${link("tasks")}>Clear the filters</a><//>`
               : html`<${Empty} title="No tasks yet">Submit one with <code>gossamer task submit</code>.<//>`}
           ${has_more

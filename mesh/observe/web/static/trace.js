@@ -69,7 +69,7 @@ function outcomeOf({ name, error, attributes }) {
 const COLUMNS = [
   ["Outcome", (each) => html`<${Badge} state=${outcomeOf(each)} />`, "tight"],
   ["First span", (each) => html`<a href=${link("trace", { id: each.trace_id })}>${each.name}</a>`],
-  ["Error", (each) => html`<span class="error">${each.error}</span>`, "wide rest"],
+  ["Error", (each) => html`<span class="error">${each.error}</span>`, "wide rest whole"],
   ["Node", (each) => each.node, "wide"],
   ["Began", (each) => html`<${When} ms=${ms(0, each.start_ns)} />`, "number"],
   ["Took", (each) => duration(Math.max(0, ms(each.start_ns, each.end_ns))), "wide number"],
