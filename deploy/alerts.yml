@@ -2,7 +2,8 @@
 groups:
   - name: gossamer
     rules:
-      # The other members report it, so a node that was stopped in order does not fire it.
+      # The other members report it, so a node that was stopped in order does not fire it. One without a disk, such as
+      # a bridge, fires it until another member has its name, or until it is forgotten after 30 minutes.
       - alert: GossamerMemberDown
         expr: max by (job) (gossamer_members{state="down"}) > 0
         for: 30s
@@ -172,3 +173,99 @@ groups:
         annotations:
           summary: "The agent {{ $labels.namespace }}/{{ $labels.agent }} accepts no work on any node."
           description: "`gossamer agents` shows its state. If you have removed the agent, silence this alert for a day."
+
+      - alert: GossamerTaskPendingTooLong
+        expr: max by (job) (gossamer_task_oldest_pending_seconds) > 900
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A task of {{ $labels.job }} waits for an agent, and is {{ $value | humanizeDuration }} old."
+          description: "`gossamer task list --open` shows why. Add a node whose agent offers it, or cancel it."
+
+      - alert: GossamerTasksHeld
+        expr: sum by (job) (gossamer_tasks_held) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "Tasks of {{ $labels.job }} that are held: {{ $value }}."
+          description: "`gossamer task list --held` lists them, and `gossamer task show` has the remedy."
+
+      # Each member reports all routes. The range covers a bridge that is restarted, and fails again.
+      - alert: GossamerRouteStopped
+        expr: max by (job, route) (max_over_time(gossamer_bridge_state{state="stopped"}[2m])) > 0
+        for: 3m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The route {{ $labels.route }} has stopped."
+          description: "`gossamer routes` shows the cause. Start it again, or forget it with `gossamer routes --dismiss`."
+
+      - alert: GossamerRouteBlocked
+        expr: max by (job, route) (gossamer_bridge_state{state="blocked"}) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The route {{ $labels.route }} delivers nothing."
+          description: "`gossamer routes` shows what it waits for."
+
+      # The next three need the metrics of the bridge itself: start it with `--web`.
+      - alert: GossamerRouteLagging
+        expr: max by (job, route) (gossamer_bridge_lag > 1000 and deriv(gossamer_bridge_lag[10m]) >= 0)
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} messages wait for the route {{ $labels.route }}, and it does not catch up."
+          description: "Add workers for its target, or another bridge."
+
+      # The second part finds a loss that a bridge has counted before its first scrape.
+      - alert: GossamerRouteLostMessages
+        expr: |
+          increase(gossamer_bridge_messages_total{outcome="lost"}[10m]) > 0
+          or (
+            gossamer_bridge_messages_total{outcome="lost"} > 0
+            unless last_over_time(gossamer_bridge_messages_total{outcome="lost"}[1d] offset 10m)
+          )
+        labels:
+          severity: critical
+        annotations:
+          summary: "The route {{ $labels.route }} has lost messages."
+          description: "The log of {{ $labels.instance }} has the reason."
+
+      - alert: GossamerRouteRejectsMessages
+        expr: increase(gossamer_bridge_messages_total{outcome="rejected"}[30m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "The route {{ $labels.route }} has rejected messages."
+          description: "They are among the dead letters of its broker. The log of {{ $labels.instance }} has the reason."
+
+      - alert: GossamerAdapterDown
+        expr: gossamer_adapter_up == 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} cannot use the {{ $labels.kind }} {{ $labels.url }}."
+          description: "`gossamer doctor` there shows the error, and the remedy."
+
+      # A busy node always has some unsent rows, but it also sends some.
+      - alert: GossamerArchiveBehind
+        expr: gossamer_archive_unsent > 10000 or (gossamer_archive_unsent > 0 unless rate(gossamer_archive_rows_sent_total[5m]) > 0)
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has not sent {{ $value }} rows to its database."
+          description: "`gossamer doctor` there shows the state of the database."
+
+      - alert: GossamerArchiveLostRows
+        expr: increase(gossamer_archive_rows_lost_total[30m]) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} could not archive some tasks or calls."
+          description: "Its log has the reason."

@@ -65,6 +65,26 @@ tests:
       - {series: 'gossamer_certificate_remaining_seconds{job="well", instance="a"}', values: 2700x40}
       - {series: 'gossamer_certificate_lifetime_seconds{job="well", instance="a"}', values: 3600x40}
       - {series: 'gossamer_consensus_groups{job="well", instance="a"}', values: 1x40}
+      - {series: 'gossamer_task_oldest_pending_seconds{job="ill", instance="a"}', values: 0+60x40}
+      - {series: 'gossamer_task_oldest_pending_seconds{job="well", instance="a"}', values: 600x40}
+      - {series: 'gossamer_tasks_held{job="ill", instance="a"}', values: 1x40}
+      - {series: 'gossamer_tasks_held{job="well", instance="a"}', values: 0x35 1x5}
+      - {series: 'gossamer_bridge_state{job="ill", instance="a", route="r", state="stopped"}', values: _x33 1 stale 1 stale 1 stale 1 stale}
+      - {series: 'gossamer_bridge_state{job="well", instance="a", route="r", state="stopped"}', values: _x38 1 stale}
+      - {series: 'gossamer_bridge_state{job="ill", instance="a", route="r", state="blocked"}', values: 1x40}
+      - {series: 'gossamer_bridge_state{job="well", instance="a", route="r", state="blocked"}', values: _x38 1x2}
+      - {series: 'gossamer_bridge_lag{job="ill", instance="a", route="r"}', values: 2000+100x40}
+      - {series: 'gossamer_bridge_lag{job="well", instance="a", route="r"}', values: 9000-100x40}
+      - {series: 'gossamer_bridge_messages_total{job="ill", instance="a", route="r", outcome="lost"}', values: _x35 9x5}
+      - {series: 'gossamer_bridge_messages_total{job="well", instance="a", route="r", outcome="lost"}', values: 0x10 9x30}
+      - {series: 'gossamer_bridge_messages_total{job="ill", instance="a", route="r", outcome="rejected"}', values: 0x35 1x5}
+      - {series: 'gossamer_bridge_messages_total{job="well", instance="a", route="r", outcome="rejected"}', values: 0x5 1x35}
+      - {series: 'gossamer_adapter_up{job="ill", instance="a"}', values: 0x40}
+      - {series: 'gossamer_adapter_up{job="well", instance="a"}', values: 1x37 0x3}
+      - {series: 'gossamer_archive_unsent{job="ill", instance="a"}', values: 5x40}
+      - {series: 'gossamer_archive_unsent{job="well", instance="a"}', values: 0x35 5x5}
+      - {series: 'gossamer_archive_rows_lost_total{job="ill", instance="a"}', values: 0x35 1x5}
+      - {series: 'gossamer_archive_rows_lost_total{job="well", instance="a"}', values: 0x5 1x35}
     promql_expr_test:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 40m
@@ -84,3 +104,13 @@ tests:
           - {labels: '{alertname="GossamerAgentErrors", job="ill"}', value: 1}
           - {labels: '{alertname="GossamerAgentStuck", job="ill"}', value: 1}
           - {labels: '{alertname="GossamerAgentUnavailable", job="ill"}', value: 1}
+          - {labels: '{alertname="GossamerTaskPendingTooLong", job="ill"}', value: 1}
+          - {labels: '{alertname="GossamerTasksHeld", job="ill"}', value: 1}
+          - {labels: '{alertname="GossamerRouteStopped", job="ill"}', value: 1}
+          - {labels: '{alertname="GossamerRouteBlocked", job="ill"}', value: 1}
+          - {labels: '{alertname="GossamerRouteLagging", job="ill"}', value: 1}
+          - {labels: '{alertname="GossamerRouteLostMessages", job="ill"}', value: 1}
+          - {labels: '{alertname="GossamerRouteRejectsMessages", job="ill"}', value: 1}
+          - {labels: '{alertname="GossamerAdapterDown", job="ill"}', value: 1}
+          - {labels: '{alertname="GossamerArchiveBehind", job="ill"}', value: 1}
+          - {labels: '{alertname="GossamerArchiveLostRows", job="ill"}', value: 1}

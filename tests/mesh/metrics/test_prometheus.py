@@ -50,6 +50,8 @@ def test_a_node_that_has_done_nothing_lists_all_metrics(world: World, mesh: list
     used = set(re.findall(r"gossamer_\w+", " ".join([*QUERIES, RULES.read_text()])))
     of_voters = {name for name in names if name.startswith("gossamer_consensus_")}  # others have no samples of them
     used -= {name for name in names if name.startswith("gossamer_certificate_")}  # only with invitations
+    of_adapters = {name for name in names if name.startswith(("gossamer_bridge_", "gossamer_adapter_"))}
+    used -= of_adapters | {f"{name}_total" for name in of_adapters}  # these have samples only while they are in use
     assert len(used) > 20 and used <= {each.name for each in provider.samples} | of_voters
 
 
