@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import _thread
 import contextlib
+import errno
 import mmap
+import shutil
 import tempfile
 from collections.abc import Iterable
 from typing import IO
@@ -16,6 +18,7 @@ from typing import IO
 from .spool import Bytes, Spool
 
 MEMORY_BYTES_MAX = 4 << 20  # a smaller value gets no file
+SPARE_BYTES = 128 << 20  # of the volume are left to the database, which needs them even to delete
 
 
 class FileSpool(Spool):
@@ -26,6 +29,7 @@ class FileSpool(Spool):
         self._directory = directory
         self._file: IO[bytes] | None = None
         self._size = self._written = 0  # bytes of all parts; of those that are whole in the file
+        self._measured = 0  # the size up to which the volume is known to have space
         self._is_refused = False
 
     def write(self, parts: Iterable[Bytes]) -> None:
@@ -39,6 +43,10 @@ class FileSpool(Spool):
                     self._is_refused = True
 
     def _flush(self) -> None:
+        if self._size > self._measured:
+            if shutil.disk_usage(self._directory).free < self._size - self._written + SPARE_BYTES:
+                raise OSError(errno.ENOSPC, "the volume is almost full")
+            self._measured = self._size + MEMORY_BYTES_MAX
         if self._file is None:
             self._file = tempfile.TemporaryFile(dir=self._directory, buffering=0)  # noqa: SIM115 - see ``finish``
         for part in self._parts:

@@ -15,7 +15,7 @@ from __future__ import annotations
 import shutil
 import sqlite3
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from pathlib import Path
 
 from mesh.base.sizes import show_size
@@ -40,7 +40,7 @@ class SpaceBudget:
         self._reserve = Reserve(path.parent)
         self._unmeasured = 0  # bytes that may still be written without a measurement
         self._start_commits = 0
-        self._is_scarce = False  # other programs may need the space of deleted records
+        self._unused_max: int | None = None  # bytes of free pages that the database may keep
 
     def opening(self) -> AbstractContextManager[None]:
         """The block in which the database is opened, which creates its log and the index of that."""
@@ -63,25 +63,27 @@ class SpaceBudget:
         """
         needed = 2 * size + COMMIT_BYTES  # in the log, and then in the database
         self._unmeasured -= needed
-        space = self._shortage(writer, needed) if self._unmeasured < 0 else None
+        space = self._survey(writer, needed) if self._unmeasured < 0 else None
         used_max: int | None = None
+        uses_reserve = False
+        if space is not None:
+            is_small = size <= SMALL_BYTES
+            if space.free - needed >= (space.headroom // 2 if is_small else space.headroom):
+                uses_reserve = not self._fits_into_log(needed)
+            elif is_small and self._start_commits:
+                self._start_commits -= 1
+                uses_reserve = True
+            elif has_cuts:
+                used_max = space.state
+                uses_reserve = True
+            else:
+                raise self._full()
 
         def check() -> None:
             if used_max is not None and _pages_bytes(writer)[0] > used_max:
                 raise self._full()
 
-        with ExitStack() as borrowed:
-            if space is not None:
-                is_small = size <= SMALL_BYTES
-                is_ordinary = is_small and space.free >= space.headroom // 2
-                if not is_ordinary:
-                    if is_small and self._start_commits:
-                        self._start_commits -= 1
-                    elif has_cuts:
-                        used_max = space.state
-                    else:
-                        raise self._full()
-                    borrowed.enter_context(self._reserve.released())
+        with self._reserve.released() if uses_reserve else nullcontext():
             try:
                 yield check
             except sqlite3.Error as failed:
@@ -89,31 +91,37 @@ class SpaceBudget:
                 if getattr(failed, "sqlite_errorcode", 0) == sqlite3.SQLITE_FULL:
                     raise self._full() from failed
                 raise
-            if self._is_scarce and (has_cuts or self._unmeasured == UNMEASURED_BYTES):
+            if self._unused_max is not None and (has_cuts or space is not None):
                 with suppress(sqlite3.Error):  # the commit is durable, and the next one tries again
-                    _shrink(writer)
+                    _shrink(writer, self._unused_max)
 
-    def _shortage(self, writer: sqlite3.Connection, needed: int) -> DiskSpace | None:
-        """The space of the volume, if ``needed`` bytes do not fit above its headroom."""
-        space = self.measure(writer)
+    def _survey(self, writer: sqlite3.Connection, needed: int) -> DiskSpace | None:
+        """Measure the space before a commit, decide when to do so again, and fill the reserve."""
         total, free = self._volume()
-        self._is_scarce = bool(total) and free < LOW_BYTES_MAX
-        if space is None or free - needed > space.headroom + NEAR_BYTES:
+        spare = free - needed - DiskSpace(total, free, 0).headroom
+        if not total or spare > NEAR_BYTES:
             self._unmeasured = UNMEASURED_BYTES
         else:
             # What is only in the log has yet to take its space in the database.
             with suppress(sqlite3.OperationalError):
                 writer.execute("PRAGMA wal_checkpoint(PASSIVE)")
-            space = self.measure(writer)
+        space = self.measure(writer)
         if space is None:
             return None
-        if free < needed:  # the log cannot use the free pages of the database
-            return space._replace(free=free)
-        if space.free - needed < space.headroom:
-            return space
-        self._start_commits = 0
-        self._reserve.grow_to(min(space.reserve, free - needed - space.headroom))
-        return None
+        if spare > 0:
+            self._start_commits = 0
+            self._reserve.grow_to(min(space.reserve, spare))
+        # Later writes use free pages again, so returning them pays only where the space is scarce.
+        if free >= LOW_BYTES_MAX:
+            self._unused_max = None
+        else:
+            self._unused_max = 0 if space.is_low else space.headroom
+        return space
+
+    def _fits_into_log(self, needed: int) -> bool:
+        """The log cannot use the free pages of the database, but it keeps its own space."""
+        free = self._volume()[1]
+        return free >= needed or free + Path(f"{self._path}-wal").stat().st_size >= needed
 
     def _volume(self) -> tuple[int, int]:
         """Its size and its free bytes; zeros if they are unknown."""
@@ -140,10 +148,12 @@ def _pages_bytes(connection: sqlite3.Connection) -> tuple[int, int]:
     return (pragma(connection, "page_count") - unused) * page_bytes, unused * page_bytes
 
 
-def _shrink(writer: sqlite3.Connection) -> None:
+def _shrink(writer: sqlite3.Connection, unused_max: int) -> None:
     """Return unused pages to the volume. A file of 0.3 or earlier can only use them again."""
+    if _pages_bytes(writer)[1] <= unused_max or pragma(writer, "auto_vacuum") != INCREMENTAL:
+        return
     for _ in range(SHRINK_STEPS):
-        if pragma(writer, "freelist_count") < SHRINK_PAGES or pragma(writer, "auto_vacuum") != INCREMENTAL:
+        if pragma(writer, "freelist_count") < SHRINK_PAGES:
             return
         writer.executescript(f"PRAGMA incremental_vacuum({SHRINK_PAGES})")
         _, logged, moved = writer.execute("PRAGMA wal_checkpoint(PASSIVE)").fetchone()

@@ -1,0 +1,117 @@
+"""A node on a small volume can always start and delete, whether it or another program has filled that."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import sqlite3
+from collections.abc import Awaitable, Callable
+from contextlib import closing, suppress
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from gossamer import MeshError, NodeConfig, StateConfig, StorageFault, create_backup
+from mesh.core.diagnosis import diagnose
+from mesh.state.disk.sqlite import SqliteStorage
+from tests.lan.lan import NEVER_S
+from tests.lan.test_kills import small_disk as small_disk
+from tests.mesh.backup.test_files import node_in
+
+CONFIG = NodeConfig(state=StateConfig(retry_min_s=0.01, retry_max_s=0.02))
+
+
+def fill(volume: Path) -> None:
+    with suppress(OSError), (volume / "other").open("ab", buffering=0) as file:
+        while True:
+            file.write(bytes(1 << 20))
+
+
+async def succeeds(attempt: Callable[[], Awaitable[object]]) -> None:
+    async with asyncio.timeout(NEVER_S):
+        while True:
+            with suppress(MeshError):
+                await attempt()
+                return
+            await asyncio.sleep(0.01)
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+@pytest.mark.parametrize("has_rival", [False, True])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 8))])
+def test_records_can_be_deleted_and_their_space_is_usable(
+    small_disk: Path, seed: int, has_rival: bool, is_old: bool
+) -> None:
+    rng, kept = Random(seed), {}
+    if is_old:
+        with closing(sqlite3.connect(small_disk / "state.db")) as database:
+            database.execute("PRAGMA journal_mode = WAL")
+    for _ in range(2):
+        with closing(SqliteStorage(str(small_disk))) as storage:
+            for size in (2_000_000, 100_000, 4000):
+                with pytest.raises(StorageFault, match="disk is full"):
+                    while True:
+                        key, value = rng.randbytes(8), bytes(rng.randrange(size))
+                        storage.commit([("t", key, value)])
+                        kept[key] = value
+        assert sum(map(len, kept.values())) > 7 << 20
+        if has_rival:
+            fill(small_disk)
+        with closing(SqliteStorage(str(small_disk))) as storage:
+            storage.commit([("node", b"start", rng.randbytes(8))])
+            assert dict(storage.scan("t", b"")) == kept
+            if has_rival:
+                fill(small_disk)
+            while kept:
+                key, _ = kept.popitem()
+                storage.commit([], [("t", key, key + b"\0")])
+            assert is_old or shutil.disk_usage(small_disk).free > 7 << 20
+            storage.commit([("node", b"large", bytes(100_000))])
+
+
+@pytest.mark.parametrize("has_rival", [False, True])
+async def test_a_full_node_warns_is_backed_up_restarts_and_deletes(
+    small_disk: Path, tmp_path: Path, has_rival: bool
+) -> None:
+    def warnings() -> list[str]:
+        return [found.level for found in diagnose({"id": ""}, [], node.explain()) if "almost full" in found.text]
+
+    def metric(name: str) -> float:
+        return float(node.metrics().split(f"\ngossamer_{name}_bytes ")[1].split()[0])
+
+    blobs = []
+    async with node_in(small_disk / "a", config=CONFIG) as node:
+        while not warnings():
+            blobs.append(await node.blobs.put(os.urandom(500_000)))
+        assert metric("disk_free") < metric("disk_size") / 5 < 500_000 * len(blobs) < metric("state_size")
+        if has_rival:
+            fill(small_disk)
+        with pytest.raises(MeshError):
+            while True:
+                await node.blobs.put(os.urandom(500_000))
+        assert warnings() == ["bad"]
+        create_backup(tmp_path / "running", small_disk / "a")
+        assert await node.blobs.delete(blobs.pop())
+    if has_rival:
+        fill(small_disk)
+    create_backup(tmp_path / "stopped", small_disk / "a")
+    async with node_in(small_disk / "a", config=CONFIG) as node:
+        for blob in blobs[1:]:
+            assert await node.blobs.delete(blob)
+        assert not warnings() and shutil.disk_usage(small_disk).free > 6 << 20
+        await succeeds(lambda: node.blobs.put(os.urandom(500_000)))
+        assert len(await node.blobs.get(blobs[0])) == 500_000
+
+
+async def test_a_space_that_has_filled_the_volume_can_be_dropped(small_disk: Path) -> None:
+    async with node_in(small_disk / "a", config=CONFIG) as node:
+        with pytest.raises(MeshError):
+            for key in range(1000):
+                node.space("large").register(str(key)).set(os.urandom(200_000))
+                await node.space("large").flush()
+    async with node_in(small_disk / "a", config=CONFIG) as node:
+        await succeeds(lambda: node.drop_space("large"))
+        for _ in range(10):
+            await succeeds(lambda: node.blobs.put(os.urandom(500_000)))
