@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from gossamer import Closed, NoQuorum
+from gossamer import Client, Closed, LeaseLost, Node, NoQuorum
 from gossamer.sim import World
 from mesh.core.interruptions import give_back, take
 from mesh.messaging.calls import handlers
@@ -131,3 +131,13 @@ def test_watches_use_up_no_handlers(mesh: Mesh, monkeypatch: pytest.MonkeyPatch)
     mesh.do(mesh.a, mesh.a.node.kv("k").put("key", 2))
     mesh.world.run_for(1)
     assert [watch.result() for watch in watches] == [2] * 30
+
+
+def test_a_blocking_client_writes_with_the_lease_of_another_one(tmp_path) -> None:
+    with Node("ann", data=tmp_path, listen="127.0.0.1:0", discovery=False) as node:
+        node.voters.found("ann")
+        with Client(node.addresses) as holder, Client(node.addresses) as writer:
+            with holder.lock("deploy") as lease:
+                writer.kv("main").put("step", 1, if_held=lease)
+            with pytest.raises(LeaseLost):
+                writer.kv("main").put("step", 2, if_held=lease)

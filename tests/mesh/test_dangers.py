@@ -1,0 +1,126 @@
+"""Each dangerous request has a preview that changes nothing, and an entry in the audit log."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from gossamer import ConsensusRefused, Node
+from mesh.audit.extension import AuditExtension
+from mesh.base import own_names
+from mesh.base.dangers import Removal
+from mesh.control import requests
+from mesh.control.session import pack
+from mesh.core.control_request import ControlQuery, DangerousRequest
+from mesh.core.extension import Extension
+from sim import SimNode, World
+from tests.mesh.audit.support import logged
+from tests.mesh.audit.test_rights import clerk
+
+# A new request that is no query must be a ``DangerousRequest`` with a case in ``CASES``, or be entered here.
+ORDINARY = """audit.read audit.heads consensus.etcd consensus.transact voters.list send request publish subscribe tap
+    dead-letters redeliver pending-letters invite admission leave cut heal put incr add remove field edit delete
+    trust.cut blob-put blob-upload call call-stream explain-call client-plan client-read client-load client-note
+    backup route-dismiss"""
+AUDITED_OTHERWISE = """import consensus.lease trust.publish client-submit client-command task-submit task-wish
+    task-answer task-signal task-resolve task-accept task-retry-from task-batch"""
+
+CASES = {  # the fields of the request, its entry, and words of its preview
+    "drop-space": ({"space": "orders"}, "space.dropped", "'orders' (1 at"),
+    "retire": ({"member": "b"}, "member.retired", "without b the voters have no majority"),
+    "discard-letters": ({"to": "c"}, "letters.discarded", "deleted (1)"),
+    "blob-delete": ({}, "blob.deleted", "all copies"),
+    "drain": ({}, "member.drained", "approve, price, prices, report"),
+    "consensus.use": ({"target": "voters"}, "consensus.moved", "tokens can fall"),
+    "voters.found": ({"names": ["a"], "force": True}, "voters.founded", "voters a, b are discarded"),
+    "voters.add": ({"name": "c"}, "voters.added", ""),
+    "voters.remove": ({"name": "b"}, "voters.removed", "the only copy"),
+    "voters.replace": ({"old": "b", "new": "c"}, "voters.replaced", ""),
+    "voters.recover": ({"force": True}, "voters.recovered", "writes may be lost"),
+    "voters.choose": ({"group": "a"}, "voters.chosen", "voters c are discarded"),
+}
+
+
+@pytest.fixture
+def mesh() -> Iterator[World]:
+    with World(1, invited=True) as world:
+        world.spawn(names=[*"abc"])
+        world.run_until(lambda: all(len(host.node.members()) == 3 for host in world.nodes))
+        yield world
+
+
+def ask(world: World, host: SimNode, **fields: Any) -> Any:
+    return world.run_in(host, requests.decode(pack(fields), Extension.control_of(host.node)).answer(host.node))
+
+
+def test_no_request_is_taken_as_harmless_by_default() -> None:
+    kinds = requests.requests_in((*requests.CORE, *Extension.control_of(Node())))
+    assert {tag for tag, kind in kinds.items() if issubclass(kind, DangerousRequest)} == {*CASES}
+    others = {tag for tag, kind in kinds.items() if not issubclass(kind, ControlQuery | DangerousRequest)}
+    assert others == {*ORDINARY.split(), *AUDITED_OTHERWISE.split()}
+
+
+@pytest.mark.parametrize("do", CASES)
+def test_a_dangerous_request_is_previewed_and_audited(mesh: World, do: str) -> None:
+    fields, event, words = CASES[do]
+    a, b, c = mesh.nodes
+
+    async def fill() -> str:
+        a.node.add(clerk([]))
+        a.node.space("orders").counter("n").increment()
+        await a.node.send("c", "tea", durable=True)
+        return str(await a.node.blobs.put(b"data"))
+
+    request = {"do": do, "ref": mesh.run_in(a, fill()), **fields}
+    with mesh.partition([a, b], [c]):
+        mesh.run_in(a, a.node.voters.found("a", "b"))
+        if do == "voters.choose":
+            mesh.run_in(c, c.node.voters.found("c"))
+    mesh.run_for(10)
+    if do == "voters.found":
+        b.crash()
+    before = logged(mesh, a, event)
+    assert words in " ".join(ask(mesh, a, do="preview", request=request))
+    assert logged(mesh, a, event) == before
+    ask(mesh, a, **request)
+    assert [entry["caller"] for entry in logged(mesh, a, event)[len(before) :]] == ["a"]
+
+
+def test_no_way_drops_or_overwrites_a_space_of_the_mesh(mesh: World) -> None:
+    host = mesh.nodes[0]
+
+    async def restore(name: str) -> None:
+        host.node.space(name).restore(host.node.space().export())
+
+    for name in sorted(own_names.SPACES | own_names.CORE_SPACES):
+        for work in (host.node.drop_space, restore):
+            with pytest.raises(ValueError, match="the mesh"):
+                mesh.run_in(host, work(name))
+        with pytest.raises(ValueError, match="belongs to the mesh"):
+            ask(mesh, host, do="delete", space=name, key="charters")
+    mesh.run_in(host, restore("orders"))
+    assert [entry["space"] for entry in logged(mesh, host, "space.imported")] == ["orders"]
+
+
+def test_the_voters_are_found_after_an_older_member_has_dropped_their_space(mesh: World) -> None:
+    a, b, _ = mesh.nodes
+    mesh.run_in(a, a.node.voters.found("a"))
+    mesh.run_in(a, a.node.kv("main").put("region", "eu"))
+    mesh.run_for(3)
+    assert mesh.run_in(b, AuditExtension.of(b.node).context.renew_space("mesh.voters")) is None
+    (new,) = mesh.spawn(names=["d"])
+    mesh.run_for(3)
+    with pytest.raises(ConsensusRefused, match="has voters already"):
+        mesh.run_in(new, new.node.voters.found("d"))
+    assert mesh.run_in(new, new.node.kv("main").get("region")) == "eu"
+
+
+@pytest.mark.parametrize(
+    ("names", "down", "ends"),
+    [("a", "", True), ("abc", "", False), ("abc", "b", True), ("ab", "a", False), ("b", "", False)],
+)
+def test_a_removal_ends_only_a_majority_that_needs_the_member(names: str, down: str, ends: bool) -> None:
+    voters = [{"id": name, "name": name, "problem": name in down} for name in names]
+    assert Removal({"a"}, [], [voters]).ends_majority == ends
