@@ -21,7 +21,7 @@ ARGUMENTS: dict[str, tuple[Any, ...]] = {
     "request": ("n", "x"), "retire": ("n",), "send": ("n", 1), "store": ("jobs",), "stream": ("n", "x"),
     "subscribe": ("orders",), "wait_for_members": (1,), "import_a2a": ("http://127.0.0.1:9",),
     "import_mcp": ("http://127.0.0.1:9",), "remote": ("x",), "sign_token": ("x",), "submit": ("x",), "task": ("x",),
-    "call_each": ("x", [1]), "kv": ("x",), "leader": ("x",), "lock": ("x",),
+    "backup": ("file",), "call_each": ("x", [1]), "kv": ("x",), "leader": ("x",), "lock": ("x",),
     "table": ("cards", make_dataclass("Card", [])),
 }  # fmt: skip
 HANDLES = {

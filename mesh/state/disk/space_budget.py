@@ -69,7 +69,8 @@ class SpaceBudget:
         if space is not None:
             is_small = size <= SMALL_BYTES
             if space.free - needed >= (space.headroom // 2 if is_small else space.headroom):
-                uses_reserve = not self._fits_into_log(needed)
+                # The log cannot use the free pages of the database.
+                uses_reserve = self._volume()[1] - needed < space.headroom // 2
             elif is_small and self._start_commits:
                 self._start_commits -= 1
                 uses_reserve = True
@@ -117,11 +118,6 @@ class SpaceBudget:
         else:
             self._unused_max = 0 if space.is_low else space.headroom
         return space
-
-    def _fits_into_log(self, needed: int) -> bool:
-        """The log cannot use the free pages of the database, but it keeps its own space."""
-        free = self._volume()[1]
-        return free >= needed or free + Path(f"{self._path}-wal").stat().st_size >= needed
 
     def _volume(self) -> tuple[int, int]:
         """Its size and its free bytes; zeros if they are unknown."""
