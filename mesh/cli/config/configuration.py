@@ -17,6 +17,9 @@ from mesh.cli.config.values import option_value, truth_of
 from mesh.cli.input.options import ServerOption
 from mesh.control.errors import Misused
 
+# A flag also wins over the keys that it cannot be combined with.
+EXCLUDED = {"open": ("secret_file", "invite"), "secret_file": ("open",), "invite": ("open",)}
+
 
 class Configuration:
     """``options`` are those of the command, by key. ``other_keys`` belong to other commands, which may share the
@@ -58,7 +61,7 @@ class Configuration:
         """Give the options that no flag has set their values, and add ``settings`` if any is set."""
         for key, option in self.options.items():
             if ctx.get_parameter_source(str(option.name)) is ParameterSource.COMMANDLINE:
-                self.flags.add(key)
+                self.flags |= {key, *EXCLUDED.get(key, ())}
         given = {key: entry for key, entry in self.entries.items() if key not in self.flags}
         for key, option in self.options.items():
             if key in given and not self._is_unused(option, given[key]):

@@ -77,6 +77,8 @@ class BrokerEnd:
         path = url.path or _USUAL_PATHS.get(url.scheme, "")
         if url.scheme == "redis" and "channel" in url.options:
             path = ""  # all databases have the same channels
+        elif url.scheme == "redis":
+            path = url.options.get("db") or url.options.get("virtual_host") or path.removesuffix("/")
         place = url.scheme, sorted(map(str, hosts)), path, [url.options.get(each) for each in PLACE_OPTIONS]
         return digest(repr(place).encode())
 

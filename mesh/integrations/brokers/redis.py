@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable, Mapping, MutableMapping, Sequence
+from collections.abc import Awaitable, Callable, MutableMapping, Sequence
 from contextlib import suppress
 from typing import Any, Self
 
@@ -32,9 +32,9 @@ from mesh.integrations.brokers.broker import (
     starts_at_newest,
 )
 from mesh.integrations.brokers.read_ahead import USUAL_DELIVERIES
+from mesh.integrations.connections.redis_url import OPTIONS, RedisUrl
 from mesh.transport.tasks import start_later
 
-PORT = 6379
 CLAIM_AFTER_S = 5.0  # then the entries of a silent consumer go to another one; a live one renews them every second
 CATCH_UP_S = 0.1  # between two looks at the entries that an earlier consumer has left
 QUEUED_BYTES_MAX = 32 << 20  # of a channel's unread messages, as the server's own limit; then the oldest are dropped
@@ -63,23 +63,13 @@ def create(url: Url) -> Broker:
     return RedisStream(url) if url.options.get("stream") else RedisChannel(url)
 
 
-class _Connection(Connection):  # type: ignore[misc, unused-ignore]
-    """Takes its settings for TLS as a ready context, which the client's own class for TLS does not."""
-
-    tls: Any = None
-
-    def _connection_arguments(self) -> Mapping[str, Any]:
-        return {**super()._connection_arguments(), "ssl": self.tls}
-
-
 class _Redis(Broker):
     """``_commands`` answers at once. ``_reader`` is a second connection, which waits for messages."""
 
     def __init__(self, url: Url) -> None:
-        self._url, (self._address,) = url, url.addresses(PORT, at_most=1)
-        if not (url.path or "0").isdecimal():
-            raise url.invalid("has a path that is no number of a database", "Write redis://HOST/0?stream=NAME")
-        self._opened: list[_Connection] = []
+        self._url = url
+        self._server = RedisUrl(url)
+        self._opened: list[Connection] = []
         self._turn = asyncio.Lock()
 
     async def __aenter__(self) -> Self:
@@ -90,13 +80,8 @@ class _Redis(Broker):
         while self._opened:
             await self._opened.pop().disconnect(nowait=True)
 
-    async def _connect(self) -> _Connection:
-        url, (host, port) = self._url, self._address
-        made = _Connection(
-            host=host, port=port, db=int(url.path or 0), username=url.user or None, password=url.password(),
-            protocol=2, socket_timeout=None, socket_connect_timeout=None,
-        )  # fmt: skip
-        made.tls = url.tls()
+    async def _connect(self) -> Connection:
+        made: Connection = self._server.connection_class(**self._server.arguments())
         try:
             await made.connect()
             await _ask(made, ("PING",))  # a server that wants a password accepts the connection
@@ -112,7 +97,7 @@ class _Redis(Broker):
             return await _ask(self._commands, *commands)
 
 
-async def _ask(connection: _Connection, *commands: Sequence[Any]) -> Any:
+async def _ask(connection: Connection, *commands: Sequence[Any]) -> Any:
     """Send the commands at once, and return the reply to the last one."""
     if not connection.is_connected:
         raise ConnectionError("the connection is closed")
@@ -141,7 +126,7 @@ class RedisStream(_Redis):
 
     def __init__(self, url: Url) -> None:
         super().__init__(url)
-        url.check_options("stream", "group", "maxlen", "start", "read_ahead")
+        url.check_options("stream", "group", "maxlen", "start", "read_ahead", *OPTIONS)
         self.read_ahead_bytes = read_ahead_of(url)
         self._start = "$" if starts_at_newest(url) else "0"
         self._body_bytes_max = 0  # no limit
@@ -295,7 +280,7 @@ class RedisChannel(_Redis):
 
     def __init__(self, url: Url) -> None:
         super().__init__(url)
-        url.check_options("channel")
+        url.check_options("channel", *OPTIONS)
         self._channel = url.options["channel"]
         if "*" in self._channel:
             raise url.invalid("has a pattern in channel=", "Name one channel, and add a route for each further one")

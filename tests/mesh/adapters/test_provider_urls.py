@@ -16,6 +16,7 @@ import pytest
 from gossamer import AdapterError, ArchiveQuery, ArchiveRow, InvalidUrl, Url
 from mesh.integrations.archive.drivers import DRIVERS
 from mesh.integrations.archive.reader import read_archive
+from mesh.integrations.brokers.ends import DRIVERS as BROKERS
 from tests.services import Authority, MongoDB, PostgreSQL, Redis, need_client
 
 pytestmark = pytest.mark.services
@@ -160,5 +161,7 @@ async def test_redis_checks_what_its_url_asks_for(sockets: str, tmp_path: Path) 
         await store(f"redis+socket://:hush@{sockets}/r?virtual_host=3")
         async with DRIVERS.create(Url.parse(f"{url}/3?ssl_cert_reqs=CERT_NONE")) as archive:
             assert len(await archive.find(ArchiveQuery())) == 2
+        async with BROKERS.create(Url.parse(f"{url}?ssl_cert_reqs=none&db=3&stream=orders")):
+            pass  # it has logged in
         (tmp_path / "password").write_text("hush \n")
         await assert_refused(f"unix://{sockets}/r?password_file={tmp_path}/password", "Remove the spaces")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Callable
 from dataclasses import asdict
 from itertools import product
@@ -105,6 +106,7 @@ def test_the_command_line_turns_off_what_is_configured(parse: Parse) -> None:
     flags = ("--set=chaos=false", "--set=web=", "--set=data=", "--set=grace=", "--set=join=", "--set=not_alone=")
     toml = "chaos = true\nweb = 'a:1'\nweb_write = true"
     assert parse(*flags, toml=toml, DATA="a", GRACE="1", JOIN="a:1", NOT_ALONE="1") == parse()
+    assert parse("--secret-file=a", OPEN="1") == parse("--secret-file=a")
 
 
 @pytest.mark.parametrize(
@@ -151,9 +153,10 @@ def test_paths_are_relative_to_the_file(parse: Parse, tmp_path: Path) -> None:
     ],
 )
 def test_a_fault_in_the_file_is_named(toml: str, words: str, parse: Parse) -> None:
-    with pytest.raises(Misused, match=words) as raised:
+    with pytest.raises(Misused) as raised:
         parse(toml=toml)
-    assert "node.toml" in raised.value.text and "hush" not in str(raised.value)
+    shown = f"{raised.value.text} {raised.value.remedy}"
+    assert re.search(words, shown) and "node.toml" in shown and "hush" not in shown
 
 
 @pytest.mark.parametrize(("name", "mesh"), [("own.toml", "shop"), ("app.ini", "default"), ("", "default")])
@@ -169,7 +172,7 @@ def test_stray_variables_change_nothing(parse: Parse, capsys: pytest.CaptureFixt
     link = "tcp://10.0.0.1:80"
     injected = {"PORT": link, "PORT_80_TCP": link, "PORT_80_TCP_PORT": "80", "SERVICE_HOST": "a", "SERVICE_PORT": "80"}
     injected |= {f"WEB_{name}": value for name, value in injected.items()}
-    assert parse(**injected, NAME="/app/gossamer", TOKEN="1", REDIS_PASSWORD="a", ENABLED="1", VERSION="1") == parse()
+    assert parse(**injected, NAME="/app/gossamer", TOKEN="1", REDIS_PASSWORD="a", FREE="1", VERSION="1") == parse()
     assert parse(command="gateway", JOIN="a:1") == parse(command="gateway")
     assert capsys.readouterr().err == ""
     assert parse(LISTN="hush", DATA_DIR="hush", HOST="hush", WEB_HOST="hush", PORT="hush", WEB="true") == parse()
