@@ -69,8 +69,11 @@ class Removal:
 
     @property
     def ends_majority(self) -> bool:
-        """Whether the voters have a majority now, and none afterwards."""
-        return any(_has_majority(voters, ()) and not _has_majority(voters, self.ids) for voters in self.groups)
+        """Whether one of them votes, and no majority answers without it. A stopped voter could have returned."""
+        return any(
+            any(voter["id"] in self.ids for voter in voters) and not _has_majority(voters, self.ids)
+            for voters in self.groups
+        )
 
     def losses(self) -> list[str]:
         """See ``Danger``."""

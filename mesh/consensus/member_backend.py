@@ -95,7 +95,7 @@ class MemberBackend(Backend):
 
         if not self._has_caught_up:
             await wait_while(is_early, timeout)
-            self._has_caught_up = not is_early()
+            self._has_caught_up = True  # etcd works without the mesh, so renewals must not wait again
 
     async def _run(self, call: Callable[[Backend, float], Awaitable[T]], timeout: float, *, writes: bool = True) -> T:
         began = self._context.clock()

@@ -158,7 +158,7 @@ class Blocking:
         """The object behind a proxy of this node, or the current value of another node's shared object."""
         if not isinstance(argument, Blocking):
             return argument
-        if argument._thread is self._thread or getattr(type(argument._live), "_is_for_any_thread", False):
+        if argument._thread is self._thread:
             return argument._live
         if not isinstance(argument._live, Handle):
             return argument

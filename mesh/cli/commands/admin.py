@@ -315,7 +315,7 @@ def _announce_removal(client: Any, keys: Sequence[NodeId], trust: Trust, force: 
     if removal.ends_majority and not force:
         raise ControlError(
             "nothing was revoked, since the voters would have no majority",
-            "first run `gossamer voters replace` or `remove`; or add --force",
+            "first run `gossamer voters replace`, `remove` or `recover`; or add --force",
         )
 
 

@@ -53,8 +53,6 @@ class LostEvent(asyncio.Event):
 class Lease:
     """The right to a lock or a leadership, until it is released or lost. ``name`` is that of the lock."""
 
-    _is_for_any_thread = True  # another blocking node or client takes it as ``if_held``
-
     def __init__(self, claim: Claim, service: Callable[[], Service]) -> None:
         self._claim, self._service, self._loop = claim, service, asyncio.get_running_loop()
         self._process = os.getpid()
