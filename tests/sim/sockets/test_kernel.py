@@ -57,7 +57,7 @@ async def outcomes_of(program, delivery_s):
                 try:
                     outcomes.append(CALLS[call]((client, server)[end]))
                 except OSError as error:
-                    outcomes.append(errno.errorcode[error.errno])
+                    outcomes.append(errno.errorcode[error.errno].removeprefix("WSA"))
                 await asyncio.sleep(delivery_s)
     return outcomes
 
@@ -76,7 +76,7 @@ def test_calls_on_a_connection_end_as_on_loopback(program):
 async def error_of(awaitable):
     with pytest.raises(OSError) as raised:
         await awaitable
-    return errno.errorcode[raised.value.errno]
+    return errno.errorcode[raised.value.errno].removeprefix("WSA")
 
 
 async def taken_and_closed_ports():
