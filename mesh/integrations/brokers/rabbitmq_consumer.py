@@ -63,6 +63,7 @@ class QueueConsumer:
         self._unsettled: dict[int, str] = {}  # the consumer of each delivery, by its tag
         self._arrived: deque[Record] = deque()  # those of them that the route has not taken yet
         self._arrived_bytes = 0
+        self._has_settled = False
         self._is_dropping = False
         self._dropped = 0  # messages that have yet to arrive again
         self._dropped_size = 0  # of the largest of them
@@ -85,8 +86,6 @@ class QueueConsumer:
                 await self._start()
             await self._widen(limit)
             await self._wait_for_one()
-            if self._arrived and is_suspect(self._arrived[0]):
-                limit = 1
             await self._widen(limit)
             await self._wait_for_burst(limit)
         self._check()
@@ -115,6 +114,7 @@ class QueueConsumer:
             self._forget([record])
 
     def _forget(self, records: Sequence[Record]) -> None:
+        self._has_settled = True
         for record in records:
             self._unsettled.pop(record.receipt.tag, None)
         if self._is_dropping:
@@ -144,6 +144,8 @@ class QueueConsumer:
 
     async def _widen(self, limit: int) -> None:
         """Raise the prefetch count if it holds the route up, and is far below what fits."""
+        if not self._has_settled and self._arrived and is_suspect(self._arrived[0]):
+            return
         enough = min(2 * self._prefetch, self._count_max)
         wanted = min(self._taken + limit, self._count_max)
         if self._is_dropping or wanted < enough or wanted <= self._prefetch:
