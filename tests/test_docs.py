@@ -201,13 +201,12 @@ class Reader:
         comment = command.partition(" # ")[2]
         stays = "keeps running" in comment or "Ctrl-C" in comment
         process = subprocess.Popen(
-            f"exec {command}" if stays else command,
-            shell=True,
+            **self.launch(command, stays),
             cwd=self.folder,
             env=self.variables,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
-            text=True,
+            encoding="utf-8",
         )
         self.cleanup.enter_context(process)
         self.cleanup.callback(process.kill)
@@ -227,10 +226,17 @@ class Reader:
         self.running.append(process)
         for _ in range(comment.count("Ctrl-C") + comment.count("Ctrl-C in both")):
             interrupted = self.running.pop()
-            interrupted.send_signal(signal.SIGINT)
+            self.press_ctrl_c(interrupted)
             interrupted.communicate()
 
+    def launch(self, command: str, stays: bool) -> dict[str, Any]:
+        return {"args": f"exec {command}" if stays else command, "shell": True}
 
+    def press_ctrl_c(self, process: subprocess.Popen[str]) -> None:
+        process.send_signal(signal.SIGINT)
+
+
+@pytest.mark.posix
 def test_the_readme_runs_as_typed_and_in_order(tmp_path: Path) -> None:
     """Except for its first block, which installs gossamer and runs these tests. CI runs the targets of that one."""
     (_, install), *rest = blocks("README.md")
@@ -242,12 +248,14 @@ def test_the_readme_runs_as_typed_and_in_order(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.posix
 def test_the_tutorial_on_tasks_runs_as_typed_and_in_order(tmp_path: Path) -> None:
     with contextlib.ExitStack() as cleanup:
         Reader(tmp_path, cleanup).follow(blocks("docs/first-task.md"))
 
 
 @pytest.mark.parametrize("console", ["$ false", "$ echo one\ntwo", "$ echo one; echo two\ntwo\none"])
+@pytest.mark.posix
 def test_the_reader_notices_a_wrong_page(console: str, tmp_path: Path) -> None:
     with pytest.raises((AssertionError, pytest.fail.Exception)), contextlib.ExitStack() as cleanup:
         Reader(tmp_path, cleanup).follow([("console", console)])
