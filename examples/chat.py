@@ -20,8 +20,8 @@ async def read(node: Node) -> None:
 
 
 def read_keyboard(loop: asyncio.AbstractEventLoop, lines: asyncio.Queue[str]) -> None:
-    for line in sys.stdin:
-        loop.call_soon_threadsafe(lines.put_nowait, line)
+    for line in sys.stdin.buffer.raw:  # the lock of a buffer would get in the way of the exit
+        loop.call_soon_threadsafe(lines.put_nowait, line.decode())
     loop.call_soon_threadsafe(lines.put_nowait, "")
 
 

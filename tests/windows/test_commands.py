@@ -19,7 +19,7 @@ CTRL_C, CTRL_BREAK, CLOSE = b"0", b"1", b"2"
 TEXT = "Grüße, 世界 🙂"
 AGENT = """
 import os, re, subprocess, sys
-from gossamer import Agent
+from gossamer import Agent, TaskContext
 
 agent = Agent("shop")
 
@@ -33,11 +33,11 @@ def spin():
     re.fullmatch("(a+)+b", "a" * 99)  # holds the interpreter lock
 
 @agent.task("loud")
-async def loud(ctx, text: str):
+async def loud(ctx: TaskContext, text: str):
     return await ctx.options(process=True).step("shout", shout, text)
 
 @agent.task("stuck")
-async def stuck(ctx):
+async def stuck(ctx: TaskContext):
     await ctx.options(process=True).step("spin", spin)
 """
 

@@ -18,7 +18,7 @@ if sys.platform == "win32":
 HANG_UP = 1  # the number of SIGHUP
 CLOSING_GRACE_S = 1.0  # of the five seconds after which Windows kills the processes of a closed console
 _CLOSING_WAIT_S = 60.0
-_CLOSE_EVENT, _SHUTDOWN_EVENT = 2, 6
+_BREAK_EVENT, _CLOSE_EVENT, _SHUTDOWN_EVENT = 1, 2, 6
 
 _console_closed = threading.Event()
 _console_handlers: list[object] = []  # Windows calls them, so they must never be freed
@@ -35,7 +35,7 @@ def on_stop_signal(handle: Callable[[int], None]) -> None:
             with suppress(RuntimeError):  # the loop is closed
                 handle(HANG_UP)
 
-        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGBREAK):
+        for number in (signal.SIGINT, signal.SIGTERM):
             signal.signal(number, lambda number, _: handle(number))
         _console_handlers.append(win32.ConsoleHandler(partial(_on_console_event, hang_up)))
         win32.SetConsoleCtrlHandler(_console_handlers[-1], True)
@@ -55,8 +55,11 @@ def affordable_grace_s(grace_s: float) -> float:
 
 
 def _on_console_event(hang_up: Callable[[], None], event: int) -> bool:
+    if event == _BREAK_EVENT:
+        signal.raise_signal(signal.SIGINT)
+        return True
     if event not in (_CLOSE_EVENT, _SHUTDOWN_EVENT):
-        return False  # Python makes signals of Ctrl-C and Ctrl-Break
+        return False  # Python makes a signal of Ctrl-C
     _console_closed.set()
     hang_up()
     time.sleep(_CLOSING_WAIT_S)  # Windows kills the process as soon as this returns

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Mapping
+from contextlib import nullcontext
 from pathlib import Path
 from typing import NoReturn
 
+from mesh.base.pem_files import for_openssl
 from mesh.base.urls.errors import AdapterError
 
 
@@ -30,12 +32,14 @@ def load_context(cacert: Path | None, cert: Path | None, key: Path | None) -> ss
 
     check_readable({"cacert": cacert, "cert": cert, "key": key})
     try:
-        context = ssl.create_default_context(cafile=cacert)
+        with for_openssl(cacert) if cacert else nullcontext() as authorities:
+            context = ssl.create_default_context(cafile=authorities)
     except OSError:
         raise AdapterError(f"{cacert} has no certificate in PEM", "Give cacert= the authority of the server") from None
     if cert is not None:
         try:
-            context.load_cert_chain(cert, key, refuse_passphrase)
+            with for_openssl(cert) as cert_path, for_openssl(key or cert) as key_path:
+                context.load_cert_chain(cert_path, key_path, refuse_passphrase)
         except OSError:
             raise AdapterError(
                 f"{cert} and {key or 'the key in it'} are not a certificate and its private key in PEM",

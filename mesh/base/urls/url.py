@@ -323,7 +323,9 @@ def _read_password(path: Path) -> str:
     except UnicodeDecodeError:
         found = ""
     if not found or len(raw) > PASSWORD_BYTES_MAX or "\0" in found:
-        raise AdapterError(f"{path} must hold the password as one line of UTF-8", "Check that it is the right file")
+        raise AdapterError(
+            f"{path} must hold the password as one line of UTF-8 or UTF-16", "Check that it is the right file"
+        )
     return found
 
 
