@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 from msgspec import Struct
 
 from mesh.base.state_config import StateConfig
+from mesh.state.disk.volume import VolumeFull
 from mesh.transport.backoff import Backoff
 from mesh.transport.base import MILLISECOND, SECOND, Cut, Env, Put, Storage, StorageFault, Thread, Timer
 
@@ -58,6 +59,19 @@ class Run(Struct, eq=False):
 def _as_fault(outcome: BaseException) -> StorageFault:
     """What failed a commit, for those who wait for it: the disk, or a bug."""
     return outcome if isinstance(outcome, StorageFault) else StorageFault(f"writing failed unexpectedly: {outcome!r}")
+
+
+def merged(entries: Sequence[Entry]) -> tuple[list[Put], list[Cut]]:
+    """One commit with the effect of these in their order. It lacks the records that a later entry removes."""
+    puts: list[Put] = []
+    later: dict[str, list[Cut]] = {}
+    for entry in reversed(entries):
+        for table, key, value in reversed(entry.puts):
+            if not any(first <= key < after for _, first, after in later.get(table, ())):
+                puts.append((table, key, value))
+        for cut in entry.cuts:
+            later.setdefault(cut[0], []).append(cut)
+    return puts[::-1], [cut for cuts in later.values() for cut in cuts]
 
 
 def _call(ends: Sequence[Callable[[], object]]) -> None:
@@ -286,6 +300,28 @@ class Journal:
             self._retry = self._env.call_at(self._env.mono() + int(self._backoff.next_s() * SECOND), self._try_again)
 
     def _try_again(self) -> None:
+        """On a full volume the queue may wait for space that a later entry frees, so try both as one commit."""
+        entries = list(self._queue) if isinstance(self.fault, VolumeFull) else []
+        while entries and not entries[-1].cuts:
+            entries.pop()
+        if not entries:
+            self._probe()
+            return
+        while entries[-1].is_joined and len(entries) < len(self._queue):
+            entries.append(self._queue[len(entries)])
+        self._run = None
+
+        def done(outcome: BaseException | None) -> None:
+            if outcome is None:
+                for entry in entries:  # they stay in the queue, so that they end in order
+                    entry.puts, entry.cuts = [], ()
+            if not self.is_closed:
+                self._probe()
+
+        storage = self._storage
+        self._env.offload(lambda: storage.commit(*merged(entries)), done, Thread.DISK)
+
+    def _probe(self) -> None:
         stamp = self._env.now().to_bytes(16, "big", signed=True)
         storage = self._storage
         self._env.offload(lambda: storage.commit([("meta", b"probe", stamp)]), self._on_tried, Thread.DISK)

@@ -49,6 +49,10 @@ class SpaceBudget:
             self._start_commits = START_COMMITS
         return self._reserve.released() if free < BLOCK_BYTES else nullcontext()
 
+    def close(self) -> None:
+        """The database is closed, and its log removed. The next start needs that space."""
+        self._reserve.refill()
+
     def measure(self, connection: sqlite3.Connection) -> DiskSpace | None:
         """None if the volume does not report its size."""
         total, free = self._volume()

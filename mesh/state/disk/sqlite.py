@@ -137,6 +137,7 @@ class SqliteStorage:
         except OSError as refused:
             raise StorageFault(f"the data directory {directory} cannot be used: {refused}") from refused
         try:
+            self._opened.callback(self._budget.close)
             with self._budget.opening():
                 self._writer = self._opened.enter_context(contextlib.closing(self._connect()))
                 is_intact = is_whole(self._writer)

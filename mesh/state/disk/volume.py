@@ -64,10 +64,11 @@ class Reserve:
 
     def __init__(self, directory: Path) -> None:
         self._path = directory / RESERVE
+        self._released = 0  # its largest size before a release
 
     def grow_to(self, size: int) -> None:
         with suppress(OSError):
-            if blocks := max(0, size - self._size()) // BLOCK_BYTES:
+            if (blocks := size // BLOCK_BYTES - self._size() // BLOCK_BYTES) > 0:
                 self._path.touch(0o600)
                 with self._path.open("ab", buffering=0) as file:
                     for _ in range(blocks):
@@ -76,13 +77,17 @@ class Reserve:
     @contextmanager
     def released(self) -> Iterator[None]:
         """Free its space for the block only, since the program that has filled the volume may still be writing."""
-        size = self._size()
+        self._released = max(self._released, self._size())
         with suppress(OSError):
             os.truncate(self._path, 0)
         try:
             yield
         finally:
-            self.grow_to(size + BLOCK_BYTES - 1)
+            self.refill()
+
+    def refill(self) -> None:
+        """Take back what was released."""
+        self.grow_to(self._released)
 
     def _size(self) -> int:
         try:

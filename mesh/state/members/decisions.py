@@ -16,8 +16,9 @@ import contextlib
 from collections.abc import Callable, Iterable
 
 from crdt import Document
-from mesh.base.errors import MeshError
+from mesh.base.errors import MeshError, SpaceReadOnly
 from mesh.protocol.generations import GENERATION_MAX, MARK_BYTES_MAX, Generations
+from mesh.state.disk.volume import VolumeFull
 from mesh.state.replica.replica import Replica
 from mesh.state.replica.watch import Watch
 from mesh.transport.frame import STREAM_BYTES_MAX
@@ -28,6 +29,8 @@ from mesh.trust.trust import Trust
 SPACE = "gossamer.decisions"
 MEMBER, DROPPED = "member ", "space "
 OLDER = "older "
+DELETE_S = 10.0  # guess: for the disk to remove a large space
+RETRY_S = 0.2
 
 
 class Decisions:
@@ -125,6 +128,31 @@ class Decisions:
         generation = self.generations[name] + 1
         if generation > GENERATION_MAX or len(name.encode()) > STREAM_BYTES_MAX - MARK_BYTES_MAX:
             raise ValueError(f"space {name!r} cannot be dropped: that takes a name of at most 121 bytes")
+        try:
+            await self._write_drop(name, generation)
+        except SpaceReadOnly:
+            services = self._open().services
+            may_decide = services.rights is None or services.rights.writes(self._me, SPACE)
+            if not (may_decide and isinstance(services.journal.fault, VolumeFull)):
+                raise
+            await self._drop_on_full_volume(name, generation)
+
+    async def _drop_on_full_volume(self, name: str, generation: int) -> None:
+        """Remove this node's copy first, since the decision needs some of its space."""
+        if self.generations.raise_to(name, generation):
+            self._on_dropped(name, generation)
+        services = self._open().services
+        for _ in range(int((services.config.retry_max_s + DELETE_S) / RETRY_S)):
+            await services.env.sleep(RETRY_S)
+            with contextlib.suppress(SpaceReadOnly):
+                await self._write_drop(name, generation)
+                return
+        raise VolumeFull(
+            f"the disk is still full, so the drop of {name!r} is not stored. "
+            "Restart this node and drop a larger space first, or free other space"
+        )
+
+    async def _write_drop(self, name: str, generation: int) -> None:
         self._doc.multi_value(f"{DROPPED}{name}").set(generation)
         await self._open().writer.flush()
 

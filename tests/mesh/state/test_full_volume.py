@@ -12,9 +12,13 @@ from pathlib import Path
 from random import Random
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
 from gossamer import MeshError, NodeConfig, StateConfig, StorageFault, create_backup
 from mesh.core.diagnosis import diagnose
+from mesh.state.disk.journal import Entry, merged, nothing
+from mesh.state.disk.memory import MemoryStorage
 from mesh.state.disk.sqlite import SqliteStorage
 from tests.lan.lan import NEVER_S
 from tests.lan.test_kills import small_disk as small_disk
@@ -50,7 +54,7 @@ def test_records_can_be_deleted_and_their_space_is_usable(
             database.execute("PRAGMA journal_mode = WAL")
     for _ in range(2):
         with closing(SqliteStorage(str(small_disk))) as storage:
-            for size in (2_000_000, 100_000, 4000):
+            for size in (2_000_000, 100_000, 16_000):
                 with pytest.raises(StorageFault, match="disk is full"):
                     while True:
                         key, value = rng.randbytes(8), bytes(rng.randrange(size))
@@ -105,13 +109,40 @@ async def test_a_full_node_warns_is_backed_up_restarts_and_deletes(
         assert len(await node.blobs.get(blobs[0])) == 500_000
 
 
-async def test_a_space_that_has_filled_the_volume_can_be_dropped(small_disk: Path) -> None:
-    async with node_in(small_disk / "a", config=CONFIG) as node:
-        with pytest.raises(MeshError):
-            for key in range(1000):
-                node.space("large").register(str(key)).set(os.urandom(200_000))
-                await node.space("large").flush()
-    async with node_in(small_disk / "a", config=CONFIG) as node:
-        await succeeds(lambda: node.drop_space("large"))
-        for _ in range(10):
-            await succeeds(lambda: node.blobs.put(os.urandom(500_000)))
+@pytest.mark.parametrize("through", ["full", "other"])
+async def test_a_space_is_dropped_while_more_of_it_waits_for_the_disk(
+    small_disk: Path, tmp_path: Path, through: str
+) -> None:
+    async with (
+        node_in(tmp_path / "b") as other,
+        node_in(small_disk / "a", config=CONFIG, bootstrap=other.addresses) as full,
+    ):
+        await other.wait_for_members(2)
+        while not any(row["kind"] == "disk" for row in full.explain()):
+            other.space("large").map("files")[os.urandom(8).hex()] = os.urandom(200_000)
+            await other.space("large").flush()
+        assert await (full if through == "full" else other).drop_space("large")
+
+        async def write() -> None:
+            full.counter("n").increment()
+            await full.space("main").confirm("all")
+
+        await succeeds(write)
+        assert shutil.disk_usage(small_disk).free > 7 << 20
+        while "large" in other.spaces():
+            await succeeds(write)
+
+
+RECORDS = st.lists(st.tuples(st.sampled_from("tu"), *[st.sampled_from([b"a", b"b", b"c"])] * 2), max_size=3)
+
+
+@given(st.lists(st.tuples(RECORDS, RECORDS), max_size=5))
+def test_merged_entries_have_the_effect_of_their_sequence(commits) -> None:
+    in_order, at_once = MemoryStorage(), MemoryStorage()
+    for storage in (in_order, at_once):
+        storage.commit([("t", b"a", b"old"), ("u", b"b", b"old")])
+    for puts, cuts in commits:
+        in_order.commit(puts, cuts)
+    at_once.commit(*merged([Entry(puts, cuts, nothing, None, 0) for puts, cuts in commits]))
+    for table in "tu":
+        assert [*at_once.scan(table, b"")] == [*in_order.scan(table, b"")]
