@@ -36,14 +36,20 @@ class Served:
 
 @asynccontextmanager
 async def served(
-    folder: Path, agents: Iterable[Agent] = (), names: Iterable[str] = ("ann",), archive: bool = False, **options: Any
+    folder: Path,
+    agents: Iterable[Agent] = (),
+    names: Iterable[str] = ("ann",),
+    archive: bool = False,
+    has_disk: bool = False,
+    **options: Any,
 ) -> AsyncIterator[Served]:
     """The last node has the ``agents``. ``options`` are those of ``WebOptions``."""
     async with AsyncExitStack() as opened:
         nodes: list[Node] = []
         for name in names:
             others = nodes[0].addresses if nodes else ()
-            node = Node(name, listen="127.0.0.1:0", discovery=False, bootstrap=others, archive=archive)
+            data = folder / f"node-{len(nodes)}" if has_disk else None
+            node = Node(name, data=data, listen="127.0.0.1:0", discovery=False, bootstrap=others, archive=archive)
             await node.start()
             opened.push_async_callback(node.stop, 0)
             nodes.append(node)
