@@ -59,7 +59,7 @@ def send(client: Any, out: Output, want: str, ids: Sequence[str], by: str) -> in
     finally:
         # After Ctrl-C or the loss of the node, the operator still has to know how far it got.
         for row in outcomes:
-            if row["text"]:
+            if row["text"] and row["outcome"] != "skipped":
                 complain(f"{row['id']}: {row['text']}")
         counts = Counter(row["outcome"] for row in outcomes)
         counts["unconfirmed"] = len(ids) - len(outcomes)

@@ -32,7 +32,7 @@ async def test_an_operator_finds_and_ends_the_trouble_on_a_phone(tab: Tab, tmp_p
         await ctx.step(marked("step"), fetch_prices)
         return await ctx.receive(marked("signal"), returns=int)
 
-    @agent.task(marked("mail"), cron="@yearly", timezone="Europe/Berlin")
+    @agent.task(marked("mail"), cron="0 3 29 2 *", timezone="Europe/Berlin")
     async def mail() -> None:
         if not repaired.is_set():
             raise Fatal("the server smtp.example.com has refused the message, since the mailbox of kim is full")

@@ -9,13 +9,13 @@ import { link } from "./route.js";
 const BATCH = 50; // tasks in one request
 const REMARKS_MAX = 10;
 
-export const ACCEPT_WARNING = "Check the reason first: a task that continues may repeat a `once`.";
+export const ACCEPT_WARNING = "Check the reason first: a task that continues may repeat an effect, such as a payment.";
 
 // A parent retries the children that it needs.
 const isRetried = (task, all) => task.state === "failed" && !all.some(({ id, state }) => id === task.parent && state === "failed");
 
 const COMMANDS = [
-  { want: "retry", verb: "Retry", done: "retried", applies: isRetried, warning: "Finished steps stay." },
+  { want: "retry", verb: "Retry", done: "retried", applies: isRetried, warning: "Finished steps stay. A child runs again even if its parent has handled the failure." },
   { want: "accept", verb: "Continue", done: "continued", applies: (task) => task.held, warning: ACCEPT_WARNING },
   { want: "cancel", verb: "Cancel", done: "canceled", applies: (task) => task.ended_ms == null, warning: "This cannot be undone." },
 ];

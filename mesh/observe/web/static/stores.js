@@ -24,7 +24,7 @@ export function Keys({ query: { store = "" } }) {
       <${Live} of=${found}>
         ${({ rows, has_more }) => rows.length
           ? html`<${Table} rows=${rows} keyOf=${(row) => `${row.store}\0${row.key}`} columns=${[
-                ["Store", (row) => html`<a href=${link("kv", { store: row.store })}>${row.store}</a>`],
+                ["Store", (row) => html`<a href=${link("kv", { store: row.store })}>${row.store}</a>`, "tight"],
                 ["Key", ({ key }) => html`<bdi>${key}</bdi>`],
                 ["Value", ({ value }) => html`<code>${value}</code>`, "rest whole"],
                 ["Version", ({ version }) => String(version), "wide number"],

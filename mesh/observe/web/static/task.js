@@ -52,7 +52,7 @@ function Signal({ task, awaited, onSent }) {
   const [name, setName] = useState(awaited ?? "");
   const schema = new Map(Object.entries(task.awaited_signals)).get(name);
   const send = async (value) => (await action.run("task-signal", { id: task.id, name, value })) && onSent(name);
-  return html`<${Card} title=${awaited ? `It waits for the signal “${awaited}”` : "Send a signal"}>
+  return html`<${Card} title=${awaited ? `Send the signal “${awaited}”` : "Send a signal"}>
     <div class="body signal">
       ${!awaited && html`<label class="form field">Name <input value=${name} onInput=${({ target }) => setName(target.value)} /></label>`}
       ${useContext(Session).may_write
@@ -214,7 +214,8 @@ export function Task({ query }) {
   const [everyMs, setEveryMs] = useState(OPEN_EVERY_MS);
   const task = useLive("task-show", { id: query.id, history: true }, everyMs);
   const { id, state } = task.data ?? {};
-  useEffect(() => setEveryMs(ENDED.includes(state) ? ENDED_EVERY_MS : OPEN_EVERY_MS), [state]);
+  const isSettled = state ? ENDED.includes(state) : task.error?.isOutage === false; // a search for an unknown key is costly
+  useEffect(() => setEveryMs(isSettled ? ENDED_EVERY_MS : OPEN_EVERY_MS), [isSettled]);
   useEffect(() => void (id && id !== query.id && location.replace(link("task", { ...query, id }))), [id]); // it was a prefix or a key
   return html`${!task.data && html`<${Heading} title="Task" above=${{ href: link("tasks"), text: "Tasks" }} />`}
     <${Live} of=${task}>${(data) => html`<${Details} task=${data} query=${query} />`}<//>

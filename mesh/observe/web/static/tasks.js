@@ -34,12 +34,13 @@ const COLUMNS = [
       ${task.namespace !== "default" && html` <span class="tag">${task.namespace}</span>`}
       ${task.parent && html` <span class="tag">child</span>`}
       ${task.provisional && html` <span class="tag">provisional</span>`}
-      <div class="narrow hint"><div class="brief"><${Detail} task=${task} /></div></div>`,
+      <div class="narrow hint"><${When} ms=${task.at_ms} /><div class="brief"><${Detail} task=${task} /></div></div>`,
+    "subject",
   ],
   ["Id", (task) => html`<code>${task.id.slice(0, 10)}</code>`, "wide tight"],
   ["Detail", (task) => html`<div class="brief"><${Detail} task=${task} /></div>`, "wide rest whole"],
   ["Node", (task) => task.node, "wide"],
-  ["Submitted", (task) => html`<${When} ms=${task.at_ms} />`, "number"],
+  ["Submitted", (task) => html`<${When} ms=${task.at_ms} />`, "wide number"],
   ["Took", (task) => duration(task.ended_ms && Math.max(0, task.ended_ms - task.at_ms)), "wide number"],
 ];
 
@@ -61,7 +62,7 @@ function Filters({ query, tasks }) {
       <option value="">Any time</option>
       ${[...SINCE.keys()].map((each) => html`<option value=${each}>Last ${each}</option>`)}
     </select>
-    ${text("name", "Exact name")} ${text("namespace", "Namespace")} ${text("key", "Exact key")} ${text("argument", "Text in arguments")}
+    ${text("name", "Exact name")} ${text("namespace", "Namespace")} ${text("key", "Exact key")} ${text("argument", "In arguments")}
   </div>`;
 }
 

@@ -225,7 +225,8 @@ class Assigner:
 
     def held(self) -> int:
         """Return how many of its tasks wait for fitting code or a decision."""
-        return sum(task.head.is_held for task in self._open.values())
+        unfinished = (task for task in self._open.values() if task.head.state not in ENDED)
+        return sum(task.head.is_held or task.header.is_restored for task in unfinished)
 
     async def run(self) -> None:
         """Assign tasks until this is cancelled."""

@@ -109,7 +109,7 @@ class TaskMetrics:
         )
         metrics.gauge(
             "tasks_held",
-            "Tasks that are held because their replay differs, of those that this node coordinates.",
+            "Tasks that are held after a deploy or a restore, of those that this node coordinates.",
             total(lambda engine: engine.assigner.held()),
         )
         metrics.gauge(
