@@ -84,6 +84,6 @@ def _setting_spellings() -> dict[str, list[str]]:
         parts = key.split(".")
         endings = ["_".join(parts[start:]) for start in range(1, len(parts))]
         for name in (*endings, plain(f"{group.__name__}.{parts[-1]}")):
-            if "_" in name:  # one word, such as "enabled", says too little
+            if "_" in name:  # one word, such as "enabled", is too vague
                 spellings[name].append(key)
     return {**spellings, **{plain(key): [key] for key, _ in setting_keys()}}

@@ -19,7 +19,7 @@ from mesh.integrations.archive.interface import ArchiveQuery, ArchiveRow, Kind
 from mesh.integrations.archive.mongodb_url import MongoUrl
 
 DOCUMENT_BYTES_MAX = (16 << 20) - 1024  # the server's limit, less the id
-MEASURED_BYTES = 1 << 20  # a row that is packed into fewer has room for the copy of its value
+MEASURED_BYTES = 1 << 20  # a row that is packed into fewer fits with the copy of its value
 DUPLICATE_KEY = 11000
 # BadValue, Overflow, DollarPrefixedFieldName, DocumentValidationFailure, and three for a document that is too large.
 FAULTS_OF_ROWS = frozenset({2, 15, 52, 121, 10334, 17419, 17420})
