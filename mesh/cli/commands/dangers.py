@@ -31,7 +31,7 @@ def is_dry_run() -> bool:
     return bool(click.get_current_context().meta["gossamer.dry_run"])
 
 
-def announce(losses: Sequence[str]) -> None:
+def announce(losses: Sequence[str], risk: str = "this can lose data") -> None:
     """Print ``losses``, and return only if the command is to act."""
     ctx = click.get_current_context()
     if is_dry_run():
@@ -42,7 +42,7 @@ def announce(losses: Sequence[str]) -> None:
         complain(f"warning: {loss}")
     if not ctx.meta.get("gossamer.yes", True):
         if not sys.stdin.isatty():
-            raise click.UsageError("this can lose data: confirm it with --yes")
+            raise click.UsageError(f"{risk}: confirm it with --yes")
         click.confirm("Continue?", abort=True, err=True)
 
 

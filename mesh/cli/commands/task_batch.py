@@ -30,7 +30,7 @@ def select(client: Any, want: str, filters: Filters) -> list[str]:
         names = Counter(row["name"] for row in rows)
         shown = ", ".join(f"{count} of {name!r}" for name, count in names.most_common(NAMES_SHOWN))
         text = f"{_tasks(len(rows))} would be {DONE[want]} ({shown}{', …' if len(names) > NAMES_SHOWN else ''})"
-        announce([text + RISKS.get(want, "")])
+        announce([text + RISKS.get(want, "")], "this changes each task that matches")
     return [row["id"] for row in reversed(rows)]
 
 
