@@ -13,7 +13,7 @@ import click
 from click.core import ParameterSource
 
 from mesh.base.escaping import escape
-from mesh.cli.commands.state import Done, warn_of_empty_space
+from mesh.cli.commands.state import Done
 from mesh.cli.input.options import PathName, client_of, command, node_options, space_option, write_options
 from mesh.cli.output.printer import Output, complain
 from mesh.cli.output.values import ascii_json
@@ -42,8 +42,6 @@ def export(space: str, data: Path | None, mesh: str | None, as_json: bool) -> No
         _export_directory(stopped_directory(data, mesh, absent), space)
         return
     with client:
-        if not client.ask("keys", wait=120.0, space=space):
-            warn_of_empty_space(space)
         _print_json(client.stream("export", space=space))
 
 
@@ -70,8 +68,6 @@ def _export_directory(directory: Path, space: str) -> None:
         ) from None
     except MeshError as failed:
         raise ControlError(str(failed)) from None
-    if not stored.document.value:
-        warn_of_empty_space(space)
     _print_json([text.encode()])
     if not stored.is_whole:
         raise ControlError(

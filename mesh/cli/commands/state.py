@@ -111,12 +111,6 @@ def delete(key: str, **done: Unpack[Done]) -> None:
     _report(key, done)
 
 
-def warn_of_empty_space(space: str) -> None:
-    """Any name opens a space, so a misspelt one looks like an empty one."""
-    if space != "main":
-        complain(f"the space {space!r} is empty, or does not exist", "check its name: `gossamer web` lists all spaces")
-
-
 @command()
 @space_option
 @node_options
@@ -127,8 +121,8 @@ def dump(space: str, data: Path | None, mesh: str | None, as_json: bool) -> None
     """
     with client_of(data, mesh) as client:
         whole = client.ask("dump", wait=120.0, space=space)
-    if not whole["value"]:
-        warn_of_empty_space(space)
+    if not whole["value"] and space != "main":  # any name opens a space, also a misspelt one
+        complain(f"the space {space!r} is empty, or does not exist", "check its name: `gossamer web` lists all spaces")
     rows = [{"key": key, "value": value} for key, value in whole["value"].items()]
     Output(json=as_json).table(rows, ("key", "value"), full=whole)
 

@@ -52,9 +52,8 @@ def test_a_node_with_the_shipped_file_notifies_and_reloads(nodes: Nodes, manager
     node = nodes.start("ann", f"--config={file}", program=None, WATCHDOG_USEC="3000000")
     assert [manager.recv(100) for _ in range(3)] == [b"READY=1", b"WATCHDOG=1", b"WATCHDOG=1"]
     assert "--set state.blob_bytes_max=" in nodes.run("blob", "put", __file__).stderr
-    for command in ("dump", "export"):
-        reader = nodes.spawn(command, "--space=typo")
-        assert "does not exist" in reader.communicate(timeout=NEVER_S)[0] and reader.returncode == 0
+    dumped = nodes.run("dump", "--space=typo")
+    assert dumped.returncode == 0 and "does not exist" in dumped.stderr
 
     file.write_text(text.replace("4GiB", "much"))
     node.send_signal(signal.SIGHUP)
