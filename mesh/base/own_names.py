@@ -10,7 +10,18 @@ RESTORED_AT = "restored"  # in that space: when a member last started from a bac
 CORE_SPACES = frozenset(("groups", "gossamer.decisions"))
 SPACES = frozenset(
     f"mesh.{name}"
-    for name in ("a2a", "agents", "audiences", "bridges", "consensus", "providers", "quotas", "schedules", "voters")
+    for name in (
+        "a2a",
+        "agents",
+        "audiences",
+        "bookmarks",
+        "bridges",
+        "consensus",
+        "providers",
+        "quotas",
+        "schedules",
+        "voters",
+    )
 )
 REQUESTS = frozenset(
     f"mesh/{name}"
