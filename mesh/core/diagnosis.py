@@ -210,7 +210,9 @@ def _met(explained: Sequence[Row], states: Mapping[str, str], own: Sequence[str]
             meeting.is_dialled = True
             meeting.is_named |= "bootstrap" in row.get("sources", ())
     for row in explained:
-        if row["kind"] != "refused" or states.get(row.get("peer") or "") == "alive":
+        if row["kind"] != "refused":
+            continue
+        if states.get(row.get("peer") or "") == "alive" and row["reason"] != "key-in-use":
             continue
         host, reason = host_of(str(row["address"])), str(row["reason"])
         if reason == "selfie" and host in map(host_of, own):

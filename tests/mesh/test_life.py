@@ -296,20 +296,20 @@ async def test_two_nodes_with_a_copied_data_directory_are_both_told(by: str, tmp
         await one.wait_for_members(2, timeout=WAIT_S)
         way = one.addresses if by == "an address" else third.addresses
         two = quiet("two", data=tmp_path / "two", bootstrap=way)
-        for node, name in ((one, "one"), (two, "two")):
+        refuser, reason = (one, "copied-key") if by == "an address" else (third, "key-in-use")
+        for node, name in ((refuser, "one"), (two, "two")):
 
             def look(fact: Any, told: asyncio.Event = refusals[name]) -> None:
-                if isinstance(fact, PeerRefused) and fact.reason == "copied-key":
+                if isinstance(fact, PeerRefused) and fact.reason == reason:
                     told.set()
 
             node.observe(look)
         async with two:
             for told in refusals.values():
                 await asyncio.wait_for(told.wait(), WAIT_S)
-            for node in (one, two):
-                with pytest.raises(
-                    TimeoutError, match=r"127\.0\.0\.1.*has a copy of this node's key.*own data directory"
-                ):
+            cause = "copy of this node's key.*own data directory" if refuser is one else "runs elsewhere.*--as-copy"
+            for node in (one, two) if refuser is one else (two,):
+                with pytest.raises(TimeoutError, match=rf"127\.0\.0\.1.*{cause}"):
                     await node.wait_for_members(4, timeout=0.01)
 
 
