@@ -28,7 +28,7 @@ consensus_option = click.option(
 @dry_run_option
 @node_options
 def use(target: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
-    """Keep the locks and keys of the whole mesh in this node's etcd, or on voters.
+    """Move the whole mesh to this node's etcd, or to voters.
 
     For etcd, first start one member with the new --consensus, and choose it with --data or --join. Members without a
     URL follow at once. Those with another URL refuse locks and keys until you correct or remove it.
