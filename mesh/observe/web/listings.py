@@ -85,7 +85,9 @@ class LargestBlobs(ControlQuery, frozen=True, tag="largest-blobs"):
 
 
 class LatestDeadLetters(ControlRequest, frozen=True, tag="latest-dead-letters"):
-    """The latest dead letters of this node, without their bodies, and the number of all."""
+    """The latest dead letters of this node, without their bodies, and the number of all. It is for admins."""
+
+    for_clients = True
 
     limit: Limit = 100
 

@@ -19,9 +19,9 @@ from tests.mesh.test_client import connect
 # By what a client needs. A star marks those that may be repeated. A new request must be entered here.
 ALLOWED = {
     "this machine": """invite admission leave retire cut heal drop-space put incr add remove field edit delete send
-        latest-dead-letters tap backup
+        tap backup
         request publish dead-letters redeliver pending-letters discard-letters drain blob-put consensus.etcd import""",
-    "admin": "audit.read audit.heads",
+    "admin": "audit.read audit.heads latest-dead-letters",
     "writer": """blob-upload blob-delete* consensus.transact consensus.lease* voters.found voters.add voters.remove
         voters.replace route-dismiss voters.choose voters.recover consensus.use""",
     "reader": """status* members* explain* topology* findings* readiness* metrics* metrics-history* agent-metrics*

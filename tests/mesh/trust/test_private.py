@@ -210,6 +210,7 @@ def test_no_request_of_the_page_or_a_client_shows_private_data(world: World) -> 
     id, ref = team.work()
     known = {"id": id, "ref": ref, "pattern": "**", "filters": {}, "since_ms": 0, "key": "a", "reader": ""}
     known |= {"space": f"hr/{mark('space')}", "what": "page"}
+    known["request"] = {"do": "drop-space", "space": known["space"]}
 
     async def ask(caller: str, request: Any) -> None:
         node = team.ann.node
@@ -229,6 +230,8 @@ def test_no_request_of_the_page_or_a_client_shows_private_data(world: World) -> 
             is_read = issubclass(kind, ControlQuery) or tag in {"subscribe", "client-read"}
             if is_read and not tag.startswith(("consensus.", "trust.", "voters.")):
                 fields = {name: known[name] for name in kind.__struct_fields__ if name in known}
+                if tag == "task-list":
+                    del fields["key"]  # it would match no task
                 requests.append(kind(**fields))
                 if "namespace" in kind.__struct_fields__:
                     requests.append(kind(**fields, namespace=HR))
