@@ -69,6 +69,9 @@ class Delivery:
                 if flow.waiting_for:
                     flow.set_waiting("")
                 return publications
+            if len(lost_workers) >= ALONE_AFTER_LOSSES:
+                # Other routes have lost calls with the same worker, and would all call it again as soon as it is back.
+                pause_s = rng.uniform(0, RETRY_MAX_S)
             self.report_wait(began, reason)
             if await is_set_within(flow.stopping, pause_s):
                 return None

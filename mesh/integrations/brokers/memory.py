@@ -33,6 +33,10 @@ class _Server:
     owners: dict[int | str, MemoryBroker] = field(default_factory=dict)
 
 
+class _Receipt(int):
+    """The number of a record. Each delivery has an object of its own."""
+
+
 class MemoryBroker(Broker):
     """A broker without a server. Pass the same object to the routes of several nodes, also in a simulated world.
 
@@ -78,7 +82,7 @@ class MemoryBroker(Broker):
 
     async def __aenter__(self) -> Self:
         self._epoch, self._beats, self.lost = self._server.epoch, 0, 0
-        self._held: dict[int | str, dict[int, Record]] = {}
+        self._held: dict[int | str, dict[int, _Receipt]] = {}
         self._heard: dict[int | str, tuple[MemoryBroker, int, float]] = {}
         await self._travel()
         return self
@@ -132,7 +136,7 @@ class MemoryBroker(Broker):
         if not self.is_durable:
             return True
         is_owner = self._server.owners.get(record.partition) is self
-        return is_owner and self._held.get(record.partition, {}).get(record.receipt) is record
+        return is_owner and self._held.get(record.partition, {}).get(record.receipt) is record.receipt
 
     async def measure_lag(self) -> int | None:
         return len(self._server.records) if self.is_durable else None
@@ -171,7 +175,7 @@ class MemoryBroker(Broker):
 
     def _as_received(self, at: int) -> Record:
         deliveries = self._server.deliveries.get(at, 0) + 1
-        return replace(self._server.records[at], id=f"{self.name}/{at}", receipt=at, deliveries=deliveries)
+        return replace(self._server.records[at], id=f"{self.name}/{at}", receipt=_Receipt(at), deliveries=deliveries)
 
     def _claim(self, limit: int) -> list[Record]:
         server = self._server
@@ -191,7 +195,7 @@ class MemoryBroker(Broker):
                 continue
             server.deliveries[at] = record.deliveries
             server.owners[record.partition] = self
-            self._held.setdefault(record.partition, {})[at] = record
+            self._held.setdefault(record.partition, {})[at] = record.receipt
             found.append(record)
             size += size_of(record)
         return found

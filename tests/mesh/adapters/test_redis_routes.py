@@ -9,6 +9,7 @@ import sys
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import pytest
@@ -228,3 +229,53 @@ async def test_a_full_server_has_its_own_remedy(server: Redis, client: Any) -> N
                 await broker.subscribe(1)
     finally:
         client.config_set("maxmemory", 0)
+
+
+async def test_a_route_keeps_reading_a_full_server(server: Redis, client: Any) -> None:
+    node, handled = shop()
+    async with node:
+        async with node.bridge(url(server, "stream=orders"), "call:order") as route:
+            await route.ready()
+        client.xadd("orders", {"id": "a"})
+        client.config_set("maxmemory", 1)
+        try:
+            async with node.bridge(url(server, "stream=orders"), "call:order"):
+                await until(lambda: handled)
+        finally:
+            client.config_set("maxmemory", 0)
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_each_trimmed_entry_is_counted_once(server: Redis, client: Any, seed: int) -> None:
+    """Entries are trimmed unread, while a receiver holds them, and between two receivers."""
+    from mesh.integrations.brokers.redis import create
+
+    rng, sent, finished, lost = Random(seed), 0, 0, 0
+    for _ in range(3):
+        client.xadd("orders", {"body": "trimmed before the group existed"}, maxlen=0, approximate=False)
+    for is_last in (False, False, False, True):
+        async with create(Url.parse(url(server, "stream=orders"))) as broker:
+            await broker.subscribe(100)
+            for _ in range(4):
+                for _ in range(count := rng.randint(1, 30)):
+                    client.xadd("orders", {"body": ""}, maxlen=10, approximate=False)
+                sent += count
+                records = await broker.receive(rng.randint(0, 12))
+                if is_last or rng.random() < 0.7:
+                    await broker.acknowledge(records)
+                    finished += len(records)
+            while is_last and await broker.measure_lag() != 0:
+                await broker.acknowledge(records := await broker.receive(100))
+                finished += len(records)
+            lost += broker.lost
+    assert lost and finished + lost == sent
+
+
+async def test_a_body_that_no_call_can_carry_stays_in_its_stream(server: Redis, client: Any) -> None:
+    id = client.xadd("orders", {"body": bytes(65 << 20)})
+    client.xadd("orders", {"id": "a"})
+    node, handled = shop()
+    async with node, node.bridge(url(server, "stream=orders"), "call:order", rejected=url(server, "stream=dead")):
+        await until(lambda: handled)
+    ((_, letter),) = client.xrange("dead")
+    assert letter[b"message.id"].endswith(id) and b"left in the source" in letter[b"header.gossamer-error"]

@@ -14,7 +14,7 @@ import pytest
 
 from mesh.integrations.brokers.broker import Record, RecordsRefused
 from tests.lan.lan import NEVER_S
-from tests.mesh.adapters.brokers.support import Place, bodies, kinds, numbered, open_place, take, until
+from tests.mesh.adapters.brokers.support import Place, bodies, driver, kinds, numbered, open_place, take, until
 
 SERVERS = ("redis", "rabbitmq", "kafka")
 CHANNELS = ("memory-channel", "redis-channel", "rabbitmq-exchange")
@@ -166,3 +166,33 @@ async def test_an_outage_is_an_error_and_loses_nothing(place: Place) -> None:
             await asyncio.to_thread(place.start)
     async with place.receiver() as receiver:
         assert [each.id for each in await take(receiver, 5)] == [each.id for each in before]
+
+
+@durable
+async def test_the_lag_counts_what_is_unread_or_not_acknowledged(place: Place) -> None:
+    async def has_lag() -> bool:
+        await receiver.receive(0)
+        return await receiver.measure_lag() == 7
+
+    await place.send(numbered(range(10)))
+    async with place.receiver() as receiver:
+        await receiver.acknowledge((await take(receiver, 5))[:3])
+        await until(has_lag)
+
+
+@kinds("memory", "redis", "rabbitmq")
+async def test_a_second_delivery_is_counted(place: Place) -> None:
+    await place.send(numbered(range(1)))
+    for deliveries in (1, 2):
+        async with place.receiver() as receiver:
+            assert (await take(receiver, 1))[0].deliveries == deliveries
+
+
+@kinds("redis", "kafka")
+async def test_only_a_new_group_starts_at_the_newest_record(place: Place) -> None:
+    url = place.url.replace("group=", "start=newest&group=new-")
+    for n in range(2):
+        await place.send(numbered(range(n, n + 1)))
+        async with driver(url) as receiver:
+            await receiver.subscribe(10)
+            assert bodies(await take(receiver, n)) == [b"1"] * n

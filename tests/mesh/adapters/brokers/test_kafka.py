@@ -215,3 +215,18 @@ async def test_a_record_above_the_limit_of_the_url_names_that_option(place: Plac
         with pytest.raises(RecordsRefused) as refused:
             await sender.send([Record(bytes(1000))])
     assert "bytes_max=1000" in refused.value.reasons[0]
+
+
+async def test_records_from_before_a_rebalance_are_no_longer_assigned(place: Place) -> None:
+    async def has_lost_it() -> bool:
+        await asyncio.gather(first.receive(1), second.receive(1))
+        return not first.is_still_assigned(record)
+
+    await place.send(numbered(range(1)))
+    async with place.receiver() as first:
+        (record,) = await take(first, 1)
+        assert first.is_still_assigned(record)
+        async with place.receiver() as second:
+            await until(has_lost_it)
+            await first.acknowledge([record])
+    assert await place.plain.unacknowledged() == 1
