@@ -25,7 +25,8 @@ AS_IN_UP = (
 @config_options
 @click.option(
     "--rejected", metavar="URL", default=None, envvar="GOSSAMER_REJECTED",
-    help="Send messages that cannot be used to this queue, stream or topic.",
+    help="Send messages that cannot be used to this queue, stream or topic. "
+    "`source` uses the dead-letter exchange of a RabbitMQ queue.",
 )  # fmt: skip
 @click.option("--name", default=None, help="Name of the bridge as a member.")
 @click.option("--mesh", default=None, help="Name of the mesh.")

@@ -48,6 +48,10 @@ class Route:
     A batch that fails is halved until the message at fault is found. The header ``gossamer-rejections`` counts the
     rejections of a message. At every 100th the route stops, because its dead letters return to it.
 
+    A message is rejected when four workers have ended during its call, or one more than ``retries`` if that is higher.
+    A message may also end the route's own process. Redis and quorum queues count that: with a dead-letter target, it is
+    rejected after ten deliveries for a call. ``rejected="source"`` uses the dead-letter exchange of a RabbitMQ queue.
+
     Internal: ``abandon``.
     """
 
