@@ -212,8 +212,8 @@ def role_cells(row: dict[str, Any]) -> dict[str, Any]:
 )  # fmt: skip
 @click.option("--replicas", type=int, metavar="N", help="Admit up to N nodes that run at the same time.")
 @click.option(
-    "--expires", metavar="TIME", default="7d", show_default="7d, or 365d with --replicas",
-    help="A node has to reach a member within this time.",
+    "--expires", metavar="TIME", default="7d", show_default=True,
+    help="A node has to reach a member within this time. Replicas get 365d unless you set it.",
 )  # fmt: skip
 @click.option("--mesh", default=None, help="Check that the key is for this mesh.")
 @_json_option
