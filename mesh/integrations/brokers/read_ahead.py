@@ -10,7 +10,7 @@ USUAL_DELIVERIES = 2  # any restart of a route causes a second one
 
 
 def is_suspect(record: Record) -> bool:
-    """Whether the record has returned so often that it may be what stops or kills its receivers."""
+    """Whether the record keeps returning, and may be what stops or kills its receivers."""
     return record.deliveries > USUAL_DELIVERIES
 
 

@@ -19,8 +19,7 @@ from mesh.integrations.brokers.events import RouteNotDurable
 from mesh.messaging.content.received import Encoded, Forwarded
 from mesh.messaging.content.spans import Parent
 from mesh.messaging.topics.pattern import Pattern, check_topic
-from mesh.storage.errors import UnknownRecord
-from mesh.storage.records.errors import KeepersUnreachable
+from mesh.storage.errors import KeepersUnreachable, UnknownRecord
 from mesh.storage.records.extension import RecordsExtension
 from mesh.transport.codec import encode_value
 from mesh.work.agents.extension import SPACE, AgentsExtension
