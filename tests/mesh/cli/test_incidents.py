@@ -27,6 +27,8 @@ from mesh.core.extension import Extension
 from mesh.observe.web.extension import WebExtension
 from tests.mesh.adapters.test_routes import bridge, shop
 from tests.mesh.metrics.samples import Scrape
+from tests.mesh.restored.shop import Shop
+from tests.mesh.restored.test_cases import lose_all
 from tests.mesh.tasks.support import start
 from tests.mesh.test_client import connect
 from tests.mesh.trust.test_private import HR, Team
@@ -145,6 +147,19 @@ def test_held_tasks_show_at_their_roots_and_continue_together(world: World, type
     assert sum(id in typed("task show x --json")["reason"] for id in held) == 1
     assert typed("task resolve --accept --all --yes").out == "2 tasks continued\n"
     assert "held" not in typed("task list").out
+
+
+def test_restored_parents_and_children_continue_in_one_batch(world: World) -> None:
+    store = Shop(world, 3)
+    store.submit(store.members[0], "basket")
+    store.submit(store.members[0], after=5)
+    members = [store.restore(backup) for backup in lose_all(store)]
+    world.run_for(10)
+    ids = [row["id"] for row in ask(world, members[0], "task-list", is_held=True)["tasks"]]
+    assert len(ids) == Scrape(*members)("tasks_held") == 3
+    assert "failed" not in {row["outcome"] for row in ask(world, members[0], "task-batch", ids=ids, want="accept")}
+    world.run_for(20)
+    assert {row["state"] for row in ask(world, members[0], "task-list")["tasks"]} == {"completed"}
 
 
 def test_a_command_for_many_asks_first_and_reaches_exactly_those_that_match(world: World, typed: Any) -> None:
