@@ -307,7 +307,7 @@ async def test_two_nodes_with_a_copied_data_directory_are_both_told(by: str, tmp
         async with two:
             for told in refusals.values():
                 await asyncio.wait_for(told.wait(), WAIT_S)
-            cause = "copy of this node's key.*own data directory" if refuser is one else "runs elsewhere.*--as-copy"
+            cause = "copy of this node's key.*own data directory" if refuser is one else "a member that runs elsewhere"
             for node in (one, two) if refuser is one else (two,):
                 with pytest.raises(TimeoutError, match=rf"127\.0\.0\.1.*{cause}"):
                     await node.wait_for_members(4, timeout=0.01)
