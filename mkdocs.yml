@@ -95,6 +95,7 @@ nav:
       - Operate:
           - Deploying a change: deploying.md
           - Upgrading gossamer: upgrading.md
+          - Backup and restore: backup.md
           - Export and import: export.md
           - Containers and Kubernetes: containers.md
           - Sites, NAT and proxies: sites.md

@@ -10,9 +10,10 @@ from typing import Any
 
 import msgspec
 
+from gossamer.root import TryAgain
 from mesh.backup.extension import BackupExtension
 from mesh.backup.file import Backup, BackupMember, BackupWriter, Progress, Stage, explained, is_valid, now
-from mesh.base.errors import BackupError, MeshError, NoHandler
+from mesh.base.errors import AnswerLost, BackupError, MeshError, NoHandler
 from mesh.core.extension import UNREACHED, Context
 from mesh.integrations.connections.worker import Worker
 from mesh.transport.identity import NodeId
@@ -20,6 +21,8 @@ from mesh.trust.policy import BACK_UP, BACKUP_REQUEST
 
 COPY_S = 3600.0  # for a member to copy its directory
 BLOCK_S = 120.0  # for its next block
+TRIES = 3
+RETRY_S = 2.0  # for a link to open again
 OLDER = "it runs an earlier release, so upgrade it or back it up on its own machine"
 
 
@@ -51,16 +54,22 @@ async def collect(context: Context, is_all: bool, skip: Collection[str]) -> Asyn
     ids, skipped, diskless = await _choose(context, skip) if is_all else ([context.id], [], [])
     created = now()
     async with AsyncExitStack() as opened:
-        streams = [await opened.enter_async_context(aclosing(_read(context, id))) for id in ids]
-        # All take their snapshots at once, so that a task or a blob has no time to move from one to another.
-        members = await asyncio.gather(*map(anext, streams), return_exceptions=True)
-        failures = [outcome for outcome in members if isinstance(outcome, BaseException)]
+        for tries_left in reversed(range(TRIES)):
+            streams = [await opened.enter_async_context(aclosing(_read(context, id))) for id in ids]
+            # All take their snapshots at once, so that a task or a blob has no time to move from one to another.
+            outcomes = await asyncio.gather(*map(anext, streams), return_exceptions=True)
+            failures = [outcome for outcome in outcomes if isinstance(outcome, BaseException)]
+            if not (failures and tries_left and all(map(_is_transient, failures))):
+                break
+            await opened.aclose()
+            await asyncio.sleep(RETRY_S)
         for failure in failures:
             if not (is_all and isinstance(failure, BackupError)):
                 raise failure
         if failures:
             raise _incomplete([str(failure) for failure in failures])
-        yield Backup(created, tuple(members), tuple(skipped), tuple(diskless))  # type: ignore[arg-type]
+        members = [outcome for outcome in outcomes if isinstance(outcome, BackupMember)]
+        yield Backup(created, tuple(members), tuple(skipped), tuple(diskless))
         for stream in streams:
             async for block in stream:
                 yield block
@@ -99,6 +108,10 @@ async def _choose(context: Context, skip: Collection[str]) -> tuple[list[NodeId]
     return ids, skipped, [peer.name for peer in peers if peer.is_present and not peer.has_disk]
 
 
+def _is_transient(failure: BaseException) -> bool:
+    return isinstance(failure.__cause__, AnswerLost | TryAgain)
+
+
 def _incomplete(problems: list[str]) -> BackupError:
     return BackupError(
         f"no backup was written: {'; '.join(problems)}. To leave a member out, use --skip NAME (in Python, skip=)"
@@ -126,7 +139,12 @@ async def _read(context: Context, id: NodeId) -> AsyncGenerator[Any, None]:
                     yield block
             await _next(items, BLOCK_S)  # it ends when it has removed its copy
     except (MeshError, TimeoutError, msgspec.ValidationError) as failed:
-        why = OLDER if isinstance(failed, NoHandler) else str(failed) or "it does not answer"
+        if isinstance(failed, NoHandler):
+            why = OLDER
+        elif isinstance(failed, AnswerLost | TimeoutError):
+            why = "it has stopped answering, so check it and try again"
+        else:
+            why = str(failed)
         raise BackupError(f"{name} cannot be backed up: {why}") from failed
 
 

@@ -125,7 +125,8 @@ def _directories(data: Path | None, mesh: str | None) -> dict[str, Path]:
     except NoNode as absent:
         if data is None:
             raise NoNode(absent.text, f"{absent.remedy}; --data also reads a stopped node") from None
-        return directories_in(stopped_directory(data, mesh, absent))
+        unknown = NoNode(f"{data} is no data directory, and no node has that name", "check --data")
+        return directories_in(stopped_directory(data, mesh, unknown))
 
 
 def _back_up_all(

@@ -62,6 +62,20 @@ async def test_a_member_that_does_not_give_its_data_fails_it(tmp_path: Path, rea
         assert names(tmp_path) == ["a", "b"]
 
 
+@pytest.mark.slow
+async def test_a_link_that_closes_during_the_copy_does_not_fail_it(tmp_path: Path, monkeypatch) -> None:
+    async def interrupted(receiver: str):
+        monkeypatch.undo()
+        b.chaos_cut([a.id])
+        b.chaos_heal()
+        yield await asyncio.Future()
+
+    async with node_in(tmp_path / "a") as a, node_in(tmp_path / "b", bootstrap=a.addresses) as b:
+        await a.wait_for_members(2)
+        monkeypatch.setattr(BackupExtension.of(b), "own_data", interrupted)
+        assert len((await a.backup(tmp_path / "file", all=True)).members) == 2
+
+
 async def test_a_cancelled_backup_leaves_nothing_and_the_next_one_works(tmp_path: Path) -> None:
     async with node_in(tmp_path / "a") as a, node_in(tmp_path / "b", bootstrap=a.addresses) as b:
         await a.wait_for_members(2)

@@ -1,0 +1,106 @@
+"""The commands of ``docs/backup.md``, on five real nodes."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shlex
+import shutil
+import subprocess
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.mesh.cli.nodes import Nodes, until
+from tests.test_docs import ROOT, blocks
+
+NAMES = ("office", "hall", "cellar", "attic", "porch")
+GUIDE = re.findall(r"^gossamer (.*)", (ROOT / "docs/backup.md").read_text(encoding="utf-8"), re.M)
+
+
+def start_all(nodes: Nodes) -> list[subprocess.Popen[str]]:
+    nodes.ready.clear()
+    processes = [nodes.start(name, "--data", name, "--invite", f"{name}.invite") for name in NAMES]
+    nodes.wait_for_all()
+    return processes
+
+
+@pytest.mark.slow
+def test_a_mesh_is_backed_up_destroyed_and_restored_at_new_addresses(tmp_path: Path, monkeypatch) -> None:
+    def run(command: str) -> Any:
+        return nodes.json(*shlex.split(command, comments=True))
+
+    def output(command: str) -> str:
+        done = nodes.run(*command.split())
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    monkeypatch.chdir(tmp_path)
+    back_up_one, back_up_all, verify, restore, list_held, accept_all, restore_copy = GUIDE
+    with Nodes(tmp_path) as nodes:
+        output("admin create --key admin.key")
+        for name in (*NAMES, "late"):
+            role = "admin" if name == "office" else "writer"
+            Path(f"{name}.invite").write_text(output(f"invite {name} --key admin.key --role {role}"))
+        processes = start_all(nodes)
+        ids = {name: nodes.ready[name]["id"] for name in NAMES}
+        run("put price 10 --confirm all")
+        run("voters found office hall cellar")
+        run("kv put mode on")
+        blobs = {}
+        for size in range(300_000, 300_005):
+            Path("blob").write_bytes(content := os.urandom(size))
+            blobs[run("blob put blob --copies 1")["ref"]] = content
+        finished = run("task submit repeat size=3")["id"]
+        until(lambda: finished in json.dumps(run("history")))
+        working = nodes.begin("work")
+        asking = run("task submit confirm")["id"]
+        nodes.show_when(asking, lambda task: task["question"])
+
+        assert [member["name"] for member in run(back_up_one)["members"]] == ["office"]
+        manifest = run(back_up_all)
+        assert run(verify) == manifest
+        assert {member["name"]: member["id"] for member in manifest["members"]} == ids
+        lost_version = run("kv put mode lost")["version"]
+        for process in processes:
+            process.kill()
+            process.wait()
+        for name in NAMES:
+            shutil.rmtree(name)
+            run(restore.replace("office", name))
+        nodes.end_step()
+        start_all(nodes)
+
+        for name in NAMES:
+            assert (nodes.ready[name]["id"], run(f"get price --data {name}")) == (ids[name], 10)
+            assert "backup.taken" in output(f"audit export --data {name}")
+        assert [row["ref"] for row in run("blob list")] == [*reversed(blobs)]
+        for ref, content in blobs.items():
+            output(f"blob get {ref} -o blob")
+            assert Path("blob").read_bytes() == content
+        assert until(lambda: nodes.run("kv", "get", "mode").stdout).strip() == "on"
+        assert run("kv put mode new")["version"] > lost_version
+        assert finished in json.dumps(run("history"))
+        nodes.start("late", "--data", "late", "--invite", "late.invite", program=None)
+        nodes.wait_for_all()
+
+        until(lambda: {task["id"] for task in run(list_held)} == {working, asking})
+        assert nodes.effects == 1
+        run(f"{accept_all} --yes")
+        nodes.show_when(working, lambda task: task["state"] == "completed")
+        nodes.show_when(asking, lambda task: task["question"])
+
+        run("delete price --confirm all")
+        run(restore_copy)
+        nodes.start("office", "--data", "trial", program=None)
+        assert run("get price --data trial") == 10
+        assert run("status --data trial")["members"]["alive"] == 1
+
+
+def test_the_program_of_the_guide(tmp_path: Path, monkeypatch, capsys) -> None:
+    monkeypatch.chdir(tmp_path)
+    ((_, program),) = blocks("docs/backup.md")
+    exec(program.replace('data="shop"', 'data="shop", discovery=False'), {})
+    assert capsys.readouterr().out == "shop\n" and Path("trial/state.db").exists()
