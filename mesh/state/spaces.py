@@ -133,6 +133,7 @@ class Spaces:
         services.before_seal = self._batch.commit
         self.commit: Commit = self._batch.add  # another room's records, in one commit with all that spaces wrote so far
         self.journal.on_recovered, self.journal.on_room = self._on_recovered, self._on_room
+        self.journal.on_volume_full = self._decisions.look  # another member's drop cannot reach this disk first
         self._disk_status = DiskStatus(services)
         self.handles: Handled = {
             SnapshotPart: self._transfers.take, Durable: self._on_report, DurableAsk: self._on_report_wanted,

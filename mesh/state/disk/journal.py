@@ -100,7 +100,7 @@ class Journal:
     __slots__ = (  # and a dict, where injected faults take the place of methods
         "__dict__", "_backoff", "_batch", "_calm_until", "_committed", "_company", "_config", "_env", "_has_haste",
         "_queue", "_retry", "_run", "_storage", "_together", "_unasked", "_unasked_max", "backlog", "company_ns",
-        "fault", "is_closed", "on_fault", "on_recovered", "on_room",
+        "fault", "is_closed", "on_fault", "on_recovered", "on_room", "on_volume_full",
     )  # fmt: skip
 
     def __init__(self, env: Env, storage: Storage, config: StateConfig) -> None:
@@ -122,6 +122,7 @@ class Journal:
         self.fault: StorageFault | None = None
         self.on_fault: Callable[[], None] = nothing  # a commit has failed
         self.on_recovered: Callable[[], None] = nothing
+        self.on_volume_full: Callable[[], None] = nothing  # before each retry: it may append what frees space
         self.on_room: Callable[[], None] = nothing
 
     @property
@@ -301,7 +302,10 @@ class Journal:
 
     def _try_again(self) -> None:
         """On a full volume the queue may wait for space that a later entry frees, so try both as one commit."""
-        entries = list(self._queue) if isinstance(self.fault, VolumeFull) else []
+        entries = []
+        if isinstance(self.fault, VolumeFull):
+            self.on_volume_full()
+            entries = list(self._queue)
         while entries and not entries[-1].cuts:
             entries.pop()
         if not entries:
