@@ -214,6 +214,7 @@ class Reader:
         output = ""
         for wanted in expected:
             for line in process.stdout:
+                print(line, end="")  # pytest shows it if the wanted line never comes
                 output += line
                 if re.fullmatch(re.escape(wanted).replace("…", ".*"), line.rstrip()):
                     break

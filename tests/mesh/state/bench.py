@@ -124,6 +124,7 @@ class Peer:
             joining=SimpleNamespace(
                 may_be_alone=True,
                 is_new=lambda: False,
+                is_meeting=lambda: False,
                 is_informed=lambda: True,
                 insists=lambda: False,
                 misses_mesh=lambda: False,
