@@ -109,7 +109,7 @@ def diagnose(
     restored = [row for row in explained if row["kind"] == "restored"]
     if any(row["is_copy"] for row in restored):
         return [Finding("note", IS_COPY), *_noticed(explained)]
-    findings = [finding for row in restored for finding in _restored(row)]
+    findings = []
     if alive:
         names = ", ".join(each["name"] for each in alive[:8]) + (" …" if len(alive) > 8 else "")
         findings.append(Finding("ok", f"{counted(len(alive), 'other member is', 'other members are')} alive: {names}"))
@@ -131,6 +131,7 @@ def diagnose(
     findings += _cleanup([row for row in explained if row["kind"] == "cleanup"])
     findings += _etcd(etcd, groups) if etcd else _voters(groups)
     findings += _joining(status.get("join_state", "joined"))
+    findings += [finding for row in restored for finding in _restored(row)]
     return findings
 
 

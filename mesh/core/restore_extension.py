@@ -50,6 +50,7 @@ class RestoreExtension(Extension):
         self._spaces = context.node._running("a restore").spaces
         self._compared: set[NodeId] = set()
         self.waits: list[Callable[[], Wait | None]] = [self._wait_of_shares]
+        self.event: NodeRestored | None = None  # of this start, for those that begin to listen after it
         context.serve(POSITIONS, self._on_positions)
 
     def start(self) -> None:
@@ -58,7 +59,8 @@ class RestoreExtension(Extension):
         if mark is None:
             return
         if mark.is_copy or not mark.has_rights:
-            context.emit(NodeRestored(mark.is_copy))
+            self.event = NodeRestored(mark.is_copy)
+            context.emit(self.event)
         if not mark.has_rights:
             self._notify_schedules(mark)
             # A mesh of one has its rights when the start returns.

@@ -300,7 +300,8 @@ def doctor(data: Path | None, mesh: str | None, as_json: bool) -> int:
         out.value(full)
     marks = {"ok": "ok  ", "note": "note", "bad": "BAD "}
     knows_others = any(member["id"] != status_fields["id"] for member in listed)
-    is_first = not knows_others and status_fields.get("join_state") != "unreached"
+    is_copy = any(row.get("is_copy") for row in explained)
+    is_first = not knows_others and not is_copy and status_fields.get("join_state") != "unreached"
     if is_first:  # or the only one, which need not be a problem
         text = "no other member was found yet, which is normal for the first node of a mesh"
         findings[0] = Finding("note", text, findings[0].remedy)

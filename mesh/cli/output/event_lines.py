@@ -11,6 +11,7 @@ from mesh.base.escaping import escape
 from mesh.cli.output.printer import EventLines
 from mesh.control.node_requests import Process, diagnosis
 from mesh.core.diagnosis import IS_COPY, NEW_ISSUER, OUTCOMES, host_of, whom
+from mesh.core.restore_extension import RestoreExtension
 from mesh.integrations.brokers.events import (
     RouteEnded,
     RouteLost,
@@ -62,6 +63,8 @@ class EventPrinter:
 
     async def print_events(self, facts: AsyncIterator[Fact]) -> None:
         """Print the members that the node already knows, then each event, without duplicates."""
+        if restored := RestoreExtension.of(self._node).event:
+            self._lines.event(*self._described(restored))
         for member in self._node.members():
             self._names[member.id] = member.name
             if member.id != self._node.id:

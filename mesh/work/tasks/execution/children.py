@@ -455,7 +455,7 @@ def _error_of(child: Child, end: ChildEnded) -> TaskFailed | UnknownTask:
     seen = "" if last is None else f", and was last seen as {last.state}: {last.error[:ERROR_CHARS_MAX]}"
     error.args = (
         f"the child {child.started.name!r:.80} ({error.task}) was removed after its `keep` or at the limit of disk"
-        f"{seen}, or is newer than a restored backup. {NO_RETRY}, since that could repeat its `once` steps. "
+        f", or is newer than a restored backup{seen}. {NO_RETRY}, since that could repeat its `once` steps. "
         "Submit a new task",
     )
     return error
