@@ -13,6 +13,7 @@ from mesh.backup.file import BLOCK_BYTES, explained
 from mesh.base.errors import BackupError
 from mesh.core.directory_copy import DirectoryCopy
 from mesh.integrations.connections.worker import Worker
+from mesh.transport.system.private_files import make_private_folder
 
 ITEM_BYTES = 64 << 10  # several fit into the window of a stream
 SPARE_BYTES = 128 << 20  # a copy leaves this much of a volume, so that the node can still write
@@ -56,7 +57,7 @@ def _folder_for(size: int, scratch: Path) -> Path:
     """``scratch``, or else the system's temporary folder, which may be in memory."""
     needed = size + SPARE_BYTES
     if shutil.disk_usage(scratch.parent).free >= needed:
-        scratch.mkdir(mode=0o700, exist_ok=True)
+        make_private_folder(scratch)
         return scratch
     with suppress(OSError):
         if shutil.disk_usage(tempfile.gettempdir()).free >= needed:

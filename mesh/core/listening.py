@@ -9,6 +9,7 @@ from collections.abc import Callable
 from mesh.base.errors import CannotListen, MayNotListen
 from mesh.core.config import PORTS_TRIED
 from mesh.transport.base import Conduit, Listener, Transport
+from mesh.transport.system.network import is_port_taken
 
 
 async def listen(
@@ -41,6 +42,6 @@ async def _at_free_port(transport: Transport, accept: Callable[[Conduit], None],
         try:
             return await transport.listen(f"{host}:{each}", accept)
         except OSError as wrong:
-            if wrong.errno != errno.EADDRINUSE:
+            if not is_port_taken(wrong):
                 raise
     return await transport.listen(f"{host}:0", accept)

@@ -18,7 +18,7 @@ from tests.windows import console
 CTRL_C, CTRL_BREAK, CLOSE = b"0", b"1", b"2"
 TEXT = "Grüße, 世界 🙂"
 AGENT = """
-import os, re, subprocess, sys
+import ctypes, os, subprocess, sys
 from gossamer import Agent, TaskContext
 
 agent = Agent("shop")
@@ -27,10 +27,10 @@ def shout(text):
     print(text)
     return text.upper() + "\\r\\n\\x1a"
 
-def spin():
+def hang():
     child = subprocess.Popen([sys.executable, "-c", "import time; time.sleep(600)"])
-    print("spinning", os.getpid(), child.pid, flush=True)
-    re.fullmatch("(a+)+b", "a" * 99)  # holds the interpreter lock
+    print("hanging", os.getpid(), child.pid, flush=True)
+    ctypes.PyDLL("kernel32").Sleep(600_000)  # holds the interpreter lock
 
 @agent.task("loud")
 async def loud(ctx: TaskContext, text: str):
@@ -38,7 +38,7 @@ async def loud(ctx: TaskContext, text: str):
 
 @agent.task("stuck")
 async def stuck(ctx: TaskContext):
-    await ctx.options(process=True).step("spin", spin)
+    await ctx.options(process=True).step("hang", hang)
 """
 
 
@@ -149,18 +149,26 @@ def test_a_step_runs_in_a_process_that_ends_with_its_node(start: Start) -> None:
     assert json.dumps(TEXT.upper() + "\r\n\x1a").encode() in gossamer("task", "watch", task, "--json")
 
     task = gossamer("task", "submit", "stuck").decode().strip()
-    pids = node.line_with("spinning").split()[-2:]
+    pids = node.line_with("hanging").split()[-2:]
     processes = [_winapi.OpenProcess(_winapi.SYNCHRONIZE, False, int(pid)) for pid in pids]
-    watcher = start(f"task watch {task}")
-    watcher.line_with("running")
-    watcher.communicate(CTRL_C)
-    assert watcher.returncode == 130
+    watcher = start(f"task watch {task} --json")
+    watcher.line_with("state")
+    watcher.stop_by(CTRL_C)
 
     node.kill()
     for process in processes:
         assert _winapi.WaitForSingleObject(process, 60_000) == _winapi.WAIT_OBJECT_0
         _winapi.CloseHandle(process)
     assert b"no node runs here" in gossamer("status", code=3)
+
+
+def test_a_backup_of_a_running_node_is_private_and_restores(start: Start) -> None:
+    start("up --no-discovery --data old").line_with("ready")
+    gossamer("put", "drink", "tea")
+    gossamer("backup", "saved", "--data", "old")
+    gossamer("restore", "saved", "--data", "new")
+    assert b"tea" in gossamer("export", "--data", "new")
+    assert [how_to_hide(Path(name)) for name in ("saved", "new/node.key")] == [None, None]
 
 
 def test_a_crew_stops_its_nodes_gracefully(start: Start) -> None:

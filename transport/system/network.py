@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import socket
 import struct
 import sys
@@ -30,6 +31,11 @@ def allow_restart(listener: socket.socket) -> None:
     """Let it bind while old connections linger. Windows does so anyway, and there the option shares the port."""
     if sys.platform != "win32":
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+
+
+def is_port_taken(error: OSError) -> bool:
+    """Windows denies access to a port that another user has, or that Hyper-V has reserved."""
+    return error.errno == errno.EADDRINUSE or (sys.platform == "win32" and isinstance(error, PermissionError))
 
 
 def bind_to_group(receiver: socket.socket, group: str, port: int) -> None:
