@@ -138,7 +138,7 @@ class QueueConsumer:
     async def _consume(self, prefetch: int) -> None:
         await self._channel.basic_qos(prefetch_count=prefetch)
         self._prefetch = prefetch
-        self._tag = f"gossamer.{prefetch}"
+        self._tag = f"gossamer.{prefetch:05}"
         arguments = None if self._position is None else {OFFSET: self._position.attach()}
         await self._channel.basic_consume(self._queue, self._on_message, consumer_tag=self._tag, arguments=arguments)
 

@@ -96,9 +96,11 @@ async def test_restarts_at_a_bad_message_lose_only_that_one_and_report_it(place:
     await place.plain.put([b"bad", *bodies(numbered(range(40)))])
     (node, handled), routes = new_shop(), list[Any]()
     async with node:
-        while 39 not in handled:
+        for _ in range(21):
             routes.append(node.bridge(place.url, "call:order"))
-            await soon(lambda: not routes[-1].is_running or 39 in handled)
+            await soon(lambda: not routes[-1].is_running)
+        async with node.bridge(place.url, "call:order") as route:
+            await soon(lambda: route.lag == 0)
     assert sorted(handled) == [*range(40)] and sum(route.counts.lost for route in routes) == 1
 
 
