@@ -44,13 +44,14 @@ class RestoreExtension(Extension):
 
     def __init__(self) -> None:
         self._tasks: list[Timer] = []
+        self.event: NodeRestored | None = None  # of this start, for those that begin to listen after it
 
     def open(self, context: Context) -> None:
         super().open(context)
         self._spaces = context.node._running("a restore").spaces
         self._compared: set[NodeId] = set()
         self.waits: list[Callable[[], Wait | None]] = [self._wait_of_shares]
-        self.event: NodeRestored | None = None  # of this start, for those that begin to listen after it
+        self.event = None
         context.serve(POSITIONS, self._on_positions)
 
     def start(self) -> None:
