@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, nullcontext
 from dataclasses import dataclass
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from types import SimpleNamespace
 from typing import Any
 
@@ -67,6 +68,11 @@ def asking(node: Any) -> Any:
         if task.refresh().question:
             break
     return task
+
+
+def backed_up(node: Any) -> Any:
+    with TemporaryDirectory() as folder:
+        return node.backup(f"{folder}/file")
 
 
 def watching(node: Any) -> Any:
@@ -159,6 +165,7 @@ def first_place(thing: Any, name: str) -> Any:
 # Calls for which those values do not fit. Each gets the object and the node.
 CALLS: dict[str, Callable[[Any, Any], Any]] = {
     "Node.add": lambda it, _: it.add(Agent(fresh())),
+    "Node.backup": lambda it, _: backed_up(it),
     "Node.bridge": lambda it, _: it.bridge(gossamer.MemoryBroker(fresh()), "call:echo"),
     "Route.wait": lambda it, _: it.stop() or it.wait(),
     "Node.call_each": lambda it, _: it.call_each("echo", [{"text": "a"}]),
