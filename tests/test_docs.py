@@ -7,12 +7,14 @@ import asyncio
 import contextlib
 import os
 import re
+import shutil
 import signal
 import subprocess
 import sys
 import sysconfig
 import textwrap
 import uuid
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +23,7 @@ from aiohttp.test_utils import TestClient, TestServer
 
 from gossamer import NotReached
 from gossamer.sim import World
+from tests.lan.lan import eventually
 from tests.public_api import MODULES, PACKAGES, listed
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -230,6 +233,9 @@ class Reader:
             self.press_ctrl_c(interrupted)
             interrupted.communicate()
 
+    def succeeds(self, command: str) -> bool:
+        return subprocess.call(command, shell=True, cwd=self.folder, env=self.variables) == 0
+
     def launch(self, command: str, stays: bool) -> dict[str, Any]:
         return {"args": f"exec {command}" if stays else command, "shell": True}
 
@@ -253,6 +259,27 @@ def test_the_readme_runs_as_typed_and_in_order(tmp_path: Path) -> None:
 def test_the_tutorial_on_tasks_runs_as_typed_and_in_order(tmp_path: Path) -> None:
     with contextlib.ExitStack() as cleanup:
         Reader(tmp_path, cleanup).follow(blocks("docs/first-task.md"))
+
+
+@pytest.mark.slow
+@pytest.mark.posix
+def test_the_tutorial_on_a_lan_runs_on_two_machines(tmp_path: Path) -> None:
+    """Each is a folder with its own state. A comment says on which of them a command is typed."""
+    with contextlib.ExitStack() as cleanup:
+        first, other = machines = [Reader(tmp_path / name, cleanup) for name in ("kitchen", "laptop")]
+        for machine in machines:
+            machine.folder.mkdir()
+            machine.variables["GOSSAMER_NAME"] = machine.folder.name
+        for entry in re.split(r"^\$ ", "".join(text for _, text in blocks("docs/lan-cluster.md")), flags=re.M)[1:]:
+            command, *expected = entry.strip().split("\n")
+            if command.startswith("scp"):
+                shutil.copy(first.folder / command.split()[1], other.folder)
+            elif "on another" in command:
+                eventually(partial(other.succeeds, command), within_s=60)  # a person takes longer than the write
+                other.type(command, *expected)
+            else:
+                for machine in machines if "on each machine" in command else [first]:
+                    machine.type(command, *expected)
 
 
 @pytest.mark.parametrize("console", ["$ false", "$ echo one\ntwo", "$ echo one; echo two\ntwo\none"])

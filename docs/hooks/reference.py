@@ -133,7 +133,10 @@ def on_config(config: Any) -> None:
 
 def on_files(files: Files, config: Any) -> None:
     for page in PAGES:
-        files.append(File.generated(config, f"reference/{page}.md", content="\n\n".join(_api_page(page))))
+        path = f"reference/{page}.md"
+        if path in files.src_uris:
+            raise ValueError(f"docs/{path} has the path of a generated page: rename it")
+        files.append(File.generated(config, path, content="\n\n".join(_api_page(page))))
 
 
 def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
