@@ -19,20 +19,20 @@ from pathlib import Path
 from random import Random
 from typing import Any, TypeVar
 
-from .base import SECOND, Discovery, Elsewhere, Storage, StorageFault, Thread, Timer, Transport, Usage
-from .errors import Forked, KeyFileUnsafe, Misuse
-from .file_spool import FileSpool
-from .identity import ED25519, KEY_BYTES, Suite
-from .interfaces import Interfaces, system_interfaces
-from .keyfile import KEY_FILE, load_or_create_seed
-from .process_forks import let_go
-from .spool import Spool, Spools
-from .switch_interval import SHARING
-from .system import at_fork, memory_bytes, result_of
-from .system.program_end import LastingExecutor, at_program_end
-from .tasks import start_later
-from .threads import Worker
-from .worker_process import Helper
+from ..base import SECOND, Discovery, Elsewhere, Storage, StorageFault, Thread, Timer, Transport, Usage
+from ..errors import Forked, KeyFileUnsafe, Misuse
+from ..file_spool import FileSpool
+from ..identity import ED25519, KEY_BYTES, Suite
+from ..interfaces import Interfaces, system_interfaces
+from ..keyfile import KEY_FILE, load_or_create_seed
+from ..process_forks import let_go
+from ..spool import Spool, Spools
+from ..switch_interval import SHARING
+from ..system import at_fork, memory_bytes, result_of
+from ..system.program_end import LastingExecutor, at_program_end
+from ..tasks import start_later
+from ..threads import Worker
+from ..worker_process import Helper
 
 __all__ = ["LoopThread", "SystemEnv"]
 
@@ -131,7 +131,7 @@ class SystemEnv:
         interfaces: Interfaces | None = None,
         tune_interpreter: bool = False,
     ) -> None:
-        from .websocket import WebSocketTransport  # 150 ms of aiohttp, which ``--help`` must not pay
+        from ..websocket import WebSocketTransport  # 150 ms of aiohttp, which ``--help`` must not pay
 
         self.suite: Suite = ED25519
         self.interfaces = interfaces or system_interfaces
@@ -200,8 +200,8 @@ class SystemEnv:
 
     def discoveries(self) -> Sequence[Discovery]:
         """A fresh multicast scout and mDNS source. The caller starts and stops them."""
-        from .discovery.lan_multicast import Scout
-        from .discovery.mdns import MulticastDns
+        from ..discovery.lan_multicast import Scout
+        from ..discovery.mdns import MulticastDns
 
         return [Scout(self, interfaces=self.interfaces), MulticastDns(self, interfaces=self.interfaces)]
 
