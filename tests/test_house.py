@@ -82,7 +82,7 @@ CORE_NEVER = frozenset(
 DOORS = (
     "mesh/control/connection.py",  # a command waits for real nodes to meet
     "mesh/cli/process/held_command.py",  # supervises a real process, and never runs in a world
-    "transport/system/*", "transport/system_env.py", "transport/threads.py", "transport/host_names.py", "sim/*",
+    "transport/system/*", "transport/system_env/*", "transport/threads.py", "transport/host_names.py", "sim/*",
     "transport/switch_interval.py", "mesh/core/function_threads.py",
     "mesh/core/reserved_loop.py",  # for threads of the program
     "mesh/client.py", "mesh/control/client/background.py",  # the same

@@ -50,7 +50,7 @@ class Child:
                 child.process.kill()
                 raise
         else:
-            child.process = await asyncio.create_subprocess_exec(*command, env=env, **DETACHED, **options)
+            child.process = await asyncio.create_subprocess_exec(*command, env=env, start_new_session=True, **options)
         return child
 
     def request_stop(self) -> None:

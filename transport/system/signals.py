@@ -37,6 +37,8 @@ def on_stop_signal(handle: Callable[[int], None]) -> None:
 
         for number in (signal.SIGINT, signal.SIGTERM):
             signal.signal(number, lambda number, _: handle(number))
+        # A socket that takes no more has woken the loop already.
+        signal.set_wakeup_fd(signal.set_wakeup_fd(-1), warn_on_full_buffer=False)
         _console_handlers.append(win32.ConsoleHandler(partial(_on_console_event, hang_up)))
         win32.SetConsoleCtrlHandler(_console_handlers[-1], True)
         jobs.on_stop_request(hang_up)
