@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import importlib
 import os
-import socket
 import sys
 import threading
 import time
@@ -37,6 +36,8 @@ INTERRUPT_POLL_S = 0.2  # on Windows, Ctrl-C interrupts no wait for a lock or a 
 
 def host_name() -> str:
     """This machine's name without its domain; "node" if it has none. For names people read, never for identity."""
+    import socket  # `gossamer --help` loads this module
+
     return socket.gethostname().partition(".")[0] or "node"
 
 

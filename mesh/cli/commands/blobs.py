@@ -12,7 +12,6 @@ import click
 from mesh.cli.commands.dangers import ask_dangerous, dry_run_option, is_dry_run
 from mesh.cli.input.options import PathName, client_of, command, node_options
 from mesh.cli.output.printer import Output
-from mesh.transport.system.private_files import create_private
 
 if TYPE_CHECKING:
     from mesh.control.connection import Client
@@ -71,6 +70,8 @@ def _list(client: Client, namespace: str, out: Output) -> None:
 def _put(client: Client, namespace: str, file: Path, copies: int, keep: float | None, out: Output) -> None:
     import shutil
     import tempfile
+
+    from mesh.transport.system.private_files import create_private
 
     with ExitStack() as opened:
         if file == STDIN or _is_stream(file):  # the node needs a file, because it reads the data twice

@@ -294,6 +294,8 @@ def test_help_is_quick_and_light() -> None:
         "click.Group().main(['--help'], standalone_mode=False)"
     )
     besides = {each for each in help_loads - libraries if not each.startswith("mesh.cli")}
+    # Every command prepares its output for the system's console.
+    besides -= {"mesh.transport", "mesh.transport.system", "mesh.transport.system.console", "resource", "select"}
     packages = {"gossamer", "mesh", "mesh.base", "mesh.control"}
     assert besides - packages == {"gossamer.moved", "gossamer.old_paths", "mesh.base.escaping", "mesh.control.errors"}
 
