@@ -144,7 +144,7 @@ class Broker(ABC):
     async def measure_lag(self) -> int | None:
         """How many records wait for this receiver or are not acknowledged, or None if that is not known.
 
-        The route asks every few seconds, between two calls of ``receive``.
+        The route asks every few seconds, also while other methods wait.
         """
         return None
 

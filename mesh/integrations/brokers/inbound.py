@@ -123,7 +123,6 @@ class _Session:
         self._tasks: dict[asyncio.Task[None], None] = {}
         self._held = ReadAhead(flow.window, broker.read_ahead_bytes, max(WINDOW_LEAST, self._end.batch))
         self._running = self._lost = 0
-        self._measured_at = -inf
         self._absent_since: float | None = None  # of the target, while records are left in the broker for that
         self._rejects_at_source = flow.ends.rejects_at_source and broker.can_reject
         self._deliveries_max = self._choose_deliveries_max()
@@ -142,7 +141,7 @@ class _Session:
 
     async def run(self) -> None:
         """Raises what the driver raises."""
-        loops = [asyncio.create_task(each) for each in (self._receive(), self._acknowledge())]
+        loops = [asyncio.create_task(each) for each in (self._receive(), self._acknowledge(), self._measure_lag())]
         try:
             done, _ = await asyncio.wait(loops, return_when=asyncio.FIRST_COMPLETED)
             next(each for each in loops if each in done).result()
@@ -180,18 +179,20 @@ class _Session:
             await self._changed.wait()
 
     async def _receive(self) -> None:
-        flow, broker = self._flow, self._broker
+        flow = self._flow
         while True:
             if not self._is_open() or not self._held.is_low:
                 self._has_space.clear()
                 await is_set_within(self._has_space if flow.joined.is_set() else flow.joined, RECEIVE_S)
             if self._failure is not None:
                 raise self._failure
-            if flow.context.clock() - self._measured_at >= LAG_EVERY_S:
-                self._measured_at = flow.context.clock()
-                flow.lag = await _in_time(broker.measure_lag())
             await self._take(self._held.limit if self._is_open() else 0)
             await asyncio.sleep(0)  # a driver with records at hand may never have to wait
+
+    async def _measure_lag(self) -> None:
+        while True:
+            self._flow.lag = await _in_time(self._broker.measure_lag())
+            await asyncio.sleep(LAG_EVERY_S)
 
     async def _take(self, limit: int) -> None:
         flow, broker = self._flow, self._broker

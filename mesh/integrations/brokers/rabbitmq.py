@@ -36,6 +36,7 @@ from mesh.transport.address import join_address
 NAME_BYTES_MAX = 255  # a short string of AMQP: names, routing keys and ids
 HEADER_NAME_BYTES_MAX = 128  # the client would cut a longer one
 HEADER_BYTES_MAX = 64 * 1024  # all headers share one frame, which has 128 KiB by default
+FIRST_PREFETCH = 64  # before any size is known; one round of tasks
 DELIVERY_LIMIT = 20  # the default of a quorum queue since RabbitMQ 4; a client cannot ask for it
 SEND_S = CALL_S - 2  # leaves time to find the cause, before the supervisor gives up
 ALONE_BYTES = 64 * 1024  # a larger body is sent alone, since one that is too large closes the channel for all
@@ -166,6 +167,11 @@ class RabbitBroker(Broker):
         self._consumer = QueueConsumer(
             queue, self._new_channel, unacknowledged_max, self.read_ahead_bytes, self._position
         )
+        with _as_ours():
+            found = await self._channel.queue_declare(queue, passive=True)
+            if self._position is None and not (found.message_count or found.consumer_count):
+                # No message has been delivered before, so there is no reason to look at the first one alone.
+                await self._consumer.start(FIRST_PREFETCH)
 
     async def _is_stream(self) -> bool:
         """A client cannot ask for the type of a queue, but all other types refuse an offset."""

@@ -83,7 +83,7 @@ class QueueConsumer:
         """As ``Broker.receive``. The id of a record is its bare ``message_id``."""
         if limit:
             if self._channel is None or (self._is_dropping and not self._unsettled):
-                await self._start()
+                await self.start(1)
             await self._widen(limit)
             await self._wait_for_one()
             await self._widen(limit)
@@ -126,14 +126,15 @@ class QueueConsumer:
             if not self._channel.consumers:
                 raise consumer_cancelled()
 
-    async def _start(self) -> None:
+    async def start(self, prefetch: int) -> None:
+        """Consume on a new channel. ``receive`` does so when it has to."""
         if self._channel is not None:
             await self._channel.close()
         self._channel = await self._open_channel()
         self._closing = self._channel.closing
         self._closing.add_done_callback(lambda _: self._has_news.set())
         self._is_dropping = False
-        await self._consume(1)
+        await self._consume(min(prefetch, self._count_max))
 
     async def _consume(self, prefetch: int) -> None:
         await self._channel.basic_qos(prefetch_count=prefetch)

@@ -218,7 +218,7 @@ class RedisStream(_Redis):
         return records
 
     async def measure_lag(self) -> int | None:
-        lost, lag = await _ask(self._reader, self._script(redis_scripts.LAG))
+        lost, lag = await self._run(self._script(redis_scripts.LAG))
         self.lost += lost
         return None if lag is None else int(lag)
 
