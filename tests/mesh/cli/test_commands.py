@@ -297,7 +297,8 @@ def test_help_is_quick_and_light() -> None:
     # Every command prepares its output for the system's console.
     besides -= {"mesh.transport", "mesh.transport.system", "mesh.transport.system.console", "resource", "select"}
     packages = {"gossamer", "mesh", "mesh.base", "mesh.control"}
-    assert besides - packages == {"gossamer.moved", "gossamer.old_paths", "mesh.base.escaping", "mesh.control.errors"}
+    small = {"gossamer.moved", "gossamer.old_paths", "mesh.base.escaping", "mesh.control.errors", "mesh.base.sizes"}
+    assert besides - packages == small
 
 
 async def test_keys_and_priorities(node: FakeNode) -> None:
