@@ -17,6 +17,7 @@ def drawn(count: int) -> bytes:
     return bytes(range(7, 7 + count))
 
 
+@pytest.mark.posix
 def test_made_once_with_0600_and_read_again(tmp_path: Path) -> None:
     path = tmp_path / "new" / "node.key"
     one = load_or_create_seed(path, drawn)
@@ -29,6 +30,7 @@ def test_made_once_with_0600_and_read_again(tmp_path: Path) -> None:
 
 @pytest.mark.skipif(os.name != "posix", reason="modes are POSIX")
 @pytest.mark.parametrize("mode", [0o640, 0o660, 0o610, 0o670])
+@pytest.mark.posix
 def test_the_bits_of_a_group_are_taken_off_again(tmp_path: Path, mode: int) -> None:
     """Kubernetes adds them at each mount (``fsGroup``): the first start went well, and no other."""
     path = tmp_path / "node.key"
@@ -40,6 +42,7 @@ def test_the_bits_of_a_group_are_taken_off_again(tmp_path: Path, mode: int) -> N
 
 @pytest.mark.skipif(os.name != "posix", reason="modes are POSIX")
 @pytest.mark.parametrize(("mode", "owner"), [(0o755, 0), (0o777, 1000), (0o660, 0), (0o600, 1000)])
+@pytest.mark.posix
 def test_where_the_mount_gives_modes_and_owners_a_key_is_used_and_that_is_told(
     tmp_path: Path, mode: int, owner: int, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -61,6 +64,7 @@ def test_where_the_mount_gives_modes_and_owners_a_key_is_used_and_that_is_told(
 
 @pytest.mark.skipif(os.name != "posix", reason="modes are POSIX")
 @pytest.mark.parametrize("mode", [0o604, 0o666, 0o644])
+@pytest.mark.posix
 def test_refused_when_others_can_get_at_it(tmp_path: Path, mode: int) -> None:
     path = tmp_path / "node.key"
     load_or_create_seed(path, drawn)
@@ -116,6 +120,7 @@ def test_the_first_of_two_that_create_it_at_once_wins(tmp_path: Path) -> None:
     assert mine == other[1]
 
 
+@pytest.mark.posix
 def test_a_directory_or_a_pipe_is_no_key(tmp_path: Path) -> None:
     pipe = tmp_path / KEY_FILE
     os.mkfifo(pipe, 0o600)

@@ -48,6 +48,7 @@ async def test_it_is_an_env(env: SystemEnv) -> None:
     assert [source.name for source in seam.discoveries()] == ["scout", "mdns"]
 
 
+@pytest.mark.posix
 async def test_the_seed_is_kept_in_the_data_directory_and_refused_when_others_can_read_it(
     env: SystemEnv, tmp_path: Path
 ) -> None:

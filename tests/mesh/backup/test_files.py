@@ -174,6 +174,7 @@ def test_a_damaged_directory_does_not_replace_a_good_backup(file: Path, tmp_path
 
 
 @pytest.mark.skipif(os.name == "nt", reason="modes")
+@pytest.mark.posix
 def test_only_the_owner_can_read_it(file: Path, tmp_path: Path) -> None:
     file.chmod(0o644)
     create_backup(file, tmp_path / "a")

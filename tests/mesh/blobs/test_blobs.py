@@ -219,6 +219,7 @@ def test_saves_to_one_path_all_succeed_and_leave_one_whole_blob(world: World, me
 
 @pytest.mark.parametrize("mode", [None, 0o600, 0o444, 0o775])
 @pytest.mark.parametrize("name", ["file", "link"])
+@pytest.mark.posix
 def test_save_follows_links_and_keeps_the_mode(world: World, tmp_path: Path, name: str, mode: int | None) -> None:
     blobs, file = world.spawn(1)[0].node.blobs, tmp_path / "file"
     (tmp_path / "usual").touch()
@@ -235,6 +236,7 @@ def test_save_follows_links_and_keeps_the_mode(world: World, tmp_path: Path, nam
     assert {each.name for each in tmp_path.iterdir()} == {"file", "link", "usual"}
 
 
+@pytest.mark.posix
 def test_save_waits_for_the_reader_of_a_fifo(world: World, tmp_path: Path) -> None:
     (only,), fifo = world.spawn(1), tmp_path / "fifo"
     os.mkfifo(fifo)
@@ -245,6 +247,7 @@ def test_save_waits_for_the_reader_of_a_fifo(world: World, tmp_path: Path) -> No
         assert (saving.result(), reader.read(), fifo.is_fifo()) == (3, b"new", True)
 
 
+@pytest.mark.posix
 def test_save_continues_an_open_descriptor(world: World, tmp_path: Path) -> None:
     """As ``/dev/stdout`` does when it is redirected to a file."""
     blobs = world.spawn(1)[0].node.blobs
@@ -256,6 +259,7 @@ def test_save_continues_an_open_descriptor(world: World, tmp_path: Path) -> None
     assert (tmp_path / "log").read_bytes() == b"before new after"
 
 
+@pytest.mark.posix
 def test_a_descriptor_is_recognised_under_any_name(tmp_path: Path) -> None:
     with (tmp_path / "0").open("wb") as file:
         number = file.fileno()

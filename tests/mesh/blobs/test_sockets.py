@@ -23,6 +23,7 @@ def test_blobs_without_asyncio(tmp_path: Path) -> None:
         assert [node.blobs.delete(ref), node.blobs.delete(ref), list(node.blobs)] == [True, False, []]
 
 
+@pytest.mark.posix
 async def test_blobs_from_the_shell(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     async def blob(*words: str) -> tuple[int, str]:
         code = await asyncio.to_thread(run, ["blob", *words, "--data", str(tmp_path / "a")])

@@ -96,6 +96,7 @@ async def test_a_text_is_edited_in_an_editor(
         ("head -c 3000000 /dev/zero | tr '\\0' x > $1", "split it", True),
     ],
 )  # fmt: skip
+@pytest.mark.posix
 async def test_found_what_an_editor_leaves_is_never_lost(
     node: FakeNode, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path,
     script: str, said: str, kept: bool,

@@ -40,6 +40,7 @@ async def ask(data: Path, do: str, **fields: Any) -> Any:
     return await asyncio.to_thread(work)
 
 
+@pytest.mark.posix
 async def test_the_socket_is_the_owners_alone_and_goes_with_the_node(tmp_path: Path) -> None:
     async with served(tmp_path):
         mode = (tmp_path / SOCKET).stat().st_mode
@@ -52,6 +53,7 @@ async def test_the_socket_is_the_owners_alone_and_goes_with_the_node(tmp_path: P
 
 
 @pytest.mark.parametrize("is_tidied", [False, True])
+@pytest.mark.posix
 async def test_a_path_too_long_for_a_socket_works_all_the_same(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_tidied: bool
 ) -> None:
@@ -68,6 +70,7 @@ async def test_a_path_too_long_for_a_socket_works_all_the_same(
 
 
 @pytest.mark.parametrize("has_links", [True, False])
+@pytest.mark.posix
 async def test_a_shared_folder_that_holds_no_sockets_is_a_data_directory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_links: bool
 ) -> None:
@@ -93,6 +96,7 @@ async def test_a_shared_folder_that_holds_no_sockets_is_a_data_directory(
     assert not (tmp_path / SOCKET).exists()
 
 
+@pytest.mark.posix
 async def test_a_socket_left_over_from_a_crash_is_replaced(tmp_path: Path) -> None:
     left = socket.socket(socket.AF_UNIX)
     left.bind(str(tmp_path / SOCKET))
@@ -234,6 +238,7 @@ async def test_a_bug_is_told_to_the_client_and_not_swallowed(tmp_path: Path, cap
         {"do": "put", "key": "k", "value": 1, "timeout": -1.0}, {"do": "cut", "nodes": ["x"] * 1025},
     ],
 )  # fmt: skip
+@pytest.mark.posix
 async def test_requests_out_of_bounds_are_refused_and_the_conversation_goes_on(tmp_path: Path, fields: Any) -> None:
     async with served(tmp_path):
         reader, writer = await asyncio.open_unix_connection(tmp_path / SOCKET)
@@ -260,6 +265,7 @@ async def test_a_request_that_the_node_does_not_know_names_both_versions(
         assert not isinstance(invalid.value, UnknownRequest)
 
 
+@pytest.mark.posix
 async def test_a_giant_is_refused_before_it_is_read(tmp_path: Path) -> None:
     async with served(tmp_path):
         reader, writer = await asyncio.open_unix_connection(tmp_path / SOCKET)
@@ -269,6 +275,7 @@ async def test_a_giant_is_refused_before_it_is_read(tmp_path: Path) -> None:
         writer.close()
 
 
+@pytest.mark.posix
 async def test_beyond_the_bound_a_client_is_told_to_come_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mesh.control.server.CLIENTS_MAX", 2)
     async with served(tmp_path):
@@ -286,6 +293,7 @@ async def test_beyond_the_bound_a_client_is_told_to_come_again(tmp_path: Path, m
                     await asyncio.sleep(0.005)
 
 
+@pytest.mark.posix
 async def test_a_giant_that_is_still_being_sent_hears_why(tmp_path: Path) -> None:
     """The node answers before it reads, and closes: what it said came through all the same."""
     async with served(tmp_path):

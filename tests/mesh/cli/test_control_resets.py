@@ -23,6 +23,7 @@ from tests.mesh.cli.test_control import ask
 
 
 @pytest.mark.parametrize("answered_bytes", [0, 2, 50])
+@pytest.mark.posix
 async def test_a_request_whose_answer_breaks_off_is_not_sent_again(tmp_path: Path, answered_bytes: int) -> None:
     asked = []
 
@@ -48,6 +49,7 @@ async def test_a_command_outlasts_a_restart_between_its_requests(tmp_path: Path)
         assert await asyncio.to_thread(client.ask, "digest") == "d1"
 
 
+@pytest.mark.posix
 def test_a_node_that_ended_before_it_accepted_went_away(tmp_path: Path) -> None:
     listener = socket.socket(socket.AF_UNIX)
     listener.bind(str(tmp_path / SOCKET))
@@ -59,6 +61,7 @@ def test_a_node_that_ended_before_it_accepted_went_away(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("loop", ["asyncio", "uvloop"])
+@pytest.mark.posix
 def test_a_command_that_goes_away_at_any_moment_is_no_bug(tmp_path: Path, loop: str, caplog) -> None:
     """Under uvloop a write to a connection that is gone is a RuntimeError: it surfaced, and "Bug" was told."""
     run = asyncio.run if loop == "asyncio" else pytest.importorskip("uvloop").run

@@ -76,6 +76,7 @@ def test_a_node_elsewhere_is_found_by_its_announcement(monkeypatch: pytest.Monke
     assert data_directories.announce(data_directories.data_directory("m", "n")) is None
 
 
+@pytest.mark.posix
 def test_announcements_of_dead_nodes_go(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
     with subprocess.Popen([sys.executable, "-c", ""]) as dead:

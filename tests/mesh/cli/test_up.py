@@ -106,6 +106,7 @@ def test_ready_comes_first_then_state_from_the_shell_and_a_clean_end(home: dict[
         assert dump["digest"] == gossamer(home, "digest").stdout.strip()
 
 
+@pytest.mark.posix
 def test_watch_prints_changes_until_it_is_ended(home: dict[str, str], tmp_path: Path) -> None:
     printed = tmp_path / "watched"
     with up(home, "ann"), printed.open("w") as out:
@@ -257,6 +258,7 @@ def test_an_unknown_data_format_is_named_in_one_line(
     assert [each.name for each in data.iterdir()] == ["state.format"]
 
 
+@pytest.mark.posix
 def test_a_key_that_others_can_read_is_not_used(home: dict[str, str], tmp_path: Path) -> None:
     with up(home, "ann") as (_, ready):
         key = Path(ready["data"]) / "node.key"

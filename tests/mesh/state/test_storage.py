@@ -95,6 +95,7 @@ def test_a_file_is_as_large_as_what_is_left_in_it_at_the_next_start(
         assert len(kept) << 16 < file.stat().st_size < 2 << 20
 
 
+@pytest.mark.posix
 def test_the_directory_and_the_file_are_nobody_elses(directory: str) -> None:
     SqliteStorage(directory).close()
     assert Path(directory).stat().st_mode & 0o777 == 0o700
@@ -109,6 +110,7 @@ def test_a_second_node_on_the_directory_is_refused_at_once(directory: str) -> No
     SqliteStorage(directory).close()
 
 
+@pytest.mark.posix
 def test_a_lock_that_cannot_be_had_is_no_other_node(directory: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """On a network disk ``flock`` may fail in other ways: ``gossamer up`` took 999 directories for taken."""
 
@@ -124,6 +126,7 @@ def test_a_lock_that_cannot_be_had_is_no_other_node(directory: str, monkeypatch:
 
 
 @pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")  # the child takes no lock
+@pytest.mark.posix
 def test_a_forked_child_holds_nothing(directory: str) -> None:
     """It has copies of all open files; one of the lock kept the directory taken until the child ended."""
     storage = SqliteStorage(directory)

@@ -100,6 +100,7 @@ def test_a_model_that_cannot_be_imported_goes_there_and_back(base: type) -> None
 
 
 @pytest.mark.parametrize("module", ["asyncio", "uvloop"])
+@pytest.mark.posix
 def test_a_crash_or_a_hang_ends_only_the_step(module: str, tmp_path: Path) -> None:
     os.mkfifo(pipe := tmp_path / "pid")
 
