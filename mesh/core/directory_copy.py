@@ -9,6 +9,7 @@ from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from pathlib import Path
+from urllib.parse import quote
 
 from mesh.state.disk import data_format
 from mesh.state.disk.space_budget import pragma
@@ -66,7 +67,9 @@ class DirectoryCopy:
         for name in DATABASES:
             path = (self._directory / name).absolute()
             if path.exists():
-                connection = sqlite3.connect(f"{path.as_uri()}?mode=ro", uri=True, isolation_level=None)
+                # Not ``as_uri``: SQLite refuses the host name in the URI of a Windows share.
+                uri = f"file:{quote(bytes(path), safe='')}?mode=ro"
+                connection = sqlite3.connect(uri, uri=True, isolation_level=None)
                 self._snapshots[name] = self._source.enter_context(closing(connection))
         archive = self._snapshots.get(ARCHIVE)
         # If the archive has not changed meanwhile, both are of the same moment. Should it never pause, it is the later

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from mesh.control.data_directories import folder_name
+from mesh.integrations.archive.sqlite_file import connect
 from mesh.storage.blobs.temporary import OutputFile
 from mesh.transport.errors import KeyFileUnsafe
 from mesh.transport.keyfile import load_or_create_seed
@@ -47,6 +48,14 @@ def test_a_key_is_private_in_a_shared_folder_and_refused_once_it_is_shared(tmp_p
     share(key)
     with pytest.raises(KeyFileUnsafe, match=r"other users can read it.*icacls .* \*S-1-1-0"):
         load_or_create_seed(key, os.urandom)
+
+
+def test_the_log_of_an_archive_is_private_in_a_shared_folder(tmp_path: Path) -> None:
+    share(tmp_path)
+    for table in ("of_a_new_file", "after_a_restart"):
+        with closing(connect(tmp_path / "archive.db")) as database:
+            database.execute(f"CREATE TABLE {table} (value)")
+            assert [how_to_hide(path) for path in tmp_path.iterdir()] == [None] * 3
 
 
 async def test_only_a_client_with_the_token_is_served_however_many_are_silent(tmp_path: Path) -> None:

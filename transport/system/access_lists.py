@@ -113,10 +113,12 @@ def _sid_text(address: int) -> str:
 
 @contextmanager
 def _owner_only(path: Path, inheritance: str = "") -> Iterator[win32.SecurityAttributes]:
-    """Full access for this user and the system, and nothing inherited from the folder. Errors name ``path``."""
-    user = current_user()
+    """Full access for this user and the system, and nothing inherited from the folder. Errors name ``path``.
+
+    A file server may know this user by another SID. So the file system chooses the owner, who has access too (OW).
+    """
     descriptor = LPVOID()
-    text = f"O:{user}D:P(A;{inheritance};FA;;;{user})(A;{inheritance};FA;;;SY)"
+    text = "D:P" + "".join(f"(A;{inheritance};FA;;;{user})" for user in (current_user(), "OW", "SY"))
     win32.ConvertStringToDescriptor(text, 1, byref(descriptor), None)
     try:
         yield win32.SecurityAttributes(ctypes.sizeof(win32.SecurityAttributes), descriptor, False)

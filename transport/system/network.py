@@ -28,7 +28,10 @@ _SIO_UDP_CONNRESET, _SIO_UDP_NETRESET = 0x9800_000C, 0x9800_000F
 
 
 def allow_restart(listener: socket.socket) -> None:
-    """Let it bind while old connections linger. Windows does so anyway, and there the option shares the port."""
+    """Let it bind while old connections linger. Windows does so anyway, and there the option shares the port.
+
+    SO_EXCLUSIVEADDRUSE could delay a restart there. Even without it, no other user can take the listener's connections.
+    """
     if sys.platform != "win32":
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
 

@@ -63,6 +63,14 @@ def make_private(path: Path) -> None:
         path.chmod(0o600)
 
 
+def protect_sqlite_log(database: Path) -> None:
+    """Give the log of an open database the rights of that. SQLite copies a mode, but no access list."""
+    if sys.platform == "win32":
+        for suffix in ("-wal", "-shm"):
+            with contextlib.suppress(OSError):
+                access_lists.copy(database, Path(f"{database}{suffix}"))
+
+
 def copy_access(source: Path, status: os.stat_result, file: FileIO) -> None:
     """Give ``file`` the rights of ``source``, which has this ``status``, as far as the user and the disk allow."""
     if sys.platform == "win32":

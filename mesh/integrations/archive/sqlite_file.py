@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from mesh.transport.system.private_files import create_private
+from mesh.transport.system.private_files import create_private, protect_sqlite_log
 
 BUSY_S = 10.0  # the longest wait for another writer
 PAGE_BYTES = 16 << 10  # each page of a commit costs two system calls
@@ -28,6 +28,9 @@ def connect(path: Path | None) -> sqlite3.Connection:
         db.execute("PRAGMA synchronous = FULL")
         db.execute(f"PRAGMA wal_autocheckpoint = {WAL_BYTES_MAX // PAGE_BYTES // 2}")
         db.execute(f"PRAGMA journal_size_limit = {WAL_BYTES_MAX}")
+        if path is not None:
+            db.execute("PRAGMA schema_version").fetchall()  # the first read creates the log
+            protect_sqlite_log(path)
     except BaseException:
         db.close()
         raise

@@ -20,7 +20,7 @@ from mesh.state.disk.volume import DiskSpace
 from mesh.transport.base import Cut, Put, StorageFault, StorageInUse
 from mesh.transport.process_forks import hold, keep
 from mesh.transport.system import files
-from mesh.transport.system.private_files import make_private, make_private_folder
+from mesh.transport.system.private_files import make_private, make_private_folder, protect_sqlite_log
 
 FILE = "state.db"
 LOCK = "lock"
@@ -151,9 +151,7 @@ class SqliteStorage:
             self.tables.update(str(name) for (name,) in names)
             self._reader = _Reader(self, connection)
             keep(self)
-            for suffix in ("-wal", "-shm"):  # SQLite copies the mode of a database to these, but no access list
-                with contextlib.suppress(OSError):
-                    make_private(self._path.with_name(FILE + suffix))
+            protect_sqlite_log(self._path)
             beside = (self._path, self._path.with_name(FILE + "-wal"), self._path.with_name(LOCK))
             self._files = {path: _identity(path) for path in beside if path.exists()}
         except (sqlite3.Error, OSError) as broken:
