@@ -7,6 +7,8 @@ import sys
 import sysconfig
 from contextlib import ExitStack
 
+import pytest
+
 from tests.test_docs import ROOT, Reader, blocks
 from tests.windows import console
 from tests.windows.test_commands import CTRL_C, through_powershell
@@ -48,6 +50,7 @@ class WindowsReader(Reader):
         process.stdin.write(CTRL_C.decode())
 
 
+@pytest.mark.timeout(1800)  # it starts some thirty processes, which takes minutes under Wine on a busy machine
 def test_the_readme_runs_as_typed_after_pip_install(tmp_path):
     with ExitStack() as cleanup:
         reader = WindowsReader(tmp_path, cleanup)

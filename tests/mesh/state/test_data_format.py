@@ -64,7 +64,9 @@ async def test_a_newer_format_is_refused_before_its_files_are_opened(data: Path)
 
 
 @pytest.mark.parametrize(
-    "raw", [b"", b"\0\0", b"0", b"-3", b"3.0", b"3 4", b"three", b"\xff\xfe3\0", "٣".encode(), b"9" * 5000, None],
+    "raw",
+    [b"", b"\0\0", b"0", b"-3", b"3.0", b"3 4", b"three", b"\xff\xfe3\0", "٣".encode(), b"9" * 5000,
+     pytest.param(None, marks=pytest.mark.posix)],
     ids=lambda raw: repr(raw)[:12],
 )  # fmt: skip
 async def test_a_damaged_number_is_refused_and_the_remedy_works(data: Path, raw: bytes | None) -> None:
