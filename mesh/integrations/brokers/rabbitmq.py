@@ -192,7 +192,8 @@ class RabbitBroker(Broker):
                 raise consumer_cancelled() from None
             check_channel(self._channel, self._closing)
             if not self.is_durable:
-                await self._consumer.acknowledge(records)
+                # A cancellation during a wait would lose the records.
+                await self._consumer.acknowledge(records, waits_for_socket=False)
         if self._position is not None:
             self.lost = self._position.lost
         if records:

@@ -94,7 +94,7 @@ class QueueConsumer:
         self._arrived_bytes -= sum(map(size_of, records))
         return records
 
-    async def acknowledge(self, records: Sequence[Record]) -> None:
+    async def acknowledge(self, records: Sequence[Record], *, waits_for_socket: bool = True) -> None:
         # A second acknowledgement of one delivery would close the channel.
         if not records or records[-1].receipt.tag not in self._unsettled:
             return
@@ -104,7 +104,7 @@ class QueueConsumer:
         async with self._settling:
             self._check()
             # A queue is one partition, so all earlier deliveries of this channel are finished too.
-            await self._channel.basic_ack(last.tag, multiple=True)
+            await self._channel.basic_ack(last.tag, multiple=True, wait=waits_for_socket)
             self._forget(records)
 
     async def reject(self, record: Record) -> None:
