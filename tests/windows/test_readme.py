@@ -9,6 +9,9 @@ from contextlib import ExitStack
 
 import pytest
 
+from mesh.control.connection import Client
+from mesh.control.data_directories import SOCKET
+from tests.lan.lan import NEVER_S
 from tests.test_docs import ROOT, Reader, blocks
 from tests.windows import console
 from tests.windows.test_commands import CTRL_C, through_powershell
@@ -37,6 +40,10 @@ class WindowsReader(Reader):
         if target := re.search(r"> (\S+)", command):
             file = self.folder / target[1]
             file.write_bytes(through_powershell(file.read_bytes()))
+        if "ready: …" in expected:
+            # The first request makes a node compile its handlers, which can outlast a command's search for nodes.
+            (socket,) = self.folder.glob(f"gossamer/*/*/{SOCKET}")
+            Client(socket.parent, timeout=NEVER_S).ask("status", wait=NEVER_S)
 
     def launch(self, command, stays):
         command = command.partition(" # ")[0]
