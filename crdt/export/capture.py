@@ -13,6 +13,8 @@ from crdt.export.records import DELETED, UNMARKED, Marks, read_record
 from crdt.tables.reading import ids_in
 from crdt.types.map import MapStore
 
+MAIN = "main"  # the space of an export that names none
+
 
 class Export(NamedTuple):
     """``values`` by key, the marks of records by table and id, and the paths of the declared defaults.
@@ -23,6 +25,7 @@ class Export(NamedTuple):
     values: dict[str, Content]
     tables: dict[str, dict[str, Marks]]
     defaults: list[Keys]
+    space: str = MAIN  # only the commands use it, so that equal spaces have equal results of ``export()``
 
 
 def capture(doc: Writer) -> Export:

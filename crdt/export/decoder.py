@@ -14,7 +14,7 @@ import msgspec
 from crdt.core.errors import InvalidValue
 from crdt.core.marks import TABLE_MARKS, is_reserved
 from crdt.core.value import DEPTH_MAX, Value, canonical, check_key, pack
-from crdt.export.capture import Export
+from crdt.export.capture import MAIN, Export
 from crdt.export.content import COUNTERS, DEFAULT, FLAGS, PLAIN, SETS, Content
 from crdt.export.encoder import FORMAT, VERSION, has_tag
 from crdt.export.records import Marks
@@ -41,6 +41,7 @@ class _File(msgspec.Struct, forbid_unknown_fields=True):
     format: str
     version: Annotated[int, msgspec.Meta(ge=1)]
     values: Any
+    space: Annotated[str, msgspec.Meta(min_length=1)] = MAIN
     tables: dict[str, Any] = {}
     defaults: list[Annotated[tuple[str, ...], msgspec.Meta(min_length=1)]] = []
 
@@ -61,7 +62,7 @@ def decode(text: str | bytes) -> Export:
             raise InvalidValue(f"the key {key!r:.80} is reserved")
     for path in file.defaults:
         _below("defaults", _check_path, path)
-    return Export(root.value, _below("tables", _tables, file.tables), file.defaults)
+    return Export(root.value, _below("tables", _tables, file.tables), file.defaults, file.space)
 
 
 def _parse(text: str | bytes) -> Any:

@@ -17,7 +17,7 @@ import msgspec
 
 from crdt.core.errors import InvalidValue
 from crdt.core.value import Value, unpack
-from crdt.export.capture import Export
+from crdt.export.capture import MAIN, Export
 from crdt.export.content import COUNTERS, FLAGS, PLAIN, SETS, Content
 from crdt.export.records import Marks
 
@@ -31,7 +31,10 @@ _CONTROLS = re.compile("[\x7f-\x9f\u2028-\u202e\u2066-\u2069\ufeff]")  # editors
 
 def encode(export: Export) -> str:
     """The text of an export. Raises ``InvalidValue`` for a custom type."""
-    fields = [f'"format": "{FORMAT}"', f'"version": {VERSION}', f'"values": {_map(export.values)}']
+    fields = [f'"format": "{FORMAT}"', f'"version": {VERSION}']
+    if export.space != MAIN:
+        fields.append(f'"space": {_to_json(export.space)}')
+    fields.append(f'"values": {_map(export.values)}')
     if export.tables:
         tables = [f"{_to_json(key)}: {_table(records)}" for key, records in export.tables.items()]
         fields.append('"tables": ' + _block("{", tables, "}"))

@@ -21,6 +21,7 @@ from mesh.messaging.content.received import Request
 from mesh.transport.backoff import Backoff
 from mesh.transport.base import StorageFault
 from mesh.transport.identity import NodeId
+from mesh.transport.upkeep import Upkeep
 
 WITNESS, HEADS = "mesh/audit/witness", "mesh/audit/heads"
 WITNESSES = 3
@@ -53,7 +54,8 @@ class Sharing:
         backoff = Backoff(2 * SHARE_S, RETRY_MAX_S, self._context.rng("backoff"))
         retry_s = None
         while True:
-            with suppress(TimeoutError):
+            # Without a witness this repeats for as long as the other members are off.
+            with suppress(TimeoutError), Upkeep():
                 async with asyncio.timeout(retry_s):
                     await self._grown.wait()
             self._grown.clear()
@@ -62,7 +64,8 @@ class Sharing:
                 retry_s = None
             else:
                 retry_s = backoff.next_s()
-            await asyncio.sleep(SHARE_S)
+            with Upkeep():
+                await asyncio.sleep(SHARE_S)
 
     async def share(self) -> bool:
         """Bring the witnesses up to date. False: that is worth another try."""

@@ -21,7 +21,6 @@ from mesh.state.space import Space
 from mesh.trust.policy import space_need
 
 EXPORT_BYTES_MAX = 4 << 30  # as for a snapshot
-STRAY_KEYS_MAX = 2  # guess: a mesh with one space and no more keys than this is still being set up
 TURN_S = 0.05  # guess: far below the time after which peers suspect a node, and above that of a commit
 
 
@@ -32,12 +31,11 @@ class ExportSpace(SpaceQuery, ControlStream, frozen=True, tag="export"):
 
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
         context = AuditExtension.of(node).context
-        spaces = node._readable(self.space).spaces
         # A mistyped name must not give an empty backup.
-        if self.space != "main" and spaces.held(self.space) is None and not spaces.is_partial(self.space):
+        if not node._has_space(self.space):
             raise NotSo(f"this node has no space {self.space!r}")
         async with node._borrow(self.space) as space:
-            export = capture(space._doc)
+            export = capture(space._doc)._replace(space=self.space)
         raw = await context.offload(lambda: encode(export).encode())
         for start in range(0, len(raw), PART_BYTES):
             yield raw[start : start + PART_BYTES]
@@ -48,43 +46,32 @@ class ImportSpace(ControlUpload, frozen=True, tag="import"):
 
     delays_stop = True
 
-    space: Name = "main"
-    is_space_given: bool = True
+    space: Name | None = None  # by default that of the export
     dry_run: bool = False
     confirm: Level | None = None
     timeout: Seconds = 10.0
 
     async def receive(self, node: CoreNode, items: AsyncIterator[Any]) -> Any:
         context = AuditExtension.of(node).context
-        node._protect(self.space)
-        context.require(space_need(self.space, "write"), context.id)
         raw = await _joined(items)
         export = await context.offload(partial(decode, raw))
-        async with node._borrow(self.space) as space:
+        name = export.space if self.space is None else self.space
+        node._protect(name)
+        context.require(space_need(name, "write"), context.id)
+        if self.dry_run and not node._has_space(name):
+            restored = await context.offload(partial(_restore_copy, Document("nobody").snapshot(), export))
+            return {"space": name, **dataclasses.asdict(restored)}
+        async with node._borrow(name) as space:
             # Counts and elements that arrived later would be added to the restored ones.
             await space.ready()
             if self.dry_run:
                 restored = await context.offload(partial(_restore_copy, space._doc.snapshot(), export))
             else:
-                if not self.is_space_given:
-                    _check_is_meant(node, space, export)
                 space._begin_restore(export, len(raw))
                 restored = await _restore(space, export, context.clock)
                 if self.confirm is not None:
                     await space.confirm(self.confirm, timeout=self.timeout)
-        return dataclasses.asdict(restored)
-
-
-def _check_is_meant(node: CoreNode, space: Space, export: Export) -> None:
-    """An export does not name its space, so a forgotten ``--space`` shows only in keys that do not fit."""
-    keys = set(space.live_keys())
-    deleted = keys - export.values.keys()
-    has_other_spaces = bool(node._readable(space.name).spaces.ever_named() - {space.name})
-    if 2 * len(deleted) > len(keys) and (has_other_spaces or len(deleted) > STRAY_KEYS_MAX):
-        raise NotSo(
-            f"this would delete {len(deleted)} of the {len(keys)} keys of the space {space.name!r}, so the file may be "
-            f"of another space. Nothing was changed. Name the space with --space, even if it is {space.name}"
-        )
+        return {"space": name, **dataclasses.asdict(restored)}
 
 
 async def _joined(parts: AsyncIterator[bytes]) -> bytes:

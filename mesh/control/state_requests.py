@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator
+from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Annotated, Any, Literal, TypeAlias
 
 from msgspec import Meta
 
-from crdt import TypeClash
+from crdt import Document, TypeClash
 from mesh.base.dangers import Danger
 from mesh.core.control_request import (
     ControlQuery,
@@ -39,6 +40,10 @@ class SpaceQuery(ControlQuery, frozen=True, kw_only=True):
     async def need(self, node: CoreNode) -> Need:
         return space_need(self.space, "read")
 
+    def content(self, node: CoreNode) -> AbstractAsyncContextManager[Space | Document]:
+        """An unknown space reads as empty. Opening it would make a misspelt name exist."""
+        return node._borrow(self.space) if node._has_space(self.space) else nullcontext(Document("nobody"))
+
 
 class Get(SpaceQuery, frozen=True, tag="get"):
     """The value under ``key``."""
@@ -46,7 +51,7 @@ class Get(SpaceQuery, frozen=True, tag="get"):
     key: Key
 
     async def answer(self, node: CoreNode) -> Any:
-        async with node._borrow(self.space) as space:
+        async with self.content(node) as space:
             value = space.get(self.key, _NOTHING)
             if value is _NOTHING:
                 doubt = f", but {UNREACHED}" if node.join_state == "unreached" else ""
@@ -60,7 +65,7 @@ class Keys(SpaceQuery, frozen=True, tag="keys"):
     prefix: Annotated[str, Meta(max_length=512)] = ""
 
     async def answer(self, node: CoreNode) -> Any:
-        async with node._borrow(self.space) as space:
+        async with self.content(node) as space:
             return sorted(key for key in space.live_keys() if key.startswith(self.prefix))[:KEYS_MAX]
 
 
@@ -70,7 +75,7 @@ class Text(SpaceQuery, frozen=True, tag="text"):
     key: Key
 
     async def answer(self, node: CoreNode) -> Any:
-        async with node._borrow(self.space) as space:
+        async with self.content(node) as space:
             return space.text(self.key).value
 
 
@@ -78,7 +83,7 @@ class Dump(SpaceQuery, frozen=True, tag="dump"):
     """All of a space: value, clock and digest."""
 
     async def answer(self, node: CoreNode) -> Any:
-        async with node._borrow(self.space) as space:
+        async with self.content(node) as space:
             return {"space": self.space, "clock": dict(space.clock), "digest": space.digest(), "value": space.value}
 
 
@@ -86,7 +91,7 @@ class Digest(SpaceQuery, frozen=True, tag="digest"):
     """The digest of a space."""
 
     async def answer(self, node: CoreNode) -> Any:
-        async with node._borrow(self.space) as space:
+        async with self.content(node) as space:
             return space.digest()
 
 

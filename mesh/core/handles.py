@@ -65,6 +65,11 @@ class SharedState:
         """A space for a command, which should not keep a partial one on this node."""
         return self._readable(name).spaces.borrowed(name)
 
+    def _has_space(self, name: str) -> bool:
+        """Whether ``_borrow`` would find the space, and not create it."""
+        spaces = self._readable(name).spaces
+        return name == "main" or spaces.held(name) is not None or spaces.is_partial(name)
+
     def _held(self, name: str) -> Space | None:
         """This node's copy of a space, for a look that neither opens nor fetches it."""
         return self._running("node.space()").spaces.held(name)

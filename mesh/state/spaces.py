@@ -259,11 +259,6 @@ class Spaces:
         """The spaces this node holds, in the order in which it came to hold them; asking opens none."""
         return [replica.title for stream, replica in self._replicas.items() if stream not in INTERNAL]
 
-    def ever_named(self) -> set[str]:
-        """The program's spaces in the mesh, with the partial and the dropped ones."""
-        partial = (row["name"] for row in self.holders.describe())
-        return {name for name in (*self.names, *partial, *self._decisions.generations) if not is_own_space(name)}
-
     def of_program(self) -> list[Replica]:
         """The replicas of the spaces that are not the mesh's own."""
         return [replica for replica in self._replicas.values() if not is_own_space(replica.title)]

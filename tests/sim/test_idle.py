@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from gossamer import Agent, Client, LockTimeout, Node, TaskContext, TaskFailed, UnknownTask
+from gossamer import Agent, AuditConfig, Client, LockTimeout, Node, NodeConfig, TaskContext, TaskFailed, UnknownTask
 from mesh.transport.upkeep import Upkeep
 from sim import World
 from sim.base.errors import Deadlock
@@ -204,6 +204,16 @@ def test_certificates_are_renewed_and_nodes_warn_in_time_without_their_issuer() 
         half_life_in_s = first.inside.admission.gate.left_ms(first.node.id) / 1000 - 3.5 * DAY
         took = world.run_until(lambda: first.inside.event_counts["certificate.expiring"], within=7 * DAY)
         assert half_life_in_s < took < half_life_in_s + 4 * MINUTE
+
+
+def test_an_audit_log_without_a_witness_does_not_keep_a_mesh_awake() -> None:
+    config = NodeConfig(audit=AuditConfig(enabled=True))
+    with skipping(program=lambda name, **options: Node(name, **options | {"config": config})) as world:
+        first, off = world.spawn(2)
+        world.run_for(20)
+        off.crash()
+        world.run(first.node.drop_space(first.node.space("audited").name))
+        world.run_for(DAY)
 
 
 def test_deadlines_about_a_member_that_is_off_are_kept() -> None:

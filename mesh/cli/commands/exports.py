@@ -52,6 +52,8 @@ def _print_json(parts: Iterable[bytes]) -> None:
 
 
 def _export_directory(directory: Path, space: str) -> None:
+    from crdt.export.capture import capture
+    from crdt.export.encoder import encode
     from mesh.base.errors import MeshError
     from mesh.core.stopped_node import read_space
     from mesh.transport.base import StorageInUse
@@ -60,7 +62,7 @@ def _export_directory(directory: Path, space: str) -> None:
         stored = read_space(directory, space)
         if stored is None:
             raise NoNode(f"{directory} is no data directory", "give --data the folder that has state.db")
-        text = stored.document.export()
+        text = encode(capture(stored.document)._replace(space=space))
     except StorageInUse:
         raise ControlError(
             f"the node of {directory} is running without a control socket, as a Node inside a program does",
@@ -84,14 +86,15 @@ def import_(file: Path, dry_run: bool, **done: Unpack[Done]) -> None:
     """Make a space equal to the export in FILE, on all members.
 
     Keys that FILE lacks are deleted. A damaged file changes nothing. FILE may be - for standard input.
-    Without --space, a file that does not fit the keys of the space main is refused.
+    Without --space, it is the space that FILE names, or else main.
 
     The JSON has the keys space, added, changed, deleted, conflicts, durable and confirmed.
     """
     from mesh.control.session import PART_BYTES
 
     fields = {"space": done["space"], "dry_run": dry_run, "confirm": done["confirm"], "timeout": done["timeout"]}
-    fields["is_space_given"] = click.get_current_context().get_parameter_source("space") is not ParameterSource.DEFAULT
+    if click.get_current_context().get_parameter_source("space") is ParameterSource.DEFAULT:
+        del fields["space"]
     with click.open_file(str(file), "rb") as source, client_of(done["data"], done["mesh"]) as client:
         parts = iter(partial(source.read, PART_BYTES), b"")
         try:
@@ -102,8 +105,9 @@ def import_(file: Path, dry_run: bool, **done: Unpack[Done]) -> None:
             name = "standard input" if str(file) == "-" else file
             raise Misused(f"{name}: {refused.text}", "nothing was changed") from None
     confirmed = None if dry_run else done["confirm"]
-    report = {"space": done["space"], **restored, "durable": not dry_run, "confirmed": confirmed}
-    Output(json=done["as_json"]).value(report, _summary(restored, dry_run))
+    report = {**restored, "durable": not dry_run, "confirmed": confirmed}
+    heading = "" if restored["space"] == done["space"] else f"space: {escape(restored['space'])}\n"
+    Output(json=done["as_json"]).value(report, heading + _summary(restored, dry_run))
     for path in restored["conflicts"]:
         complain(f"{'/'.join(map(str, path))} has concurrent values in the export", "a node can write only the first")
 

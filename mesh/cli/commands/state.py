@@ -121,7 +121,7 @@ def dump(space: str, data: Path | None, mesh: str | None, as_json: bool) -> None
     """
     with client_of(data, mesh) as client:
         whole = client.ask("dump", wait=120.0, space=space)
-    if not whole["value"] and space != "main":  # any name opens a space, also a misspelt one
+    if not whole["value"] and space != "main":
         complain(f"the space {space!r} is empty, or does not exist", "check its name: `gossamer web` lists all spaces")
     rows = [{"key": key, "value": value} for key, value in whole["value"].items()]
     Output(json=as_json).table(rows, ("key", "value"), full=whole)

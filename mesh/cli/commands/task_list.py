@@ -64,6 +64,8 @@ class Filters:
         fields: dict[str, Any]
         fields = {"name": self.name, "namespace": self.namespace, "since_ms": self.since_ms, "limit": limit}
         fields |= self.searches
+        if self.argument is not None and self.limit is None:
+            fields["searches_all"] = True
         return [{**fields, "state": each} for each in self.states] or [{**fields, "is_open": self.is_open}]
 
     def apply(self, *answers: dict[str, Any]) -> tuple[list[dict[str, Any]], bool]:
@@ -117,7 +119,7 @@ def _warn_of_gaps(answers: list[dict[str, Any]]) -> None:
             "there may be other tasks that only they know of",
         )
     if searched := max(found.get("searched") or 0 for found in answers):
-        complain(f"only the arguments of the newest {searched} tasks were searched", "add --name or --state")
+        complain(f"only the arguments of the newest {searched} tasks were searched", "--limit 0 searches all")
 
 
 def local_time(at_ms: int) -> str:

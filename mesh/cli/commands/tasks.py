@@ -53,7 +53,7 @@ _FILTERS = (
     click.option("--name", help="Only tasks of this name."),
     click.option("--namespace", help="Only tasks in this namespace."),
     click.option("--key", help="Only those that were submitted with this key."),
-    click.option("--argument", metavar="TEXT", help="Only those with TEXT in an argument, among the newest 1,000."),
+    click.option("--argument", metavar="TEXT", help="Only those with TEXT in an argument."),
     click.option("--since", metavar="TIME", help="Only those submitted since: 15m, 2h, 1d, or 2026-01-31."),
 )
 _MANY = """
@@ -84,6 +84,9 @@ def _filters(*, states: tuple[str, ...], since: str | None, **others: Any) -> Fi
 
 
 def _is_for_many(ids: tuple[str, ...], selection: dict[str, Any]) -> bool:
+    for name in ("name", "namespace", "key", "argument"):
+        if selection[name] is not None and not selection[name].strip():  # a variable of the shell that is not set
+            raise click.UsageError(f"--{name} is empty. Give it a value, or use --all for all tasks")
     has_selection = any(value not in (None, False, ()) for value in selection.values())
     if ids and (has_selection or is_dry_run()):
         raise click.UsageError("an ID cannot be combined with filters, --all or --dry-run")

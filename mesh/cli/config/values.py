@@ -6,10 +6,13 @@ import os
 import re
 from contextlib import suppress
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
+from urllib.parse import quote, unquote
 
 import click
 
+from mesh.base.urls.url import FILE_OPTIONS
 from mesh.cli.config.sources import Entry
 from mesh.cli.input.options import Seconds
 from mesh.cli.input.times import duration_s
@@ -18,6 +21,9 @@ from mesh.control.errors import Misused
 NUMBER_MAX = 1 << 62
 
 _SIZE = re.compile(r"([0-9.]+) *(?:([kmgt])(i?))?b?", re.IGNORECASE)
+_DRIVER_FILES = ("sslrootcert", "sslcert", "sslkey", "tlsCAFile", "tlsCertificateKeyFile", "ssl_ca_certs")
+_SQLITE_FILE = re.compile(r"^(sqlite[\w+]*:///)([^?]+)", re.IGNORECASE)
+_OPTION_FILE = re.compile(rf"([?&](?:{'|'.join((*FILE_OPTIONS, *_DRIVER_FILES))})=)([^&]+)", re.IGNORECASE)
 
 
 def option_value(option: click.Parameter, entry: Entry) -> Any:
@@ -47,10 +53,24 @@ def _single_value(option: click.Parameter, entry: Entry) -> Any:
         is_invite_file = option.name == "invite" and os.path.exists(path)  # noqa: PTH110 - any text, any length
         if is_invite_file or isinstance(option.type, click.Path):
             text = str(path)
+        elif "URL" in (option.metavar or ""):
+            text = _with_full_paths(text, entry.folder)
     try:
         return option.type.convert(text, option, None)
     except click.BadParameter as wrong:
         raise Misused(f"{entry.place}: {wrong.message}", f"give what {option.opts[0]} takes") from None
+
+
+def _with_full_paths(url: str, folder: Path) -> str:
+    """The files that a URL names are relative to the configuration, too."""
+
+    def complete(found: re.Match[str]) -> str:
+        path = unquote(found[2])
+        if path.startswith("~") or path == ":memory:" or found[0].endswith("sslrootcert=system"):
+            return found[0]
+        return found[1] + quote((folder / path).as_posix(), safe="/:")
+
+    return _OPTION_FILE.sub(complete, _SQLITE_FILE.sub(complete, url))
 
 
 def setting_value(key: str, default: Any, annotation: str, entry: Entry) -> Any:

@@ -106,6 +106,7 @@ class TaskList(ControlQuery, frozen=True, tag="task-list"):
     ``since_ms`` is the earliest time of submission, in milliseconds since 1970. ``is_open`` selects the tasks that
     have not ended, and ``is_asking`` those with an open question. ``argument`` is a text that their arguments
     contain. It is looked for in the newest ``SEARCHED_MAX`` tasks, and ``searched`` has that number if there are more.
+    ``searches_all`` lifts that limit.
     """
 
     state: State | None = None
@@ -118,14 +119,16 @@ class TaskList(ControlQuery, frozen=True, tag="task-list"):
     is_held: bool = False
     key: str | None = None
     argument: str | None = None
+    searches_all: bool = False
 
     async def answer(self, node: CoreNode) -> Any:
+        searched_max = None if self.searches_all else SEARCHED_MAX
         tasks = await TasksExtension.of(node).engine.list(
             state=self.state,
             name=self.name,
             namespace=self.namespace,
             since=_datetime_of(self.since_ms),
-            limit=self.limit if self.argument is None else SEARCHED_MAX,
+            limit=self.limit if self.argument is None else searched_max,
             is_open=self.is_open,
             is_asking=self.is_asking,
             is_held=self.is_held,

@@ -146,6 +146,9 @@ class FakeNode:
     def space(self, name: str) -> FakeSpace:
         return self.spaces.setdefault(name, FakeSpace())
 
+    def _has_space(self, name: str) -> bool:
+        return name == "main" or name in self.spaces
+
     def _borrow(self, name: str) -> Any:
         return nullcontext(self.space(name))
 

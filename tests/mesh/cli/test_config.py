@@ -16,6 +16,7 @@ import click
 import pytest
 
 from gossamer import NodeConfig
+from mesh.base.urls.url import Url
 from mesh.cli.commands.root import gossamer
 from mesh.control.errors import Misused
 
@@ -178,3 +179,13 @@ def test_stray_variables_change_nothing(parse: Parse, capsys: pytest.CaptureFixt
     assert parse(LISTN="hush", DATA_DIR="hush", HOST="hush", WEB_HOST="hush", PORT="hush", WEB="true") == parse()
     warnings = capsys.readouterr().err
     assert "GOSSAMER_LISTEN?" in warnings and warnings.count("is ignored") == 6
+
+
+def test_files_in_urls_are_relative_to_the_file(parse: Parse, tmp_path: Path) -> None:
+    found = parse(toml="archive = 'sqlite:///a%20b.db'\nconsensus = 'etcd://u@a/apps?cacert=ca.pem&password_file=~/p'")
+    assert Path(Url.parse(found["archive"]).path) == tmp_path / "a b.db"
+    etcd = Url.parse(found["consensus"])
+    assert (etcd.path, etcd.cacert, etcd.password_file) == ("apps", tmp_path / "ca.pem", Path.home() / "p")
+    for url in (found["archive"], "postgresql://a/db?sslrootcert=system"):
+        assert parse(toml=f"archive = '{url}'")["archive"] == url
+    assert parse(ARCHIVE="sqlite:///a.db")["archive"] == "sqlite:///a.db"

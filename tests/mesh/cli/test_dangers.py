@@ -44,14 +44,3 @@ async def test_the_only_voter_is_revoked_only_by_force(capsys: Capture) -> None:
         assert await gossamer(*revoke, "--force", "--dry-run") == 0
         await node.kv("main").put("region", "eu")
         assert await gossamer(*revoke, "--force") == 0
-
-
-async def test_a_forgotten_space_does_not_overwrite_main(capsys: Capture) -> None:
-    async with serving() as node:
-        node.register("region").set("eu")
-        assert await node.drop_space(node.space("shop").name)
-        assert await gossamer("import", "shop.json") == 1
-        assert "--space" in capsys.readouterr().err
-        assert node.space().value == {"region": "eu"}
-        assert await gossamer("import", "shop.json", "--space", "main") == 0
-        assert node.space().value == {"sold": 3}

@@ -76,7 +76,6 @@ async def test_an_import_reports_what_it_changes(capsys: Capture, monkeypatch: p
         save(node.space().export().replace("3", "true"))
         for words, code, error in (
             ("import shop.json", 2, "shop.json: sold: $counter takes an integer"),
-            ("import shop.json --space gossamer.decisions", 1, "belongs to the mesh"),
             ("export --space typo", 1, "no space 'typo'"),
         ):
             assert await gossamer(*words.split()) == code
@@ -174,3 +173,33 @@ def test_a_directory_that_cannot_be_read_whole_is_reported(capsys: Capture) -> N
     assert "state.db cannot be read" in fails("export")
     Path("data/state.format").write_text("99")
     assert "format 99" in fails("export")
+
+
+async def test_an_export_returns_to_its_own_space(capsys: Capture) -> None:
+    async with serving() as node:
+        node.register("region").set("eu")
+        node.space("shop").counter("sold").increment(3)
+        assert await gossamer("export", "--space", "shop") == 0
+        save(text := capsys.readouterr().out)
+        await node.drop_space("shop")
+        assert await gossamer("import", "shop.json") == await gossamer("import", "shop.json", "--space", "copy") == 0
+        assert capsys.readouterr().out == "space: shop\nadded: sold\nadded: sold\n"
+        assert node.space().value == {"region": "eu"}
+        assert node.space("shop").export() == node.space("copy").export()
+        save(text.replace('"shop"', '"gossamer.decisions"'))
+        assert await gossamer("import", "shop.json") == 1
+        assert "belongs to the mesh" in capsys.readouterr().err
+    assert await gossamer("export", "--space", "shop") == 0
+    assert capsys.readouterr().out == text
+
+
+async def test_reading_a_misspelt_space_does_not_create_it() -> None:
+    async with serving():
+        for line, code in (
+            ("dump", 0),
+            ("digest", 0),
+            ("get key", 1),
+            ("import shop.json --dry-run", 0),
+            ("export", 1),
+        ):
+            assert await gossamer(*line.split(), "--space", "typo") == code

@@ -290,3 +290,18 @@ def test_a_stopped_route_is_shown_until_it_runs_or_is_dismissed(world: World, ty
         world.run_in(first, again.stop())
         world.run_for(1)
     assert states() == []
+
+
+def test_a_command_for_many_searches_all_arguments_and_refuses_an_empty_filter(
+    world: World, typed: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("mesh.work.tasks.control.SEARCHED_MAX", 2)
+    (first,) = start(world, 1, lambda agent: None)
+    oldest = world.run(first.node.submit("order", {"customer": "acme"}))
+    for _ in range(3):
+        world.run_for(1)
+        world.run(first.node.submit("order", {"customer": "other"}))
+    for name in ("argument", "name", "namespace", "key", "state", "since"):
+        assert typed(f"task cancel --{name} '' --yes").code == 2
+    assert "newest 2" in typed("task list --argument acme --limit 5").err
+    assert [row["id"] for row in typed("task cancel --argument acme --yes --json")] == [oldest.id]
