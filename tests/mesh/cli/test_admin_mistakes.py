@@ -35,7 +35,7 @@ def trust(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Trust:
     held = [ADMIN.charter, *MEMBERS]
     (made := Trust(ADMIN.charter)).add(held)
     statements = {"statements": held, "had_secret": False, "absent": [], "left": [], "now_ms": now_ms()}
-    answers = {"trust.statements": statements, "trust.cut": b"", "members": [], "status": {}}
+    answers = {"trust.statements": statements, "trust.cut": b"", "members": [], "status": {}, "voters.status": []}
 
     def ask(request: str, statements: Any = (), **_: Any) -> Any:
         held.extend(statements)
