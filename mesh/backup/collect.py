@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from gossamer.root import TryAgain
-from mesh.backup.extension import BackupExtension
+from mesh.backup.extension import ABSENT_REQUEST, BackupExtension
 from mesh.backup.file import Backup, BackupMember, BackupWriter, Progress, Stage, explained, is_valid, now
 from mesh.base.errors import AnswerLost, BackupError, MeshError, NoHandler
 from mesh.core.extension import UNREACHED, Context
@@ -21,6 +21,7 @@ from mesh.trust.policy import BACK_UP, BACKUP_REQUEST
 
 COPY_S = 3600.0  # for a member to copy its directory
 BLOCK_S = 120.0  # for its next block
+ASK_S = 10.0
 TRIES = 3
 RETRY_S = 2.0  # for a link to open again
 OLDER = "it runs an earlier release, so upgrade it or back it up on its own machine"
@@ -81,19 +82,28 @@ async def _choose(context: Context, skip: Collection[str]) -> tuple[list[NodeId]
     is_reached = await context.reach_mesh()
     await context.catch_up()
     peers = context.peers.values()
-    present = [peer.id for peer in peers if peer.has_disk and peer.is_present]
-    disks = dict.fromkeys([*present, *context.absences(), *context.stopped_disks()])
-    ids, skipped, problems = [], [], []
-    for id in disks:
-        name = context.name_of(id)
-        if context.is_retired(id):
-            continue
-        if {name, str(id), id.short} & set(skip):
-            skipped.append(name)
-        elif id in present:
-            ids.append(id)
-        else:
-            problems.append(f"{name} ({id.short}) is offline, so start it, or retire it if it will not return")
+    present = {peer.id: peer.name for peer in peers if peer.has_disk and peer.is_present}
+
+    def is_skipped(id: NodeId, name: str) -> bool:
+        return any(label in skip for label in (name, str(id), id.short))
+
+    ids = [id for id, name in present.items() if not is_skipped(id, name)]
+    skipped = [name for id, name in present.items() if is_skipped(id, name)]
+    problems = []
+    # This node may have joined after a member stopped, so the others are asked too.
+    asked = dict.fromkeys([context.id, *ids])
+    answers = await asyncio.gather(*(_absent_disks(context, member) for member in asked))
+    seen = set(present)
+    for member, absent in zip(asked, answers, strict=True):
+        for id, name in absent.items():
+            if id in seen or context.is_retired(id):
+                continue
+            seen.add(id)
+            if is_skipped(id, name):
+                skipped.append(name)
+            else:
+                retire = f"run `gossamer retire {id.short}` on {context.name_of(member)}"
+                problems.append(f"{name} ({id.short}) is offline, so start it, or {retire} if it will not return")
     for name in context.outdated_nodes():
         if name in skip:
             skipped.append(name)
@@ -106,6 +116,18 @@ async def _choose(context: Context, skip: Collection[str]) -> tuple[list[NodeId]
     if not ids:
         raise BackupError("there is no member with a data directory to back up")
     return ids, skipped, [peer.name for peer in peers if peer.is_present and not peer.has_disk]
+
+
+async def _absent_disks(context: Context, member: NodeId) -> dict[NodeId, str]:
+    if member == context.id:
+        return BackupExtension.of(context.node).absent_disks()
+    try:
+        answer = await context.query(member, ABSENT_REQUEST, timeout=ASK_S)
+        return {NodeId.parse(id): name for id, name in msgspec.convert(answer, dict[str, str]).items()}
+    except NoHandler:
+        return {}  # it runs 0.3, which the request for its data reports
+    except (MeshError, ValueError, msgspec.ValidationError) as failed:
+        raise _incomplete([f"{context.name_of(member)} cannot be backed up: {failed}"]) from failed
 
 
 def _is_transient(failure: BaseException) -> bool:

@@ -14,8 +14,10 @@ from mesh.base.errors import BackupError, StorageFault
 from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context, Extension
 from mesh.messaging.content.received import Request
+from mesh.transport.identity import NodeId
 from mesh.trust.policy import BACKUP_REQUEST
 
+ABSENT_REQUEST = "mesh/backup/absent"
 SCRATCH = "backup.tmp"  # in the data directory
 TURN_S = 10.0  # enough for a backup that was just cancelled to clean up
 SERVE_S = 86_400.0  # a reader that hangs does not keep the copy on this disk for longer
@@ -37,10 +39,20 @@ class BackupExtension(Extension):
         if self._directory is not None:
             shutil.rmtree(self._directory / SCRATCH, ignore_errors=True)  # left by a crash
         context.serve(BACKUP_REQUEST, self._serve, timeout=SERVE_S)
+        context.serve(ABSENT_REQUEST, self._serve_absent)
 
     @property
     def is_idle(self) -> bool:
         return True
+
+    def absent_disks(self) -> dict[NodeId, str]:
+        """The names of the members with a disk that this node has known, and that are neither online nor retired."""
+        context = self.context
+        recent = {id: context.name_of(id) for id in (*context.absences(), *context.stopped_disks())}
+        return context.node._running("a backup").spaces.former_disks() | recent
+
+    async def _serve_absent(self, request: Request[None]) -> dict[str, str]:
+        return {str(id): name for id, name in self.absent_disks().items()}
 
     async def own_data(self, receiver: str) -> AsyncGenerator[Any, None]:
         """The name and size of each file, and then their blocks. Raises ``BackupError``, ``StorageFault``."""

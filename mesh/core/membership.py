@@ -182,13 +182,14 @@ class Membership:
     def _plan_retirement(self, member: NodeId | str) -> tuple[NodeId, Danger]:
         runtime = self._running("node.retire()")
         node = _lost_member(runtime, member) or self._resolve(runtime, member, may_be_unknown=True)
-        if not (runtime.knows(node) or runtime.spaces.knows(node) or runtime.spaces.has_log_of(node)):
+        former = runtime.spaces.former_disks()
+        if not (runtime.knows(node) or runtime.spaces.knows(node) or node in former or runtime.spaces.has_log_of(node)):
             raise UnknownMember(str(node))
         if node == self.id:
             raise ValueError("a node cannot retire itself: stop it, then call retire() on another node")
         spaces = runtime.spaces
         known = runtime.stack.swim.table.get(node)
-        name = spaces.remembered_name(node) if known is None else known.record.name
+        name = former.get(node, spaces.remembered_name(node)) if known is None else known.record.name
         losses = Removal({str(node)}, spaces.holders.describe(), spaces.dangers.voter_groups()).losses()
         if letters := len(runtime.delivery.outbox.pending(node)):
             losses.append(f"durable messages to {name} become dead letters ({letters} on this node)")
@@ -279,6 +280,8 @@ def _lost_member(runtime: Runtime, name: NodeId | str) -> NodeId | None:
         lost = [each.id for each in named if each.state == state and not spaces.why_gone(each.id)]
         if state == "down":
             lost += [node for node in spaces.shown_as(name) if not runtime.knows(node) and not spaces.is_retired(node)]
+        elif state == "left" and not lost:
+            lost = [node for node, former_name in spaces.former_disks().items() if name in (former_name, node.short)]
         if len(lost) > 1:
             raise AmbiguousName(name, lost)
         if lost:

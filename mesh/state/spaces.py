@@ -81,6 +81,7 @@ class Spaces:
         self.remembered_name = self._quorum.remembered_name
         self.may_return = self._quorum.may_return
         self.stopped_disks = self._quorum.stopped_disks
+        self.former_disks = self._quorum.former.names
         self.absences = self._quorum.absences
         self.on_stopping = self._quorum.on_stopping
         self.holders = Holders(services, self._replicas, self, Directory(self._directory), self._quorum)

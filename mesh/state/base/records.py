@@ -16,6 +16,7 @@
     undone  stream, origin             the document in which such frames were folded, a large one in pieces
     store   name of a store, key       what an application keeps for itself (``store.py``)
     counted node                       whether that member has a disk and was met (one byte), seconds away (5 bytes)
+    former  node                       the name of a member with a disk that no longer counts (``former_disks.py``)
     absent  node, or b"clock"          the running time in ms since which a writer is absent (``absences.py``)
     meta    b"probe"                   written to learn whether the disk takes commits again
 
@@ -31,6 +32,7 @@ from mesh.transport.identity import KEY_BYTES, LOG_BYTES, Origin
 OWN, FRAMES, BASE, FORKS, APART, LOST, COUNTED = "own", "frames", "base", "forks", "apart", "lost", "counted"
 STORE, ENDS = "store", "ends"
 ABSENT = "absent"
+FORMER = "former"
 UNSENT = "unsent"
 FOLDED = "folded"
 UNDONE = "undone"

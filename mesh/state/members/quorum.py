@@ -11,6 +11,7 @@ from msgspec import Struct, structs
 from mesh.state.base import records
 from mesh.state.base.services import Services
 from mesh.state.disk.journal import nothing
+from mesh.state.members.former_disks import FormerDisks
 from mesh.transport.base import SECOND, Put, Timer
 from mesh.transport.identity import NodeId
 from mesh.transport.upkeep import UpkeepCall
@@ -66,6 +67,7 @@ class Quorum:
         self._members: dict[NodeId, Standing] = {}
         self._unheard: set[NodeId] = set()  # of those: known from disk or by hearsay, and not as members now
         self._kept: dict[NodeId, tuple[int, int, str]] = {}  # on disk: the bits, seconds away, and the name
+        self.former = FormerDisks(is_retired)
         self._timer: Timer | None = None
         self._is_closed = False
         self._is_stopping = False
@@ -77,6 +79,7 @@ class Quorum:
         """Who counted when this node last ran. Raises ``StorageFault``."""
         if self._services.restore is not None and self._services.restore.is_copy:
             return
+        self.former.load(self._services.storage)
         now = self._services.env.mono()
         for key, value in self._services.storage.scan(records.COUNTED, b""):
             node = NodeId(key)
@@ -152,10 +155,15 @@ class Quorum:
                 self._kept[node], put = _record(node, bits, away_s, name)
                 puts.append(put)
         gone = [node for node in self._kept if node not in self._members or not self._members[node].is_remembered]
+        former = {}
         for node in gone:
-            del self._kept[node]
+            bits, _, name = self._kept.pop(node)
+            if bits & DURABLE:
+                former[node] = name or node.short
         if puts or gone:
-            cuts = [(records.COUNTED, bytes(node), bytes(node) + b"\0") for node in gone]
+            former_puts, cuts = self.former.update(former, current=self._kept)
+            puts += former_puts
+            cuts += [(records.COUNTED, bytes(node), bytes(node) + b"\0") for node in gone]
             self._services.journal.append(puts, cuts, saved=nothing)
 
     def _is_over(self, each: Standing) -> bool:

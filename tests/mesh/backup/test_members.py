@@ -107,3 +107,20 @@ async def test_only_an_admin_gets_the_data_of_another_member(tmp_path: Path, mon
         log = AuditExtension.of(writer).log
         (entry,) = [line for line in log.lines(log.head.first, log.head.last) if b"backup.taken" in line]
         assert b'"by":"admin"' in entry
+
+
+async def test_a_member_that_has_stopped_is_missed_after_restarts_until_it_is_retired(tmp_path: Path) -> None:
+    file = tmp_path / "file"
+    async with node_in(tmp_path / "a") as a:
+        async with node_in(tmp_path / "b", bootstrap=a.addresses) as b:
+            await asyncio.gather(a.wait_for_members(2), b.wait_for_members(2))
+            events, short = a.events(), b.id.short
+        await anext(event async for event in events if event.name == "member.down")
+    async with node_in(tmp_path / "a") as a, node_in(tmp_path / "new", bootstrap=a.addresses) as new:
+        await asyncio.gather(a.wait_for_members(2), new.wait_for_members(2))
+        for asked in (a, new):
+            with pytest.raises(BackupError, match=f"written: b .*retire {short}` on a"):
+                await asked.backup(file, all=True)
+        assert (await new.backup(file, all=True, skip="b")).skipped == ("b",)
+        a.retire(short)
+        assert len((await new.backup(file, all=True)).members) == 2

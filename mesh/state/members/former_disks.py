@@ -1,0 +1,41 @@
+"""Remembers the members with a disk that no longer count, so that a backup does not omit them in silence."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping
+
+from mesh.state.base import records
+from mesh.transport.base import Cut, Put, Records
+from mesh.transport.identity import NodeId
+
+FORMER_MAX = 4096  # guess: more than anyone retires by hand
+
+
+class FormerDisks:
+    """Those that have left in order, or were down for long. No write waits for them, but they still have their data."""
+
+    def __init__(self, is_retired: Callable[[NodeId], bool]) -> None:
+        self._is_retired = is_retired
+        self._names: dict[NodeId, str] = {}
+
+    def load(self, storage: Records) -> None:
+        """Raises ``StorageFault``."""
+        self._names = {NodeId(key): name.decode(errors="replace") for key, name in storage.scan(records.FORMER, b"")}
+
+    def names(self) -> dict[NodeId, str]:
+        """The name of each that is not retired."""
+        return {node: name for node, name in self._names.items() if not self._is_retired(node)}
+
+    def update(self, former: Mapping[NodeId, str], current: Collection[NodeId]) -> tuple[list[Put], list[Cut]]:
+        """Add ``former``, and remove those that are ``current`` again or retired. Returns what to commit."""
+        cuts: list[Cut] = []
+        for node in [*self._names]:
+            if node in current or self._is_retired(node):
+                del self._names[node]
+                cuts.append((records.FORMER, bytes(node), bytes(node) + b"\0"))
+        puts: list[Put] = []
+        for node, name in former.items():
+            if node not in self._names and not self._is_retired(node) and len(self._names) < FORMER_MAX:
+                self._names[node] = name
+                puts.append((records.FORMER, bytes(node), name.encode()))
+        return puts, cuts
