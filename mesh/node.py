@@ -105,6 +105,7 @@ class Node(CoreNode, Work):
     - ``archive_calls``: also archive the calls that this node's agents answer; "bodies" with arguments and results.
     - ``mirror``: the names of spaces whose keys are copied to the archive, one row for each.
     - ``extensions``: your own subclasses of ``Extension``. ``MyExtension.of(node)`` returns this node's instance.
+      With ``ControlSocket`` among them, commands such as ``gossamer doctor`` reach the node.
 
     Raises ``ValueError`` for arguments that contradict each other. Starting it raises ``StorageFault``
     (``StorageInUse`` if another node uses ``data``, ``UnknownDataFormat`` if a newer version wrote it),
@@ -231,6 +232,7 @@ class Node(CoreNode, Work):
         adapters = self._use(AdaptersExtension, "node.explain()").describe()
         return [
             *super().explain(),
+            *RecordsExtension.of(self).explain(),
             *RestoreExtension.of(self).explain(),
             *({**each, "kind": "adapter", "adapter": each["kind"]} for each in adapters),
         ]

@@ -329,6 +329,13 @@ def _noticed(explained: Sequence[Row]) -> Iterator[Finding]:
             text = f"this node's disk is almost full: {free} of {total} are free, and its state takes {state}"
             remedy = "free space, enlarge the volume, or delete data: gossamer blob list, blob delete, drop-space"
             yield Finding("bad" if row["is_urgent"] else "note", text, remedy)
+        elif row["kind"] == "finished-tasks":
+            remedy = (
+                "each is removed when its `keep=` is over. To remove the older half now, restart with "
+                f"--set state.finished_tasks_bytes_max={row['largest'] // 2} (in Python, StateConfig). "
+                "The keys of removed tasks can run again"
+            )
+            yield Finding("note", f"finished tasks take {show_size(row['bytes'])} of this node's state", remedy)
         elif row["kind"] == "clock-unset":
             yield Finding("note", "this machine's clock has shown a year before 2020", "set it at each boot (NTP)")
         elif row["kind"] == "clock":

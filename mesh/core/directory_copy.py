@@ -107,6 +107,8 @@ class DirectoryCopy:
         with closing(sqlite3.connect(self._folder / name)) as connection:
             if not is_whole(connection):
                 raise self._damaged(name)
+            # Unused pages may still hold deleted data. A file of 0.3 or earlier cannot drop them.
+            connection.executescript("PRAGMA incremental_vacuum")
             connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
 
     def node_id(self) -> str:

@@ -29,7 +29,7 @@ START_COMMITS = 32
 SHRINK_PAGES = 64  # moved in one commit, whose log has to fit into the reserve
 SHRINK_STEPS = 128  # after one commit, since the next one waits
 INCREMENTAL = 2  # a value of ``PRAGMA auto_vacuum``
-REMEDY = "Free space there, enlarge the volume, or delete data: `gossamer blob list`, `blob delete` and `drop-space`"
+REMEDY = "Free space there, enlarge the volume, or remove blobs, spaces or finished tasks: `gossamer doctor` shows how"
 
 
 class SpaceBudget:
@@ -40,6 +40,7 @@ class SpaceBudget:
         self._reserve = Reserve(path.parent)
         self._unmeasured = 0  # bytes that may still be written without a measurement
         self._start_commits = 0
+        self._erases: bool | None = None  # whether this build of SQLite overwrites what is deleted
         self._unused_max: int | None = None  # bytes of free pages that the database may keep
 
     def opening(self) -> AbstractContextManager[None]:
@@ -59,13 +60,27 @@ class SpaceBudget:
         used, unused = _pages_bytes(connection)
         return DiskSpace(total, free + unused, used) if total else None
 
+    def take_unchecked(self, size: int, *, has_cuts: bool) -> bool:
+        """Count a commit that surely fits, as most do. If this returns False, it needs ``committing``."""
+        left = self._unmeasured - _needed(size)
+        if left < 0 or (has_cuts and self._unused_max is not None):
+            return False
+        self._unmeasured = left
+        return True
+
+    def on_failure(self, error: Exception) -> None:
+        """A commit has failed, so measure before the next one. Raises ``VolumeFull`` if that was the cause."""
+        self._unmeasured = 0
+        if getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_FULL:
+            raise self._full() from error
+
     @contextmanager
     def committing(self, writer: sqlite3.Connection, size: int, *, has_cuts: bool) -> Iterator[Callable[[], None]]:
         """The block of a transaction that puts ``size`` bytes. Call what it yields before the commit.
 
         Raises ``VolumeFull``.
         """
-        needed = 2 * size + COMMIT_BYTES  # in the log, and then in the database
+        needed = _needed(size)
         self._unmeasured -= needed
         space = self._survey(writer, needed) if self._unmeasured < 0 else None
         used_max: int | None = None
@@ -89,13 +104,7 @@ class SpaceBudget:
                 raise self._full()
 
         with self._reserve.released() if uses_reserve else nullcontext():
-            try:
-                yield check
-            except sqlite3.Error as failed:
-                self._unmeasured = 0
-                if getattr(failed, "sqlite_errorcode", 0) == sqlite3.SQLITE_FULL:
-                    raise self._full() from failed
-                raise
+            yield check
             if self._unused_max is not None and (has_cuts or space is not None):
                 with suppress(sqlite3.Error):  # the commit is durable, and the next one tries again
                     _shrink(writer, self._unused_max)
@@ -113,6 +122,12 @@ class SpaceBudget:
         space = self.measure(writer)
         if space is None:
             return None
+        if self._erases is None:
+            self._erases = pragma(writer, "secure_delete") == 1
+        if self._erases:
+            # Such a delete logs all that it frees, which may be the whole state.
+            has_space = spare > space.state + NEAR_BYTES
+            writer.execute(f"PRAGMA secure_delete = {'ON' if has_space else 'FAST'}")
         if spare > 0:
             self._start_commits = 0
             self._reserve.grow_to(min(space.reserve, spare))
@@ -134,6 +149,10 @@ class SpaceBudget:
     def _full(self) -> VolumeFull:
         free = show_size(self._volume()[1])
         return VolumeFull(f"cannot write {self._path}: the disk is full ({free} left); nothing was written. {REMEDY}")
+
+
+def _needed(size: int) -> int:
+    return 2 * size + COMMIT_BYTES  # in the log, and then in the database
 
 
 def pragma(connection: sqlite3.Connection, name: str) -> int:

@@ -90,6 +90,15 @@ def while_stopped(directory: Path) -> Iterator[None]:
         yield
 
 
+def is_in_use(directory: Path) -> bool:
+    """Whether a node runs on ``directory``. Raises ``OSError``."""
+    try:
+        with while_stopped(directory):
+            return False
+    except StorageInUse:
+        return True
+
+
 def is_broken(error: Exception) -> bool:
     """Whether SQLite says that the file is damaged; not that the disk is full, a value too large, or it was closed."""
     return getattr(error, "sqlite_errorcode", 0) & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
@@ -168,7 +177,6 @@ class SqliteStorage:
                 if not pragma(connection, "page_count"):
                     connection.execute(_SHRINKABLE)
             connection.execute("PRAGMA journal_mode = WAL")
-            connection.execute("PRAGMA secure_delete = FAST")  # with Debian's default, a delete logs all that it frees
             connection.execute("PRAGMA synchronous = FULL")
             connection.execute("PRAGMA fullfsync = ON")  # macOS: there fsync alone leaves it in the drive's cache
             connection.execute("PRAGMA checkpoint_fullfsync = ON")
@@ -238,14 +246,18 @@ class SqliteStorage:
     def commit(self, puts: Sequence[Put], cuts: Sequence[Cut] = ()) -> None:
         size = sum([len(key) + len(value) for _, key, value in puts])
         try:
-            with self._budget.committing(self._writer, size, has_cuts=bool(cuts)) as check_space:
-                self._write(puts, cuts, check_space)
+            if self._budget.take_unchecked(size, has_cuts=bool(cuts)):
+                self._write(puts, cuts, None)
+            else:
+                with self._budget.committing(self._writer, size, has_cuts=bool(cuts)) as check_space:
+                    self._write(puts, cuts, check_space)
         except (sqlite3.Error, OSError) as refused:
+            self._budget.on_failure(refused)
             raise self.fault("write", refused) from refused
         if self._damaged:
             self._forget_damage(puts, cuts)
 
-    def _write(self, puts: Sequence[Put], cuts: Sequence[Cut], check_space: Callable[[], None]) -> None:
+    def _write(self, puts: Sequence[Put], cuts: Sequence[Cut], check_space: Callable[[], None] | None) -> None:
         writer = self._writer
         for table in dict.fromkeys([put[0] for put in puts] + [cut[0] for cut in cuts]):
             self._create(table)
@@ -255,7 +267,8 @@ class SqliteStorage:
                 self._delete(table, [(first, after) for each, first, after in cuts if each == table])
             for table in dict.fromkeys(put[0] for put in puts):
                 self._insert(table, [(key, value) for each, key, value in puts if each == table])
-            check_space()
+            if check_space is not None:
+                check_space()
             self._check_place()
             if self._format != FORMAT:
                 write_format(self._path.parent)

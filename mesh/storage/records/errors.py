@@ -26,7 +26,7 @@ class NoQuorum(KeepersUnreachable):
         """``missing`` has the name of each node with the cause. ``are_full`` means that all their disks are full."""
         remedy = "Try again when they are back, or run `gossamer retire NAME` for a member that is lost for good"
         if are_full:
-            remedy = "Free space on the disk, and try again"
+            remedy = "Free space on the disk, and try again. `gossamer doctor` there shows what to delete, and how"
         outcome = "It may still take effect" if may_take_effect else "Nothing changed"
         cause = ", ".join(missing.values()) or "they have just restarted, are slow, or are busy with other writers"
         MeshError.__init__(self, f"{what} needs a majority of the keepers of {record}: {cause}. {outcome}. {remedy}")

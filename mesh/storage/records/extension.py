@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from mesh.base.errors import Closed
 from mesh.core.extension import Context, Extension
 from mesh.core.metrics import EMPTY
 from mesh.core.restore_extension import RestoreExtension, Wait
 from mesh.messaging.content.received import Request
+from mesh.state.disk.volume import disk_space
 from mesh.storage.records import bystander
 from mesh.transport.identity import NodeId
 
@@ -49,7 +50,7 @@ class RecordsExtension(Extension):
         context.metrics.gauge(
             "tasks_finished_bytes",
             "Disk that finished tasks take on this node.",
-            lambda: self._records.keeper.store.index.size if self._records else 0,
+            lambda: self.finished_bytes,
         )
         context.metrics.queue(
             "record_requests",
@@ -86,6 +87,20 @@ class RecordsExtension(Extension):
             self.on_keeper(self._records.keeper)
         return self._records
 
+    @property
+    def finished_bytes(self) -> int:
+        return self._records.keeper.store.index.size if self._records else 0
+
+    def explain(self) -> list[dict[str, Any]]:
+        """Return the row for ``node.explain()`` with the size of finished tasks, if the disk is almost full."""
+        context = self.context
+        space = disk_space(context.node._running("node.explain()").storage)
+        if space is None or not space.is_low:
+            return []
+        sizes = [inner.extension(RecordsExtension).finished_bytes for inner in (context, *context.private.values())]
+        # The limit applies to each private namespace by itself.
+        return [{"kind": "finished-tasks", "bytes": sum(sizes), "largest": max(sizes)}] if any(sizes) else []
+
     def _describe_held(self) -> Wait | None:
         if self._records is None:
             return None
@@ -97,7 +112,8 @@ class RecordsExtension(Extension):
             return None
         return (
             f"it holds open tasks ({count}), which may have continued after the backup",
-            "start the other members, check `gossamer task list --held`, then: gossamer task resolve --accept --all",
+            "start the other members, check `gossamer task list --held`, then: gossamer task resolve --accept --all"
+            " (in Python, `node.task(id).resolve(accept=True)` for each of `node.tasks()` that is `held`)",
         )
 
     async def _answer(self, request: Request[bytes]) -> bytes:

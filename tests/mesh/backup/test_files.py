@@ -22,6 +22,7 @@ from mesh.backup.file import TRAILER
 from mesh.core import directory_copy
 from mesh.core.stopped_node import read_space
 from mesh.state.disk.data_format import FORMAT, read_format
+from mesh.state.disk.sqlite import SqliteStorage
 from tests.mesh.cli.nodes import Nodes
 
 RELEASED = Path(__file__).parents[2] / "released"
@@ -211,3 +212,14 @@ def test_the_folder_of_a_crew_gives_all_its_nodes(tmp_path: Path) -> None:
         refused = nodes.run(*restore, *choice)
         assert refused.returncode == 1 and f"b ({last[:8]})" in refused.stderr
     assert nodes.json(*restore, "--member", "b")["id"] == last
+
+
+@pytest.mark.parametrize("erases", [False, True])
+def test_deleted_records_are_not_backed_up_and_are_erased_where_sqlite_does_so(tmp_path: Path, file, erases) -> None:
+    with closing(SqliteStorage(str(tmp_path / "a"))) as storage:
+        storage._writer.execute(f"PRAGMA secure_delete = {'ON' if erases else 'FAST'}")
+        storage.commit([("t", b"key", b"secret" * 20_000)])
+        storage.commit([], [("t", b"a", b"z")])
+    assert (b"secretsecret" in (tmp_path / "a/state.db").read_bytes()) != erases
+    create_backup(file, tmp_path / "a")
+    assert b"secretsecret" not in file.read_bytes()

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import shutil
 import sqlite3
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
+from dataclasses import replace
 from pathlib import Path
 from random import Random
 
@@ -15,11 +17,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossamer import MeshError, NodeConfig, StateConfig, StorageFault, create_backup
+from gossamer import Agent, MeshError, NodeConfig, StateConfig, StorageFault, TaskContext, create_backup
 from mesh.core.diagnosis import diagnose
 from mesh.state.disk.journal import Entry, merged, nothing
 from mesh.state.disk.memory import MemoryStorage
 from mesh.state.disk.sqlite import SqliteStorage
+from mesh.storage.records import retention
+from mesh.storage.records.extension import RecordsExtension
 from tests.lan.lan import NEVER_S
 from tests.lan.test_kills import small_disk as small_disk
 from tests.mesh.backup.test_files import node_in
@@ -131,6 +135,37 @@ async def test_a_space_is_dropped_while_more_of_it_waits_for_the_disk(
         assert shutil.disk_usage(small_disk).free > 7 << 20
         while "large" in other.spaces():
             await succeeds(write)
+
+
+@pytest.mark.slow
+async def test_finished_tasks_are_removed_from_a_full_volume_as_doctor_advises(small_disk: Path, monkeypatch) -> None:
+    monkeypatch.setattr(retention, "CHECK_EVERY_S", 0.01)
+    agent = Agent("shop")
+
+    @agent.task("echo")
+    async def echo(ctx: TaskContext, data: bytes) -> bytes:
+        return data
+
+    async def submit():
+        return await node.submit("echo", {"data": os.urandom(100_000)})
+
+    async with node_in(small_disk / "a", config=CONFIG) as node:
+        node.add(agent)
+        for _ in range(30):
+            await (await submit())
+        fill(small_disk)
+        (advice,) = [found for found in diagnose({"id": ""}, [], node.explain()) if "finished tasks" in found.text]
+    limit = int(re.search(r"finished_tasks_bytes_max=(\d+)", advice.remedy)[1])
+    monkeypatch.setattr(retention, "YOUNG_MS", 1 << 40)
+    config = NodeConfig(state=replace(CONFIG.state, finished_tasks_bytes_max=limit))
+    async with node_in(small_disk / "a", config=config) as node:
+        fill(small_disk)
+        with pytest.raises(MeshError, match="gossamer doctor"):
+            await submit()
+        assert RecordsExtension.of(node).records.keeper.fault
+        monkeypatch.setattr(retention, "YOUNG_MS", 0)
+        await succeeds(submit)
+        assert 10 < len(await node.tasks(state="completed")) < 20
 
 
 RECORDS = st.lists(st.tuples(st.sampled_from("tu"), *[st.sampled_from([b"a", b"b", b"c"])] * 2), max_size=3)
