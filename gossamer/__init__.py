@@ -67,6 +67,7 @@ __all__ = [
     "Compacted",
     "ConsensusFull",
     "ConsensusRefused",
+    "ControlSocket",
     "Conversation",
     "CoreNode",
     "Counter",
@@ -383,6 +384,7 @@ if TYPE_CHECKING:
     from mesh.consensus.recipes.lock import Holder, Lock
     from mesh.consensus.recipes.watch import KeyChange, KeyWatch
     from mesh.control.client.errors import MeshUnreachable
+    from mesh.control.socket_extension import ControlSocket
     from mesh.core.config import NodeConfig
     from mesh.core.extension import Context as ExtensionContext
     from mesh.core.extension import Extension, Peer
@@ -676,6 +678,7 @@ else:
         "UsageError": "gossamer.root.UsageError",
         "Extension": "mesh.core.extension.Extension",
         "ExtensionContext": "mesh.core.extension.Context",
+        "ControlSocket": "mesh.control.socket_extension.ControlSocket",
         "Peer": "mesh.core.extension.Peer",
         "Timer": "mesh.transport.base.Timer",
         "register_type": "crdt.typed.registration.register_type",

@@ -61,6 +61,17 @@ def socket_of(data: Path) -> Path:
     return path
 
 
+def has_node_without_socket(data: Path) -> bool:
+    """Whether a node holds this directory and takes no commands, as is the default inside a program."""
+    with suppress(OSError):
+        # Testing the lock could refuse a node that starts just then, so it is done only if the files suggest one.
+        if (data / "state.db-wal").exists() and not os.path.lexists(data / SOCKET):
+            from mesh.state.disk.sqlite import is_in_use
+
+            return is_in_use(data)
+    return False
+
+
 def announce(data: Path) -> Path | None:
     """Register a data directory outside the state folder. Returns the link, to be removed when the node stops."""
     from mesh.transport.system.processes import is_running

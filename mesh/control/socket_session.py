@@ -22,6 +22,10 @@ REQUEST_BYTES_MAX = 5 << 20  # above the 4 MiB that the arguments of a call may 
 LENGTH = struct.Struct(">I")
 HELLO = pack({"do": "session"})
 
+_EMBEDDED = (
+    "if it is part of a program, write Node(..., extensions=[gossamer.ControlSocket]), or use --join HOST:PORT "
+    "where the command has that option. If it is starting or stopping, try again"
+)
 _UNKNOWN_OUTCOME = (
     "the command may or may not have taken effect; check the node's output, and restart it with gossamer up"
 )
@@ -56,6 +60,8 @@ class SocketSession(Session):
         except OSError as failed:
             if failed.errno == errno.EACCES:
                 raise NoNode(f"{self._data}: belongs to another user", "use that user's account") from None
+            if data_directories.has_node_without_socket(self._data):
+                raise NoNode(f"a node uses {self._data}, but it has no control socket", _EMBEDDED) from None
             raise NoNode(f"no node runs with the data directory {self._data}", "start one: gossamer up") from None
 
     async def request(self, do: str, fields: dict[str, Any]) -> Channel:

@@ -22,7 +22,7 @@ from mesh.cli.output.printer import Output, complain
 from mesh.control.errors import ControlError, Misused, NoNode, Refused
 
 if TYPE_CHECKING:
-    from mesh.audit.chain import Head
+    from mesh.audit.chain import Entry, Head
 
 LINE_CHARS_MAX = 1 << 16  # far above any entry
 PROBLEMS_MAX = 100
@@ -162,7 +162,8 @@ def _word(value: str | int) -> str:
 def verify(file: Path | None, as_json: bool, **node: Any) -> int:
     """Check the node's log, or the export FILE. Exit code 1: it was altered, or is incomplete.
 
-    The log is also compared with the heads that other members hold of it, if a node is running.
+    The log is also compared with the heads that other members hold of it, if a node is running. Restores are
+    listed, since they shorten it.
     """
     from mesh.audit.chain import problems, read_entry
     from mesh.transport.identity import ED25519
@@ -173,7 +174,9 @@ def verify(file: Path | None, as_json: bool, **node: Any) -> int:
     latest = max((each.last for _, each in heads), default=0)
     heads = [each for each in heads if head.first <= each[1].last and (file is None or each[1].last <= head.last)]
     gaps = list[str]()
-    found = [*islice(problems(ED25519, head, map(read_entry, _until_refused(lines, gaps)), heads), PROBLEMS_MAX), *gaps]
+    restores: list[Entry] = []
+    entries = _noting_restores(map(read_entry, _until_refused(lines, gaps)), restores)
+    found = [*islice(problems(ED25519, head, entries, heads), PROBLEMS_MAX), *gaps]
     witnesses = {name: each.last for name, each in heads}
     report = [*found]
     if not found:
@@ -183,11 +186,27 @@ def verify(file: Path | None, as_json: bool, **node: Any) -> int:
             report.append(f"members have seen entries up to {latest}, which this export does not have")
         if not witnesses:
             report.append("no other member has confirmed them: the holder of that key could have rewritten them")
+    for entry in restores:
+        time = datetime.fromtimestamp(entry.at_ms / 1000, UTC)
+        report.append(f"entry {entry.seq}: the node started from a restored backup at {time:%Y-%m-%d %H:%M:%S} UTC")
+    if restores and found:
+        report.append(
+            "a restore loses the entries since its backup, so members have seen a longer or another history. It "
+            "explains no other finding. Check that this restore was intended"
+        )
     if silent:
         report.append(f"no answer from {', '.join(silent)}")
     result = {"ok": not found, "node": head.node, "first": head.first, "last": head.last, "problems": found}
+    result["restores"] = [{"seq": entry.seq, "at_ms": entry.at_ms} for entry in restores]
     Output(json=as_json).value({**result, "witnesses": witnesses, "silent": silent}, "\n".join(map(escape, report)))
     return 1 if found else 0
+
+
+def _noting_restores(entries: Iterator[Entry | None], restores: list[Entry]) -> Iterator[Entry | None]:
+    for entry in entries:
+        if entry is not None and entry.event == "node.restored" and len(restores) < PROBLEMS_MAX:
+            restores.append(entry)
+        yield entry
 
 
 def _witnessed(of: str | None, data: Path | None, mesh: str | None) -> tuple[list[tuple[str, Head]], list[str]] | None:

@@ -13,7 +13,7 @@ import click
 from mesh.base.escaping import escape
 from mesh.base.sizes import show_size
 from mesh.cli.input.options import PathName, client_of, command, node_options
-from mesh.cli.output.printer import Output
+from mesh.cli.output.printer import Output, complain
 from mesh.cli.output.progress import ProgressLine
 from mesh.control.errors import ControlError, NoNode, Unanswered
 
@@ -21,6 +21,10 @@ if TYPE_CHECKING:
     from mesh.backup.file import Backup
 
 STATUS_WAIT_S = 5.0
+OLDER_RELEASE = (
+    "warning: this backup is of release 0.3 or earlier. If you start such a release there, it holds nothing: open "
+    "tasks continue at once, and can repeat a `once`"
+)
 
 
 @command()
@@ -37,7 +41,8 @@ def backup(
     FILE has private keys, so only its owner can read it. It is replaced only by a complete backup. With the folder of
     a crew, --data means all its nodes. A temporary copy of the data is beside FILE or, with --all, on each member.
 
-    --all fails if a member with a disk is offline or refuses. With invitations, use a node with the role admin.
+    --all fails if a member with a disk is offline or refuses. Retire one that will not return. With invitations,
+    use a node with the role admin.
 
     The JSON has the keys created, members, skipped, diskless, version and format.
     """
@@ -80,6 +85,7 @@ def restore(file: Path, data: Path, member: str | None, as_copy: bool, as_json: 
     The JSON has the keys name, id, data and copy.
     """
     from mesh.backup.local import restore_backup
+    from mesh.state.disk.data_format import FORMAT, read_format
 
     with _working() as progress:
         restored = restore_backup(file, data, member=member, as_copy=as_copy, progress=progress)
@@ -90,7 +96,9 @@ def restore(file: Path, data: Path, member: str | None, as_copy: bool, as_json: 
         out.note("A node that starts there cannot meet the original mesh.")
     else:
         out.note("Start the node there with its former options, and never start the original again.")
-        out.note("To continue the tasks that it then holds: gossamer task resolve --accept --all")
+        out.note("To continue the tasks that this version then holds: gossamer task resolve --accept --all")
+        if read_format(data.expanduser()) != FORMAT:
+            complain(OLDER_RELEASE, "start its nodes without agents first, and cancel the tasks that are done")
 
 
 @contextmanager

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 from mesh import Node
+from mesh.audit.events import AuditLogAltered
 from mesh.base.escaping import escape
 from mesh.cli.output.printer import EventLines
 from mesh.control.node_requests import Process, diagnosis
@@ -176,6 +177,11 @@ class EventPrinter:
                     IS_COPY
                     if fact.is_copy
                     else "this node was restored from a backup: `gossamer doctor` shows what waits"
+                )
+            case AuditLogAltered():
+                return (
+                    f"{fact.name}: the audit log of {self.name_of(fact.member)} no longer has its entry {fact.seq}, "
+                    "which is expected only after a restore — `gossamer audit verify` there lists restores"
                 )
             case LogRenewed():
                 return f"this node continues in a new log: {escape(fact.reason)}"
