@@ -27,6 +27,7 @@ from mesh.transport.identity import NodeId
 from mesh.transport.upkeep import Upkeep
 
 POSITIONS = "mesh/restore/positions"
+TIME = "mesh/restore/time"
 ASK_S = 3.0
 AGAIN_S, AGAIN_MAX_S = 0.05, 2.0
 NAMES_SHOWN = 8
@@ -53,6 +54,7 @@ class RestoreExtension(Extension):
         self.waits: list[Callable[[], Wait | None]] = [self._wait_of_shares]
         self.event = None
         context.serve(POSITIONS, self._on_positions)
+        context.serve(TIME, self._on_time)
 
     def start(self) -> None:
         context = self.context
@@ -125,6 +127,25 @@ class RestoreExtension(Extension):
             if self._spaces.inherit_rights():
                 mark.has_rights = True
                 context.save_restore()
+
+    # -- for other extensions ----------------------------------------------------------------------------------------
+
+    async def last_restore_ms(self) -> int:
+        """When a member that is online was last restored, or 0. Raises ``MeshError`` if one does not answer."""
+        context = self.context
+
+        async def ask(member: NodeId) -> int:
+            try:
+                return msgspec.convert(await context.query(member, TIME, timeout=ASK_S), int)
+            except (NoHandler, AccessDenied, msgspec.ValidationError):
+                return 0  # it runs 0.3
+
+        disks = [peer.id for peer in context.peers.values() if peer.has_disk and peer.is_present]
+        return max(await asyncio.gather(*map(ask, disks)), default=0)
+
+    async def _on_time(self, request: Message[None]) -> int:
+        mark = self.context.restore
+        return 0 if mark is None else mark.at_ms
 
     # -- for people --------------------------------------------------------------------------------------------------
 

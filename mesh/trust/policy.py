@@ -19,7 +19,7 @@ OPEN_TO_READERS = frozenset({
     "mesh/archive/find", "mesh/archive/stays", "mesh/audit/heads", "mesh/trust/positions", "mesh/tasks/running",
     "mesh/consensus",
     # They concern only the sender.
-    "mesh/audit/witness", "mesh/search", "mesh/boot", "mesh/boot/ask", "mesh/restore/positions",
+    "mesh/audit/witness", "mesh/search", "mesh/boot", "mesh/boot/ask", "mesh/restore/positions", "mesh/restore/time",
     # They carry reads and writes, and their handlers check each.
     "mesh/records/3", "mesh/records", "mesh/blobs", "mesh/voters", "mesh/voters/request", "mesh/tasks/forward",
 })  # fmt: skip

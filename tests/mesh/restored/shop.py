@@ -52,6 +52,12 @@ class Shop:
         async def basket(ctx: TaskContext) -> None:
             await (await ctx.submit(order, {"after": 5}))
 
+        @agent.task("cart")
+        async def cart(ctx: TaskContext) -> None:
+            await ctx.sleep(2)
+            for child in [await ctx.submit(order, {"after": 5}, name=f"order-{number}") for number in range(12)]:
+                await child
+
         @agent.task("approval")
         async def approval(ctx: TaskContext) -> str:
             return await ctx.ask("ok?")

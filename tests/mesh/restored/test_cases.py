@@ -3,6 +3,7 @@
 import pytest
 
 from gossamer import ConsensusRefused, MemoryRegistry, NoQuorum, QuotaExceeded
+from mesh.storage.records.extension import RecordsExtension
 from sim import World
 from tests.mesh.restored.shop import Shop, back_up, waits
 
@@ -219,3 +220,33 @@ def test_a_second_process_with_a_key_is_refused_until_the_first_one_ends(world, 
     assert "key-in-use" in str(second.node.explain())
     first.crash()
     world.run_until(lambda: alive(second) == size, within=40)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("decision", ["accept", "cancel"])
+def test_a_parent_is_held_if_the_backup_lacks_its_children(world, decision):
+    shop = Shop(world, 5)
+    id = shop.submit(shop.members[0], "cart")
+    world.run_for(1)
+    late = next(member for member in shop.members if RecordsExtension.of(member.node).records.keeper.store.open)
+    backups = [back_up(member) for member in shop.members if member is not late]
+    world.run_for(3)
+    backups.append(back_up(late))
+    children = {child.id for child in shop.task(late, id).known.children}
+    lose_all(shop, after=0)
+    first, *_ = map(shop.restore, backups)
+    world.run_for(10)
+    lost = children - {task.id for task in world.run_in(first, first.node.tasks())}
+    assert len(lost) > 1
+
+    world.run_in(first, shop.task(first, id).resolve(accept=True))
+    world.run_for(30)
+    task = shop.task(first, id)
+    assert f"lacks {len(lost)} of its children" in task.reason and not lost & set(shop.effects)
+    assert [task.id for task in world.run_in(first, first.node.tasks()) if task.held] == [id]
+
+    world.run_in(first, task.resolve(accept=True) if decision == "accept" else task.cancel())
+    world.run_for(20)
+    state, charged = ("completed", children) if decision == "accept" else ("canceled", children - lost)
+    del shop.effects["clean-up"]
+    assert (shop.task(first, id).state, shop.effects) == (state, dict.fromkeys(charged, 1))

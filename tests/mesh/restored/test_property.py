@@ -100,12 +100,11 @@ def test_a_restore_repeats_nothing_by_itself(seed):
         assert set(effects.values()) <= {1}
 
         first = members[0]
-        world.run_in(first, run.finish_tasks(first.node))
-        world.run_for(15)
+        for pause in (5, 15):  # a parent is held a second time if the backup lacks its child
+            world.run_in(first, run.finish_tasks(first.node))
+            world.run_for(pause)
         for task in world.run_in(first, first.node.tasks()):
-            # All keepers of a child may have been backed up before it was created, and one of its parent after that.
-            lacks_child = size > 3 and len(backups) >= 3 and task.error.startswith("UnknownTask: the child")
-            assert task.state == "completed" or "Uncertain" in task.error or lacks_child
+            assert task.state == "completed" or "Uncertain" in task.error
         assert not any(map(waits, members))
 
         rights = sum(member.node.bounded_counter("stock").rights for member in members)

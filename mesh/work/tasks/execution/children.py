@@ -4,6 +4,8 @@ The parent's journal names a child's id, with a majority, before the child exist
 child, and can cancel it. The owner copies each child's end into that journal, whether the function waits for it or not.
 
 After a retry of the parent, a child that has no result is *stale*. It runs again only when the function waits for it.
+
+A child that no member has after a restore is *lost*. It may have run, so a parent that waits for it is held.
 """
 
 from __future__ import annotations
@@ -20,9 +22,10 @@ from msgspec import Raw
 from msgspec.structs import replace
 
 from crdt.typed.hints import type_name
-from mesh.base.errors import Closed, ValueRefused
+from mesh.base.errors import Closed, MeshError, ValueRefused
 from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
+from mesh.core.restore_extension import RestoreExtension
 from mesh.storage.errors import KeepersUnreachable
 from mesh.storage.records.log import is_majority
 from mesh.storage.records.wire import Config
@@ -88,6 +91,7 @@ class Children:
         self._creating: set[asyncio.Task[Any]] = set()
         self._awaited: set[str] = set()  # the detached ones for which the function has waited, by name
         self._renewing: set[str] = set()  # by name
+        self._lost: set[str] = set()  # by name
         self._is_closed = False
 
     @property
@@ -299,6 +303,7 @@ class Children:
 
     def _watch(self, name: str, handle: TaskHandle) -> None:
         if handle.id not in self._watching and not self._is_closed:
+            self._lost.discard(name)
             work = self._record_end(name, handle)
             self._watching[handle.id] = _start_in_background(work, "end of a child task")
 
@@ -315,10 +320,49 @@ class Children:
         end = await self._wait_for_end(name, handle)
         if end is None:
             return
-        self._own.flush_reports()
-        await self._own.journal.write(end)
+        if end.state == "unknown" and await _until_reachable(partial(self._is_lost, name), self._rng):
+            self._lost.add(name)
+        else:
+            self._own.flush_reports()
+            await self._own.journal.write(end)
         del self._watching[handle.id]
         self._own.notify()
+
+    async def _is_lost(self, name: str) -> bool:
+        """Whether a child that no member has is still wanted, and may be missing from a backup."""
+        child = self._status.child_records[name]
+        try:
+            restored_ms = await RestoreExtension.of(self._context.node).last_restore_ms()
+        except MeshError as failed:
+            raise KeepersUnreachable(child.started.id, [], str(failed)) from failed
+        is_wanted = not child.is_given_up and self._status.request.do != "cancel"
+        has_survived = child.former_end is not None and child.former_end.at_ms > restored_ms
+        return is_wanted and child.started.at_ms < restored_ms and not has_survived
+
+    async def _hold_for_lost(self, attempt: Attempt, operation: Operation, name: str) -> None:
+        """End the attempt, and hold the task until a person decides about all children that are known to be lost."""
+        # The search for others may still be under way, and each would need a decision of its own.
+        for child in [*self._status.child_records.values()]:
+            if child.started.id in self._watching:
+                await self._wait_if_missing(attempt, operation, child.started.id)
+        for lost in sorted(self._lost):
+            if not self.started(lost).is_lost:
+                await attempt.write(operation, replace(self.started(lost), is_lost=True))
+        attempt.replay_check.hold_for_decision(
+            f"a restored backup lacks {len(self._lost)} of its children, such as {name!r:.80} "
+            f"({self.started(name).id}), which may have run. Check their effects. Then cancel the task, or create them "
+            f"again with `gossamer task resolve {self._status.id} --accept`, which can repeat a `once`"
+        )
+        await attempt.safe_point(operation)  # which lets a ``once`` of another branch finish
+        await attempt.stop_here("moved")
+
+    async def _wait_if_missing(self, attempt: Attempt, operation: Operation, id: str) -> None:
+        """If no member has this child, wait until its watcher has found out why."""
+        try:
+            with attempt.waiting(operation), suppress(KeepersUnreachable):
+                await self.engine.task(id).refresh()
+        except UnknownTask:
+            await attempt.wait(operation, lambda: id not in self._watching)
 
     async def _wait_for_end(self, name: str, handle: TaskHandle) -> ChildEnded | None:
         """Return the end of a child, or None if the next owner has to read it."""
@@ -359,7 +403,9 @@ class Children:
             if recorded_end() is None:
                 self._show_questions(name)
                 attempt.add(Awaited(operation.name))
-                await attempt.wait(operation, recorded_end)
+                await attempt.wait(operation, lambda: recorded_end() or name in self._lost)
+                if recorded_end() is None:
+                    await self._hold_for_lost(attempt, operation, name)
             end = recorded_end()
             if end is not None and end.state != "completed":
                 # Another branch may fail the task before this error is raised. A retry must still include this child.
@@ -455,7 +501,7 @@ def _error_of(child: Child, end: ChildEnded) -> TaskFailed | UnknownTask:
     seen = "" if last is None else f", and was last seen as {last.state}: {last.error[:ERROR_CHARS_MAX]}"
     error.args = (
         f"the child {child.started.name!r:.80} ({error.task}) was removed after its `keep` or at the limit of disk"
-        f", or is newer than a restored backup{seen}. {NO_RETRY}, since that could repeat its `once` steps. "
+        f"{seen}. {NO_RETRY}, since that could repeat its `once` steps. "
         "Submit a new task",
     )
     return error

@@ -213,7 +213,7 @@ class Leases:
             return
         attempt.add(LeaseEnded(hold.claim.token, True))
         choices = failed_blocks.choices(attempt.status, [record.token for record in attempt.status.leases.retried])
-        attempt.replay_check.hold_for_lock(
+        attempt.replay_check.hold_for_decision(
             f"another caller may have had the lock {hold.lock.name!r:.200} since its block was left. {choices}"
         )
         with attempt.operation("", is_cleanup=False) as operation:

@@ -43,7 +43,7 @@ class ReplayCheck:
         self._code = code
         self.differences: list[str] = []  # with one of these, no new work may begin
         self.is_certain = False  # a second replay cannot remove all of them
-        self.lock_reason = ""  # why it is held, if other code would not help
+        self.decision_reason = ""  # why it is held, if other code would not help
         self.failed_once = ""  # one that differs and has no result, so the deploy may be its fix
         self._has_reported = False
         self._called: set[str] = set()
@@ -64,9 +64,9 @@ class ReplayCheck:
         more = len(self.differences) - SHOWN_MAX
         return f"{text}; and {more} more" if more > 0 else text
 
-    def hold_for_lock(self, reason: str) -> None:
-        """Let no new work begin until a person has decided about the block of a lock."""
-        self.lock_reason = reason
+    def hold_for_decision(self, reason: str) -> None:
+        """Let no new work begin until a person has decided about the block of a lock, or a lost child."""
+        self.decision_reason = reason
         self.differences.append(reason)
         self.is_certain = True
 

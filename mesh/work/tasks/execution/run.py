@@ -397,8 +397,8 @@ class Run:
     async def _release_for_differences(self, attempt: Attempt) -> Released:
         """Hold a task whose replay differs from its recorded calls, or have it replayed a second time."""
         check = attempt.replay_check
-        if check.lock_reason:
-            return replace(self._release_until("a decision", f"it is held: {check.lock_reason}"), is_held=True)
+        if check.decision_reason:
+            return replace(self._release_until("a decision", f"it is held: {check.decision_reason}"), is_held=True)
         if not check.is_certain:
             self.own.give_slot()
             await self.own.wait(lambda: self.own.is_leaving, SECOND_REPLAY_S)

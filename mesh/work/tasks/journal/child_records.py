@@ -86,6 +86,13 @@ class ChildRecords(dict[str, Child]):
         self.attached.pop(entry.name, None)
         return True
 
+    def accept_losses(self) -> bool:
+        """Let the next replay create the lost children again, under their ids. Return whether there are any."""
+        lost = [child for child in self.values() if child.started.is_lost and child.is_created and child.end is None]
+        for child in lost:
+            child.is_created = False
+        return bool(lost)
+
     def reopen(self) -> None:
         """Forget the ends of the children that may run again, now that the parent is retried."""
         for name, child in self.items():

@@ -383,6 +383,7 @@ class ChildStarted(Entry, frozen=True, tag="child"):
     namespace: str = "default"  # this field and the next two are as in ``Submitted``
     version: str | None = None
     agent: str | None = None
+    is_lost: bool = False  # no member has it after a restore, and its parent is held for that
 
 
 class ChildCreated(Entry, frozen=True, tag="created"):

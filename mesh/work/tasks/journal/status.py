@@ -905,11 +905,12 @@ class Status:
             self.call_records.hold = entry.reason if entry.is_held else ""
 
     def _on_accepted(self, command: Accepted) -> None:
-        # It covers only what the person was shown: the results of blocks, or else the calls of other code.
-        tokens = failed_blocks.undecided(self)
+        # It covers only what the person was shown: lost children, the results of blocks, or the calls of other code.
+        has_lost_children = not self.is_over and self.child_records.accept_losses()
+        tokens = [] if has_lost_children else failed_blocks.undecided(self)
         for token in tokens:
             self.leases.forget(token)
-        if not tokens:
+        if not tokens and not has_lost_children:
             self.call_records.accept()
         self.call_records.was_accepted = True
         self._end_hold()
