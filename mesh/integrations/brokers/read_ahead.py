@@ -21,6 +21,12 @@ def size_of(record: Record) -> int:
     return size + sum(map(len, record.headers.values())) if record.headers else size
 
 
+def _total_size(records: Sequence[Record]) -> int:
+    # A call for each of many small records would slow down large batches.
+    sizes = [size_of(record) if record.headers or type(record.body) is dict else len(record.body) for record in records]
+    return sum(sizes)
+
+
 class ReadAhead:
     """The records that one connection holds, within ``count_max`` and about ``bytes_max``.
 
@@ -57,7 +63,7 @@ class ReadAhead:
 
     def add(self, records: Sequence[Record]) -> None:
         if records:
-            size = sum(map(size_of, records))
+            size = _total_size(records)
             self.count += len(records)
             self._bytes += size
             self._expected_size = max(1, size / len(records))
@@ -65,5 +71,5 @@ class ReadAhead:
 
     def remove(self, records: Sequence[Record]) -> None:
         self.count -= len(records)
-        self._bytes -= sum(map(size_of, records))
+        self._bytes -= _total_size(records)
         self._finished += len(records)
