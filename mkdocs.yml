@@ -70,7 +70,6 @@ nav:
   - Tutorials:
       - Quick start: quick-start.md
       - A cluster on a LAN: lan-cluster.md
-      - Windows: windows.md
       - The simulator: simulator.md
       - A task that survives its node: first-task.md
       - Examples: examples.md
@@ -93,12 +92,15 @@ nav:
           - Extensions: extensions.md
           - From Celery and Temporal: from-celery-and-temporal.md
       - Operate:
+          - Configuration: configuration.md
           - Deploying a change: deploying.md
           - Upgrading gossamer: upgrading.md
           - Backup and restore: backup.md
           - Export and import: export.md
           - Containers and Kubernetes: containers.md
+          - Windows: windows.md
           - Sites, NAT and proxies: sites.md
+          - Tuning: tuning.md
           - Invitations: invitations.md
           - Inviting replicas: inviting-replicas.md
           - Roles and grants: rights.md
@@ -140,7 +142,6 @@ nav:
       - The simulator: reference/simulator.md
       - A2A and MCP in detail: reference/gateways.md
       - Command line: command-line.md
-      - Configuration: configuration.md
       - All commands: reference/commands.md
       - Values:
           - All types: values.md
