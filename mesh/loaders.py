@@ -10,7 +10,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from mesh.base.task_names import FORWARD, IMPORT_ASK, IMPORT_STORE
-from mesh.base.voter_names import NOTES, REQUESTS, SPACE, TABLE, USES_ETCD
+from mesh.base.voter_names import NOTES, REQUESTS, SPACE, TABLE, USED_STORE
 from mesh.core.extension import Context, Extension
 from mesh.messaging.content.received import Request
 from mesh.storage.records.extension import RecordsExtension
@@ -88,15 +88,15 @@ class ConsensusLoader(Extension):
         context.dangers.voter_groups = lambda: self.consensus.voter_groups() if context.has_space(SPACE) else []
         context.listen(NOTES, lambda sender, body: self.consensus.on_note(sender, body))
         context.serve(REQUESTS, self._on_request)
-        context.serve(USES_ETCD, self._uses_etcd)
+        context.serve(USED_STORE, self._used_store)
 
     def start(self) -> None:
         table = self.context.table(TABLE)
         if table.get(b"h") is not None or table.get(b"o") is not None or table.is_damaged:
             _ = self.consensus.group
 
-    async def _uses_etcd(self, request: Request[None]) -> bool:
-        return self.consensus.url is not None
+    async def _used_store(self, request: Request[None]) -> str | None:
+        return await self.consensus.used_store()
 
     async def _on_request(self, request: Request[bytes]) -> bytes:
         return await self.consensus.on_request(request)

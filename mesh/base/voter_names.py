@@ -4,4 +4,4 @@ SPACE = "mesh.voters"
 TABLE = "voters"
 NOTES, REQUESTS = "mesh/voters", "mesh/voters/request"
 CHOICES = "mesh.consensus"  # the space that records which etcd the mesh uses
-USES_ETCD = "mesh/consensus"  # a request: whether that member was given an etcd
+USED_STORE = "mesh/consensus"  # a request: the store that a member was given, or has used

@@ -13,10 +13,11 @@ from contextlib import suppress
 
 from mesh.base.errors import MeshError
 from mesh.base.urls.errors import InvalidUrl
-from mesh.base.voter_names import CHOICES, USES_ETCD
+from mesh.base.voter_names import CHOICES
+from mesh.consensus.agreement import ASK_S, UNKNOWN, Agreement, moving
 from mesh.consensus.base.backend import Compare, Get, Put, Range, Transaction
 from mesh.consensus.base.errors import ConsensusRefused, NoQuorum, OutcomeUnknown
-from mesh.consensus.choices import Choices
+from mesh.consensus.choices import VOTERS, Choices
 from mesh.consensus.etcd.backend import EtcdBackend
 from mesh.consensus.etcd.url import EtcdUrl
 from mesh.core.extension import Context
@@ -42,10 +43,16 @@ async def read_id(backend: EtcdBackend, timeout: float) -> str | None:
 class OwnEtcd:
     """The cluster that this member was given. No other address gets its password or its certificate.
 
-    ``groups`` returns the groups of voters that the mesh has, each with its members.
+    ``groups`` returns the groups of voters that the mesh has, each with its members. ``on_emptied`` is called
+    if the cluster has lost its id.
     """
 
-    def __init__(self, context: Context, url: str, groups: Callable[[], dict[str, list[NodeId]]]) -> None:
+    def __init__(
+        self, context: Context, url: str, groups: Callable[[], dict[str, list[NodeId]]], on_emptied: Callable[[], None]
+    ) -> None:
+        self._on_emptied = on_emptied
+        self._agreement = Agreement(context)
+        self._was_chosen = False  # if the mesh leaves it during this run, that is deliberate
         self._context = context
         self._choices = Choices(context)
         self._groups = groups
@@ -53,7 +60,7 @@ class OwnEtcd:
         self.backend = EtcdBackend(url, context.mesh.name)
         self._id: str | None = None
         self._is_location_shared = False
-        self._answers: dict[NodeId, bool | None] = {}
+        self._answers: dict[NodeId, str | None] = {}
         self._asked_at = -math.inf
 
     def _stores(self) -> set[str]:
@@ -66,17 +73,35 @@ class OwnEtcd:
         if not stores and await self._are_voters_unused(timeout / 4):
             self._record_first()
         for store in stores:
-            if store != self._id:
+            if store != self._id and not await self._replace(store, timeout / 2):
                 raise ConsensusRefused(
                     f"this node was given {self._url.public}, but its mesh uses {self._choices.describe(store)}, "
-                    f"with other locks and keys. Correct `--consensus`, or leave it out. {MOVE}"
+                    f"with other locks and keys. {self._agreement.describe(self._id or UNKNOWN)}"
+                    f"Correct `--consensus`, or leave it out. {MOVE}"
                 )
-            if not self._is_location_shared:
+            self._was_chosen = True
+            if store == self._id and not self._is_location_shared:
                 self._is_location_shared = True
                 if self._may_record():
                     with suppress(MeshError):  # its disk fails, and the record has another location
                         self._choices.add_location(store, self._url.public)
         return self.backend
+
+    async def _replace(self, store: str, timeout: float) -> bool:
+        """Move the mesh here if no member uses ``store`` any more. Returns whether it uses this cluster now."""
+        own = self._id
+        if own is None or self._was_chosen:
+            return False
+        if await self._agreement.allows(own, timeout) and self._stores() == {store}:
+            self._context.dangers.begin(moving(self._choices.describe(store), self._url.public))
+            self._record(own)
+        return self._stores() == {own}
+
+    async def check_id(self, timeout: float = ASK_S / 2) -> str:
+        """Read the id again, and put it back if the cluster was emptied. Members that inherit it depend on that."""
+        with suppress(MeshError):
+            self._id = await self._identify(timeout) or self._id
+        return self._id or UNKNOWN
 
     async def choose(self, timeout: float) -> None:
         """Make it the store of the mesh."""
@@ -86,6 +111,7 @@ class OwnEtcd:
         self._record(self._id)
 
     def _record(self, store: str) -> None:
+        self._was_chosen = True
         self._choices.add_location(store, self._url.public)
         self._choices.choose(store, self._groups())
 
@@ -104,7 +130,9 @@ class OwnEtcd:
         if (found := await read_id(self.backend, timeout)) is not None:
             return found
         # A cluster that was emptied or set up anew at its old address continues as the same store.
-        former = next(filter(self._was_here, sorted(self._stores())), None)
+        former = self._id or next(filter(self._was_here, sorted(self._stores())), None)
+        if former is not None:
+            self._on_emptied()
         new = self._context.entropy(16) if former is None else bytes.fromhex(former)
         create = Transaction((Compare(ID_KEY, "created", 0),), (Put(ID_KEY, new),), (Get(ID_KEY),))
         try:
@@ -131,23 +159,15 @@ class OwnEtcd:
         if not voters:
             return True
         if self._context.clock() >= self._asked_at + ASK_AGAIN_S:
-            answers = await asyncio.gather(*(self._uses_etcd(voter, timeout) for voter in voters))
-            self._answers = dict(zip(voters, answers, strict=True))
+            self._answers = await self._agreement.ask(voters, timeout)
             self._asked_at = self._context.clock()
-        if False in self._answers.values():
+        if VOTERS in self._answers.values():
             raise ConsensusRefused(
                 f"this node was given {self._url.public}, but its mesh uses its voters, with other locks and keys. "
                 f"Leave out `--consensus`. {MOVE}"
             )
-        return 2 * sum(map(bool, self._answers.values())) > len(voters)
-
-    async def _uses_etcd(self, voter: NodeId, timeout: float) -> bool | None:
-        if voter == self._context.id:
-            return True
-        if self._context.is_present(voter):
-            with suppress(MeshError):
-                return bool(await self._context.query(voter, USES_ETCD, timeout=timeout))
-        return None
+        with_etcd = sum(map(bool, self._answers.values())) + (self._context.id in voters)
+        return 2 * with_etcd > len(voters)
 
     def on_outage(self) -> None:
         """Its backend tries all endpoints by itself."""
@@ -170,7 +190,12 @@ class InheritedEtcd:
         """``stores`` has that of the mesh. Raises ``ConsensusRefused`` and ``NoQuorum``."""
         (store,) = stores
         if store not in self._found:
-            self._found = {store: await self._find(store, timeout)}
+            try:
+                self._found = {store: await self._find(store, timeout)}
+            except ConsensusRefused:
+                # If the cluster was emptied, a member that was given it puts the id back when it is asked.
+                await Agreement(self._context).ask(self._context.peers, timeout / 2)
+                self._found = {store: await self._find(store, timeout / 2)}
         return self._found[store]
 
     async def _find(self, store: str, timeout: float) -> EtcdBackend:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 from mesh.base.dangers import Row
 from mesh.base.errors import MeshError
 from mesh.base.voter_names import CHOICES, SPACE
+from mesh.consensus.agreement import UNKNOWN, Agreement, moving
 from mesh.consensus.choices import VOTERS, Choices
 from mesh.core.extension import Context, Extension
 from mesh.core.metrics import EMPTY, Fill, Labels
@@ -46,6 +47,9 @@ class ConsensusExtension(Extension):
 
     def open(self, context: Context) -> None:
         super().open(context)
+        self.agreement = Agreement(context)
+        self.inherited: set[str] = set()  # the store of the last call to an etcd that this node was not given
+        self.identify: Callable[[], Awaitable[str]] | None = None  # checks the id of the etcd that it was given
         metrics = context.metrics
         for name, (description, read) in GAUGES.items():
             metrics.computed("gauge", f"consensus_{name}", description, (), self._of_replica(read))
@@ -118,19 +122,48 @@ class ConsensusExtension(Extension):
 
             self._group = Group(self.context, self.new_machine)
             self._group.is_in_use = lambda: self.stores() <= {VOTERS}
+            self._group.voters.before_founding = self._before_founding
         return self._group
 
     @property
     def voters(self) -> Voters:
+        """Raises ``ConsensusRefused`` if this node was given an etcd cluster."""
+        if self.url is not None:
+            self.require_voters()
+        return self.group.voters
+
+    def require_voters(self) -> None:
         """Raises ``ConsensusRefused`` if this node uses an etcd cluster."""
         if not self.uses_voters:
             from mesh.consensus.base.errors import ConsensusRefused
 
             raise ConsensusRefused(
-                "this node uses an etcd cluster, and no voters. Manage its members with `etcdctl`. To leave etcd, run "
-                "`gossamer consensus use voters`, and start all members without `--consensus`"
+                "this node uses an etcd cluster, and no voters. Manage its members with `etcdctl`. "
+                f"{self.agreement.describe(VOTERS) if self.url is None else ''}To leave etcd, "
+                "restart all members without `--consensus`, and run `gossamer voters found`"
             )
-        return self.group.voters
+
+    async def used_store(self) -> str | None:
+        """This member's answer to ``Agreement.ask``."""
+        if self.url is not None:
+            return UNKNOWN if self.identify is None else await self.identify()
+        if self.uses_voters and any(self.context.id in group for group in self.groups().values()):
+            return VOTERS
+        return min(self.inherited & self.stores(), default=None)
+
+    async def _before_founding(self, timeout: float) -> None:
+        await self.leave_etcd(timeout)
+        self.require_voters()
+
+    async def leave_etcd(self, timeout: float) -> None:
+        """Choose the voters, if no member uses the mesh's etcd any more."""
+        stores = self.stores()
+        if self.uses_voters or len(stores) != 1 or self.inherited == stores:
+            return
+        if await self.agreement.allows(VOTERS, timeout) and stores == self.stores() != self.inherited:
+            choices = Choices(self.context)
+            self.context.dangers.begin(moving(choices.describe(*stores), VOTERS))
+            choices.choose(VOTERS, ())
 
     def voter_groups(self) -> list[list[Row]]:
         """The voters on which this mesh depends."""

@@ -12,6 +12,7 @@ from mesh.base.dangers import Danger, broken_lock
 from mesh.base.errors import Closed, MeshError
 from mesh.base.loggers import escaping_logger
 from mesh.base.voter_names import CHOICES
+from mesh.consensus.agreement import moving
 from mesh.consensus.base.backend import (
     PAGE_ENTRIES_MAX,
     TIMEOUT_S,
@@ -38,6 +39,8 @@ T = TypeVar("T")
 RECORD_AGAIN_S = 0.25  # doubles after each attempt
 RECORD_AGAIN_S_MAX = 60.0
 USE = "`gossamer consensus use etcd` on a member that was given the right URL, or `gossamer consensus use voters`"
+RESET = "etcd was emptied or restored, so it has lost keys and locks, and fencing tokens can repeat"
+AFTER_RESET = "reset the highest token that each guarded resource has seen, and restart the nodes"
 
 log = escaping_logger("gossamer.consensus")
 
@@ -51,6 +54,9 @@ class MemberBackend(Backend):
         self._choices = Choices(context)
         self._access: OwnEtcd | InheritedEtcd | None = None
         self._has_caught_up = False
+        self._revisions: dict[EtcdBackend, int] = {}  # the highest one of the etcd that is in use
+        self._was_reset = False
+        self._consensus.identify = self._check_id
 
     # -- choosing
 
@@ -75,7 +81,9 @@ class MemberBackend(Backend):
             from mesh.consensus.etcd_access import InheritedEtcd, OwnEtcd
 
             url = self._consensus.url
-            self._access = InheritedEtcd(context) if url is None else OwnEtcd(context, url, self._consensus.groups)
+            self._access = (
+                InheritedEtcd(context) if url is None else OwnEtcd(context, url, self._consensus.groups, self._on_reset)
+            )
         return self._access
 
     async def _etcd(self, timeout: float) -> EtcdBackend:
@@ -84,6 +92,34 @@ class MemberBackend(Backend):
             listed = " and ".join(map(self._choices.describe, sorted(stores)))
             raise ConsensusRefused(f"this mesh uses both {listed}, so two could hold one lock. Keep one with {USE}")
         return await self._etcd_access().backend_for(stores, timeout)
+
+    async def _check_id(self) -> str:
+        from mesh.consensus.etcd_access import OwnEtcd
+
+        access = self._etcd_access()
+        assert isinstance(access, OwnEtcd)
+        return await access.check_id()
+
+    def _on_reset(self) -> None:
+        if not self._was_reset:
+            log.warning("%s: %s", RESET, AFTER_RESET)
+        self._was_reset = True
+
+    def _check_revision(self, etcd: EtcdBackend, revision: int, earlier: int) -> None:
+        """``earlier`` was seen before the call began. Calls that overlap may end in any order."""
+        if revision < earlier:
+            self._on_reset()
+        self._revisions = {etcd: max(revision, self._revisions.get(etcd, 0))}
+
+    async def _return_to_voters(self, timeout: float) -> None:
+        """Former voters continue if the members that brought the etcd run without it, but not if they are only off."""
+        consensus = self._consensus
+        if consensus.url is None and not consensus.inherited and not consensus.uses_voters and consensus.is_founded:
+            await wait_while(lambda: self._context.is_new(CHOICES), timeout)
+            present = {peer.name for peer in self._context.peers.values() if peer.is_present}
+            locations = [location for store in consensus.stores() for location in self._choices.locations(store)]
+            if all(location.member in present for location in locations):
+                await consensus.leave_etcd(timeout)
 
     async def _catch_up(self, timeout: float) -> None:
         """A node that has just started learns first what its mesh uses."""
@@ -104,6 +140,7 @@ class MemberBackend(Backend):
             return max(timeout / 4, timeout - (self._context.clock() - began))
 
         await self._catch_up(timeout / 2)
+        await self._return_to_voters(timeout / 4)
         if self._consensus.uses_voters:
             try:
                 return await call(self._voters, time_left())
@@ -114,15 +151,23 @@ class MemberBackend(Backend):
         if writes and self._consensus.url is None:
             self._context.require(WRITE_KEYS)  # it has no account in etcd that would decide this
         try:
-            return await call(await self._etcd(time_left()), time_left())
+            etcd = await self._etcd(time_left())
+            if self._consensus.url is None:
+                self._consensus.inherited = self._consensus.stores()
+            earlier = self._revisions.get(etcd, 0)
+            result = await call(etcd, time_left())
         except NoQuorum:
             access.on_outage()
             raise
+        if isinstance(result, Outcome):  # a read may be stale
+            self._check_revision(etcd, result.revision, earlier)
+        return result
 
     async def record(self) -> None:
         """Record or compare this node's URL without waiting for a call, so that other members can inherit it."""
         await self._context.catch_up(CHOICES)
         pause_s = RECORD_AGAIN_S
+        has_warned = False
         while True:
             try:
                 with suppress(NoQuorum):
@@ -132,8 +177,10 @@ class MemberBackend(Backend):
             except Closed:
                 return
             except MeshError as error:
-                log.warning("locks and keys cannot be used: %s", error)
-                return
+                # The other members may be about to restart with this URL, or with none.
+                if not has_warned:
+                    log.warning("locks and keys cannot be used: %s", error)
+                has_warned = True
             with Upkeep():
                 await asyncio.sleep(pause_s)
             pause_s = min(2 * pause_s, RECORD_AGAIN_S_MAX)
@@ -147,11 +194,7 @@ class MemberBackend(Backend):
                 raise ConsensusRefused("this node was given no etcd. Choose one that runs with `--consensus URL`")
             target = EtcdUrl.parse(self._consensus.url).public
         present = " and ".join(map(self._choices.describe, sorted(self._consensus.stores() or {VOTERS})))
-        losses = [
-            f"the mesh uses {present}, and will use only {target}. No keys or locks are copied",
-            "fencing tokens can fall, and holders work beside the next ones until their renewal: stop them first",
-        ]
-        return Danger("consensus.moved", {"to": target}, losses)
+        return moving(present, target)
 
     async def move(self, target: str, timeout: float) -> None:
         """Make the voters, or this node's etcd, the store of the mesh."""
@@ -178,7 +221,10 @@ class MemberBackend(Backend):
             if not (isinstance(error, NoQuorum) and isinstance(self._access, OwnEtcd)):
                 return {"endpoints": [], "prefix": "", "problem": str(error)}
             backend = self._access.backend
-        return await backend.status(timeout=timeout)
+        status = await backend.status(timeout=timeout)
+        if isinstance(self._access, OwnEtcd) and not status["problem"]:
+            await self._access.check_id(timeout)
+        return status | {"reset": [RESET, AFTER_RESET]} if self._was_reset else status
 
     # -- the calls
 

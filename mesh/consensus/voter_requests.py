@@ -35,6 +35,7 @@ class VotersRequest(ControlRequest, frozen=True, kw_only=True):
     async def answer(self, node: CoreNode) -> list[dict[str, Any]]:
         voters = ConsensusExtension.of(node).voters
         await self.change(voters)
+        ConsensusExtension.of(node).require_voters()
         return [*map(_row, await voters.list(timeout=min(1.0, self.timeout)))]
 
     async def change(self, voters: Voters) -> None:

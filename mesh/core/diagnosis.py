@@ -455,6 +455,8 @@ def _etcd(etcd: Row, groups: Sequence[Row]) -> Iterator[Finding]:
         yield Finding("bad", text, "start or reconnect the endpoints that do not answer, or correct --consensus")
     else:
         yield Finding("ok", text)
+    if "reset" in etcd:
+        yield Finding("bad", *etcd["reset"])
     if groups and etcd["endpoints"]:
         text = "this node uses etcd, and the mesh also has voters: members that use those do not see its locks"
         yield Finding("note", text, "move all members with: gossamer consensus use etcd")

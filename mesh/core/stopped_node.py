@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import shutil
+import sqlite3
 import tempfile
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import NamedTuple
+from urllib.parse import quote
 
 from crdt import Document
 from mesh.protocol.generations import read_stream
 from mesh.state.base import records
 from mesh.state.disk import pieces
 from mesh.state.disk.data_format import read_format
-from mesh.state.disk.sqlite import FILE, SqliteStorage, while_stopped
+from mesh.state.disk.sqlite import CHECK_BYTES, FILE, SqliteStorage, while_stopped
 from mesh.state.replica.fork_proof import unpack
 from mesh.state.replica.replay import Replay
+from mesh.state.replica.secret_change import KEY, META, Record
 from mesh.state.replica.snapshot import Snapshot, load
 from mesh.state.replica.spooled_logs import SpooledLogs
 from mesh.transport.base import Storage, StorageFault
@@ -51,6 +54,15 @@ def read_space(directory: Path, name: str) -> StoredSpace | None:
                 others = ", ".join(repr(title) for title in streams if not is_own_space(title))
                 raise StorageFault(f"{directory} has no space {name!r}; it has {others or 'none'}")
             return _replay(storage, streams.get(name, name))
+
+
+def stored_mesh(directory: Path) -> str | None:
+    """The name of the mesh that ``directory`` belongs to, or None if that cannot be read. SQLite may index its log."""
+    uri = f"file:{quote(bytes(directory / FILE), safe='')}?mode=ro"
+    with suppress(sqlite3.Error, ValueError, IndexError), closing(sqlite3.connect(uri, uri=True)) as database:
+        for (stored,) in database.execute(f'SELECT value FROM "{META}" WHERE key = ?', (KEY,)):
+            return Record.unpack(stored[CHECK_BYTES:]).name
+    return None
 
 
 def _copy_database(directory: Path, target: str) -> None:

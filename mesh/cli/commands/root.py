@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 import click
 
 from mesh.cli.commands import agents, backups, blobs, exports, messages, nodes, overviews, state, tasks
@@ -14,10 +16,19 @@ from mesh.cli.commands.locks import leader, lock
 from mesh.cli.commands.traces import trace
 from mesh.cli.commands.voters import voters
 from mesh.cli.input.group import Group, Lazy
-from mesh.cli.input.options import ANY_MEMBER, join_options
+from mesh.cli.input.options import ANY_MEMBER, SELECT_NODE, join_options
 from mesh.cli.output.printer import Output
 
+
+def _prepare() -> None:
+    if any(map(os.environ.get, ("GOSSAMER_CONFIG", "GOSSAMER_MESH", "GOSSAMER_NAME"))):
+        from mesh.cli.config.selection import select_node
+
+        click.get_current_context().meta[SELECT_NODE] = select_node
+
+
 gossamer = Group(
+    callback=_prepare,
     name="gossamer",
     help="A peer-to-peer mesh with shared state: no server, no broker, no daemon.",
     epilog="VALUE is JSON; anything else is text. Exit codes: 0 success, 1 failure, 2 wrong usage, 3 no running node.",

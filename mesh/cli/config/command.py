@@ -77,6 +77,7 @@ class MemberCommand(Command):
             if is_stray:
                 configuration.warnings.append(("GOSSAMER_CONFIG is ignored", "name a file that ends in .toml"))
             configuration.apply(ctx)
+            configuration.spare_older_nodes(ctx)
             ctx.meta[_CONFIGURATION] = configuration
         return rest
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import math
 import os
 from collections.abc import Callable
-from functools import partial
+from functools import partial, wraps
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 import click
 
@@ -17,6 +17,7 @@ F = TypeVar("F", bound=Callable[..., Any])
 
 GRACE_S = 10.0  # as ``NodeConfig.grace_s``, which help must not import
 GRACE_VARIABLE = "GOSSAMER_GRACE"
+SELECT_NODE = "gossamer.select_node"  # in ``ctx.meta``: what completes --data and --mesh from the configuration
 WEB_PREFIX = "--web"  # of all options of the page
 YJS_PREFIX = "--yjs"
 
@@ -77,8 +78,20 @@ class ServerOption(click.Option):
         self.servers = servers
 
 
+def _with_configured_node(function: F) -> F:
+    @wraps(function)
+    def run(*positional: Any, **options: Any) -> Any:
+        ctx = click.get_current_context()
+        if select := ctx.meta.get(SELECT_NODE):
+            options["data"], options["mesh"] = select(ctx, options["data"], options["mesh"])
+        return function(*positional, **options)
+
+    return cast("F", run)
+
+
 def node_options(function: F) -> F:
     """Add the options that select a running node and the output format."""
+    function = _with_configured_node(function)
     function = click.option("--json", "as_json", is_flag=True, help="Print JSON.")(function)
     function = click.option("--mesh", default=None, help="Only a node of this mesh.")(function)
     return click.option(

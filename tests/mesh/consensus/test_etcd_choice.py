@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shutil
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AsyncExitStack
 from pathlib import Path
@@ -148,6 +149,60 @@ async def test_an_emptied_cluster_continues_after_a_restart(start, url: str) -> 
     ann = await start("ann", consensus=url)
     await keys(ann).put("region", "eu")
     assert await keys(await start("heir", ann)).get("region") == "eu"
+
+
+@real
+async def test_a_wiped_cluster_is_reported_and_still_inherited(start, tmp_path: Path, caplog) -> None:
+    with EtcdCluster(tmp_path, 1) as wiped:
+        ann = await start("ann", consensus=f"etcd://{wiped.addresses[0]}")
+        await keys(ann).put("region", "eu")
+        heir = await start("heir", ann)
+        for number in range(5):
+            await keys(heir).put("number", number)
+        assert "tokens can repeat" not in caplog.text
+        wiped.kill(0)
+        shutil.rmtree(tmp_path / "m0")
+        wiped.start(0)
+        assert await keys(await start("late", ann)).get("region") is None
+        await keys(heir).put("number", 0)
+        for node in (ann, heir):
+            assert "reset" in await EtcdStatus().answer(node)
+        assert caplog.text.count("tokens can repeat") == 2
+
+
+@real
+async def test_a_mesh_moves_when_all_members_restart_with_another_store(start, url: str) -> None:
+    values: dict[str | None, int] = {}
+    for number, store in enumerate((url, f"{url}-other", None, url, None)):
+        ann = await start("ann", consensus=store)
+        bob = await start("bob", ann, consensus=store)
+        await bob.wait_for_members(2, LONG_S)
+        if store is None and store not in values:
+            await bob.voters.found("ann")
+        assert await keys(bob).get("number") == values.get(store)
+        await keys(bob).put("number", number)
+        await agree(ann, bob)
+        assert await keys(ann).get("number") == number
+        values[store] = number
+        await asyncio.gather(ann.stop(), bob.stop())
+
+
+@real
+async def test_no_other_store_takes_over_while_a_member_restarts(start, url: str) -> None:
+    ann = await start("ann", consensus=url)
+    await keys(ann).put("region", "eu")
+    heir = await start("heir", ann)
+    await agree(ann, heir)
+    with pytest.raises(ConsensusRefused, match="answer: ann"):
+        await heir.voters.found("heir")
+    stray = await start("stray", ann, consensus=f"{url}-other")
+    with pytest.raises(ConsensusRefused, match="answer: ann"):
+        await keys(stray).get("region")
+    await ann.stop()
+    access = CoordinationExtension.of(stray).backend._access
+    access._agreement._asked_at -= LONG_S
+    with pytest.raises(ConsensusRefused, match="answer: ann"):
+        await stray.kv("main", timeout=1).get("region")
 
 
 @real

@@ -1,0 +1,98 @@
+"""Keeps the name and the mesh of nodes from before 0.4, which ignored GOSSAMER_NAME and GOSSAMER_MESH.
+
+Applying these would restart such a node empty, or in another mesh. So its first start notes them in its data directory.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import socket
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from mesh.base.errors import MeshError, StorageFault
+from mesh.base.setting_names import variable_of
+from mesh.cli.config.sources import from_file
+from mesh.control.data_directories import data_directories, folder_name, names_after, used_directories
+from mesh.control.errors import Misused
+from mesh.state.disk.data_format import read_format
+from mesh.transport.keyfile import KEY_FILE
+from mesh.transport.system.files import sync_folder
+
+FIRST_FORMAT = 4  # of the releases that read these variables
+DEFAULT_MESH = "default"
+
+
+def _note(directory: Path, key: str) -> Path:
+    """An empty file. A name may differ at each start, while another mesh is a deliberate choice."""
+    variable = variable_of(key)
+    value = f"-{folder_name(os.environ[variable])}" if key == "mesh" else ""
+    return directory / f"ignores-{variable}{value}"
+
+
+def _is_older(directory: Path) -> bool:
+    with suppress(MeshError, StorageFault, OSError):  # the node reports that when it starts
+        return (directory / KEY_FILE).exists() and (read_format(directory) or 0) < FIRST_FORMAT
+    return False
+
+
+def _existing_notes(directories: Iterable[Path], key: str) -> list[Path]:
+    return [*filter(os.path.exists, (_note(directory, key) for directory in directories))]
+
+
+def is_ignored_here(key: str, data: Path | None) -> bool:
+    """Whether a command may mean a node that has ignored the variable of ``key``."""
+    running = data_directories()
+    given = [] if data is None else [data]
+    return any(map(_is_older, running)) or bool(_existing_notes([*given, *running, *used_directories()], key))
+
+
+def notes_at_start(key: str, command: str, options: Mapping[str, Any]) -> list[Path]:
+    """The files that make this start ignore the variable of ``key``. ``options`` are as without both variables."""
+    from mesh.core.stopped_node import stored_mesh
+
+    mesh, directories = _former_place(command, options)
+    for directory in filter(_is_older, directories):
+        # If these options do not fit the directory, the variables have replaced flags.
+        if stored_mesh(directory) in (None, mesh):
+            _note(directory, key).touch()
+            sync_folder(directory)
+    return _existing_notes(directories, key)
+
+
+def _former_place(command: str, options: Mapping[str, Any]) -> tuple[str, list[Path]]:
+    """The mesh, and the existing data directories that 0.3 could have taken."""
+    name, data = options["name"], options["data"]
+    mesh = options["mesh"] or DEFAULT_MESH
+    is_crew = command == "run" and options["file"].suffix == ".toml"
+    if options["invite"] and not is_crew:
+        from mesh.cli.input.key_files import read_invite
+
+        invite = read_invite(options["invite"], name)
+        mesh = invite.mesh
+        name = name or invite.invitation.name
+    if data and not is_crew and (command != "bridge" or options["join"]):
+        return mesh, [data]
+    if is_crew:
+        pattern = _numbered(_agents_of(options["file"]))
+    elif name:
+        pattern = re.escape(folder_name(name))
+    elif command == "bridge":
+        pattern = ".*-bridge-.{4}"
+    else:
+        pattern = _numbered([next(names_after(socket.gethostname()))])
+    found = sorted(data.glob("*")) if data and is_crew else used_directories(mesh)
+    return mesh, [directory for directory in found if re.fullmatch(pattern, directory.name)]
+
+
+def _numbered(names: Iterable[str]) -> str:
+    return "|".join(f"{re.escape(folder_name(name))}(-[0-9]+)?" for name in names)
+
+
+def _agents_of(crew: Path) -> list[str]:
+    with suppress(Misused):  # the crew reports that
+        return [found[1] for entry in from_file(crew) if (found := re.fullmatch(r"agents\.(.+)\.file", entry.key))]
+    return []
