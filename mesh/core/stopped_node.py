@@ -56,6 +56,11 @@ def read_space(directory: Path, name: str) -> StoredSpace | None:
             return _replay(storage, streams.get(name, name))
 
 
+def predates_format(directory: Path, number: int) -> bool:
+    """Whether no release with that data format has written to ``directory``. Raises like ``read_space``."""
+    return (read_format(directory) or 0) < number
+
+
 def stored_mesh(directory: Path) -> str | None:
     """The name of the mesh that ``directory`` belongs to, or None if that cannot be read. SQLite may index its log."""
     uri = f"file:{quote(bytes(directory / FILE), safe='')}?mode=ro"

@@ -18,7 +18,6 @@ from mesh.base.setting_names import variable_of
 from mesh.cli.config.sources import from_file
 from mesh.control.data_directories import data_directories, folder_name, names_after, used_directories
 from mesh.control.errors import Misused
-from mesh.state.disk.data_format import read_format
 from mesh.transport.keyfile import KEY_FILE
 from mesh.transport.system.files import sync_folder
 
@@ -34,8 +33,10 @@ def _note(directory: Path, key: str) -> Path:
 
 
 def _is_older(directory: Path) -> bool:
+    from mesh.core.stopped_node import predates_format
+
     with suppress(MeshError, StorageFault, OSError):  # the node reports that when it starts
-        return (directory / KEY_FILE).exists() and (read_format(directory) or 0) < FIRST_FORMAT
+        return (directory / KEY_FILE).exists() and predates_format(directory, FIRST_FORMAT)
     return False
 
 

@@ -49,7 +49,7 @@ def _configured() -> dict[str, str]:
 def _mesh_variable(data: Path | None, flag: str | None) -> str | None:
     mesh = os.environ.get(variable_of("mesh"))
     if mesh and flag is None and is_mesh_ignored(data):
-        complain("GOSSAMER_MESH is ignored, as a node from before 0.4 here does", "unset it, or give --mesh")
+        complain("GOSSAMER_MESH is ignored, since a node from before 0.4 has kept its mesh", "unset it, or give --mesh")
         return None
     return mesh
 
@@ -57,7 +57,7 @@ def _mesh_variable(data: Path | None, flag: str | None) -> str | None:
 def is_mesh_ignored(data: Path | None) -> bool:
     """Whether GOSSAMER_MESH, which is set, names no mesh here because an older node ignores it."""
     mesh = os.environ[variable_of("mesh")]
-    return is_ignored_here("mesh", data) and not running(mesh)
+    return not running(mesh) and is_ignored_here("mesh", data)
 
 
 def _name_variable(ctx: click.Context, mesh: str | None) -> str | None:

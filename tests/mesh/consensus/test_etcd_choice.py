@@ -188,7 +188,7 @@ async def test_a_mesh_moves_when_all_members_restart_with_another_store(start, u
 
 
 @real
-async def test_no_other_store_takes_over_while_a_member_restarts(start, url: str) -> None:
+async def test_no_other_store_takes_over_while_a_member_restarts(start, url: str, monkeypatch) -> None:
     ann = await start("ann", consensus=url)
     await keys(ann).put("region", "eu")
     heir = await start("heir", ann)
@@ -199,8 +199,7 @@ async def test_no_other_store_takes_over_while_a_member_restarts(start, url: str
     with pytest.raises(ConsensusRefused, match="answer: ann"):
         await keys(stray).get("region")
     await ann.stop()
-    access = CoordinationExtension.of(stray).backend._access
-    access._agreement._asked_at -= LONG_S
+    monkeypatch.setattr("mesh.consensus.agreement.ASK_AGAIN_S", 0)
     with pytest.raises(ConsensusRefused, match="answer: ann"):
         await stray.kv("main", timeout=1).get("region")
 
