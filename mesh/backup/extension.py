@@ -49,7 +49,7 @@ class BackupExtension(Extension):
         """The names of the members with a disk that this node has known, and that are neither online nor retired."""
         context = self.context
         recent = {id: context.name_of(id) for id in (*context.absences(), *context.stopped_disks())}
-        return context.node._running("a backup").spaces.former_disks() | recent
+        return context.former_disks() | recent
 
     async def _serve_absent(self, request: Request[None]) -> dict[str, str]:
         return {str(id): name for id, name in self.absent_disks().items()}

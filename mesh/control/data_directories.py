@@ -66,7 +66,7 @@ def has_node_without_socket(data: Path) -> bool:
     with suppress(OSError):
         # Testing the lock could refuse a node that starts just then, so it is done only if the files suggest one.
         if (data / "state.db-wal").exists() and not os.path.lexists(data / SOCKET):
-            from mesh.state.disk.sqlite import is_in_use
+            from mesh.core.directory_copy import is_in_use
 
             return is_in_use(data)
     return False

@@ -33,6 +33,15 @@ def is_data_directory(path: Path) -> bool:
     return os.path.isfile(path / STATE)  # noqa: PTH113 - also False for another user's folder, such as lost+found
 
 
+def is_in_use(directory: Path) -> bool:
+    """Whether a node runs on ``directory``. Raises ``OSError``."""
+    try:
+        with while_stopped(directory):
+            return False
+    except StorageInUse:
+        return True
+
+
 class DirectoryCopy:
     """``begin`` fixes the moment, ``take`` makes a temporary copy, ``blocks`` reads it, and ``close`` removes it.
 

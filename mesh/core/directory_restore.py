@@ -14,6 +14,7 @@ from mesh.state.disk.restore_mark import mark_restored
 from mesh.transport.system.files import replace, sync_folder
 from mesh.transport.system.private_files import make_private_folder
 
+MARKS_SINCE = 4  # the format of the first release that reads the mark of a restore
 DRAFT = "restore.tmp"
 OF_NEW_VOLUMES = ("lost+found", "System Volume Information", "$RECYCLE.BIN")
 
@@ -24,6 +25,11 @@ def require_empty(directory: Path, *own: str) -> None:
         raise BackupError(
             f"{directory} is not empty, and a restore overwrites nothing. Choose a new directory, or move this one away"
         )
+
+
+def is_of_earlier_release(directory: Path) -> bool:
+    """Whether a release that knows no restores can start on it."""
+    return (data_format.read_format(directory) or 0) < MARKS_SINCE
 
 
 @contextmanager

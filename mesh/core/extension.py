@@ -40,6 +40,7 @@ from mesh.protocol.joining import UNKNOWN_MEMBERS as UNKNOWN_MEMBERS
 from mesh.protocol.joining import UNREACHED as UNREACHED
 from mesh.protocol.members import MemberState
 from mesh.protocol.record import Status
+from mesh.state.disk.volume import disk_space
 from mesh.state.space import Space
 from mesh.state.store import Store
 from mesh.transport.base import MILLISECOND, SECOND, Hint, Link, Timer
@@ -173,14 +174,14 @@ class Context:
     ``metrics.counter(name, description)`` and ``metrics.gauge(name, description, read)`` declare metrics.
 
     Internal: ``absences``, ``accept_clients``, ``admission``, ``allows``, ``announce``, ``began``, ``can_write``,
-    ``dangers``, ``entered``, ``extension``, ``flush``, ``guard``, ``has_audience``, ``has_space``, ``heartbeat_clock``,
-    ``hint``, ``identity``, ``is_copy``, ``is_linked``, ``is_new``, ``is_partial``, ``is_private``, ``is_retired``,
-    ``is_revoked``, ``joining``, ``joins``, ``left_behind``, ``listen``, ``may_be_alone``, ``may_keep``, ``may_see``,
-    ``may_write``, ``member``, ``mesh``, ``name_of``, ``namespace``, ``on_rights``, ``principal``, ``private``,
-    ``query``, ``reach_mesh``, ``renew_space``, ``require``, ``require_clearance``, ``require_open``,
-    ``require_still_inside``, ``restore``, ``rights_changed``, ``root``, ``save_restore``, ``search``,
-    ``sees_less_than_caller``, ``send``, ``skipped_s``, ``spans``, ``stopped_disks``, ``table``, ``title``, ``trust``,
-    ``unheard``, ``uptime_ms``, ``voters``, ``wait_for_mesh``, ``within``.
+    ``dangers``, ``entered``, ``extension``, ``flush``, ``former_disks``, ``guard``, ``has_audience``, ``has_space``,
+    ``heartbeat_clock``, ``hint``, ``identity``, ``is_copy``, ``is_disk_low``, ``is_linked``, ``is_new``,
+    ``is_partial``, ``is_private``, ``is_retired``, ``is_revoked``, ``joining``, ``joins``, ``left_behind``, ``listen``,
+    ``may_be_alone``, ``may_keep``, ``may_see``, ``may_write``, ``member``, ``mesh``, ``name_of``, ``namespace``,
+    ``on_rights``, ``principal``, ``private``, ``query``, ``reach_mesh``, ``renew_space``, ``require``,
+    ``require_clearance``, ``require_open``, ``require_still_inside``, ``restore``, ``rights_changed``, ``root``,
+    ``save_restore``, ``search``, ``sees_less_than_caller``, ``send``, ``skipped_s``, ``spans``, ``stopped_disks``,
+    ``table``, ``title``, ``trust``, ``unheard``, ``uptime_ms``, ``voters``, ``wait_for_mesh``, ``within``.
     """
 
     namespace: str | None = None  # the private one that it serves: see ``mesh/work/private/context.py``
@@ -545,6 +546,15 @@ class Context:
     def unheard(self) -> list[NodeId]:
         """The ``voters`` with a disk that are not in ``peers``: this node has not heard of them since it started."""
         return self._runtime.spaces.unheard()
+
+    def is_disk_low(self) -> bool:
+        """Whether this node's volume is almost full."""
+        space = disk_space(self._runtime.storage)
+        return space is not None and space.is_low
+
+    def former_disks(self) -> dict[NodeId, str]:
+        """The names of the members with a disk that no longer count and are not retired, over all runs of this node."""
+        return self._runtime.spaces.former_disks()
 
     def stopped_disks(self) -> list[NodeId]:
         """The members with a disk that have left, and are not retired."""

@@ -90,15 +90,6 @@ def while_stopped(directory: Path) -> Iterator[None]:
         yield
 
 
-def is_in_use(directory: Path) -> bool:
-    """Whether a node runs on ``directory``. Raises ``OSError``."""
-    try:
-        with while_stopped(directory):
-            return False
-    except StorageInUse:
-        return True
-
-
 def is_broken(error: Exception) -> bool:
     """Whether SQLite says that the file is damaged; not that the disk is full, a value too large, or it was closed."""
     return getattr(error, "sqlite_errorcode", 0) & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)

@@ -11,7 +11,6 @@ from mesh.core.extension import Context, Extension
 from mesh.core.metrics import EMPTY
 from mesh.core.restore_extension import RestoreExtension, Wait
 from mesh.messaging.content.received import Request
-from mesh.state.disk.volume import disk_space
 from mesh.storage.records import bystander
 from mesh.transport.identity import NodeId
 
@@ -94,8 +93,7 @@ class RecordsExtension(Extension):
     def explain(self) -> list[dict[str, Any]]:
         """Return the row for ``node.explain()`` with the size of finished tasks, if the disk is almost full."""
         context = self.context
-        space = disk_space(context.node._running("node.explain()").storage)
-        if space is None or not space.is_low:
+        if not context.is_disk_low():
             return []
         sizes = [inner.extension(RecordsExtension).finished_bytes for inner in (context, *context.private.values())]
         # The limit applies to each private namespace by itself.

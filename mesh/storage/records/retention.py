@@ -10,7 +10,6 @@ from math import inf
 from mesh.base.errors import StorageFault
 from mesh.base.setting_names import how_to_set
 from mesh.core.extension import Context
-from mesh.state.disk.volume import VolumeFull
 from mesh.storage.records.events import TasksEvicted
 from mesh.storage.records.index import TIME_MAX, ended_ms_of, key_of
 from mesh.storage.records.keeper import DISKLESS_BYTES_MAX, Keeper, bytes_max_of
@@ -47,7 +46,7 @@ class Retention:
                     self._index.count()
                     await asyncio.sleep(0)
                 # A full volume still takes removals, and may have no other way to recover.
-                if self._keeper.fault is None or isinstance(self._keeper.fault, VolumeFull):
+                if self._keeper.fault is None or self._context.is_disk_low():
                     await self._expire()
                     await self._evict()
             self._report()

@@ -215,9 +215,16 @@ def test_the_folder_of_a_crew_gives_all_its_nodes(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("erases", [False, True])
-def test_deleted_records_are_not_backed_up_and_are_erased_where_sqlite_does_so(tmp_path: Path, file, erases) -> None:
+def test_deleted_records_are_not_backed_up_and_are_erased_where_sqlite_does_so(
+    tmp_path: Path, file, erases, monkeypatch
+) -> None:
+    def connect(*arguments, real=sqlite3.connect, **options) -> sqlite3.Connection:
+        connection = real(*arguments, **options)
+        connection.execute(f"PRAGMA secure_delete = {'ON' if erases else 'FAST'}")
+        return connection
+
+    monkeypatch.setattr(sqlite3, "connect", connect)
     with closing(SqliteStorage(str(tmp_path / "a"))) as storage:
-        storage._writer.execute(f"PRAGMA secure_delete = {'ON' if erases else 'FAST'}")
         storage.commit([("t", b"key", b"secret" * 20_000)])
         storage.commit([], [("t", b"a", b"z")])
     assert (b"secretsecret" in (tmp_path / "a/state.db").read_bytes()) != erases
