@@ -63,7 +63,7 @@ class Agreement:
                 returning = filter(context.may_return, self.opponents(store))
                 present = filter(context.is_present, context.peers)
                 members = [*present, *context.voters(), *returning]
-                self._answers = await self.ask(members, deadline - context.clock())
+                self._answers = await self.ask(members, max(ASK_AGAIN_S, deadline - context.clock()))
                 self._asked_at = context.clock()
             opponents = self.opponents(store)
             if not opponents and not context.is_new(CHOICES):

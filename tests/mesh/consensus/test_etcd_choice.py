@@ -193,14 +193,14 @@ async def test_no_other_store_takes_over_while_a_member_restarts(start, url: str
     await keys(ann).put("region", "eu")
     heir = await start("heir", ann)
     await agree(ann, heir)
-    with pytest.raises(ConsensusRefused, match="answer: ann"):
+    with pytest.raises(ConsensusRefused, match=r"answer: [a-z, ]*ann"):
         await heir.voters.found("heir")
     stray = await start("stray", ann, consensus=f"{url}-other")
-    with pytest.raises(ConsensusRefused, match="answer: ann"):
+    with pytest.raises(ConsensusRefused, match=r"answer: [a-z, ]*ann"):
         await keys(stray).get("region")
     await ann.stop()
     monkeypatch.setattr("mesh.consensus.agreement.ASK_AGAIN_S", 0)
-    with pytest.raises(ConsensusRefused, match="answer: ann"):
+    with pytest.raises(ConsensusRefused, match=r"answer: [a-z, ]*ann"):
         await stray.kv("main", timeout=1).get("region")
 
 
