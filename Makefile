@@ -18,7 +18,7 @@ SUPPORTED := >=3.11,<3.15
 # Where this is set (many containers do) each process compiles everything anew: 0.3 s of a processor for every node.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo test test-services test-windows soak fuzz lint docs bench format clean
+.PHONY: help demo test test-services test-windows soak fuzz lint docs bench performance format clean
 .SILENT:
 
 help:
@@ -31,6 +31,7 @@ help:
 	echo "make lint    ruff and mypy"
 	echo "make docs    the manual and the API reference, as a site in site/"
 	echo "make bench   measurements, each beside its reference"
+	echo "make performance     writes docs/performance.md from one run; half an hour on an idle Linux machine"
 
 demo: $(READY)
 	$(BIN)/gossamer demo
@@ -68,6 +69,9 @@ format: $(STAMP)
 
 bench: $(STAMP) $(VENV)/.bench
 	$(BIN)/python -m gossamer.bench
+
+performance: $(VENV)/.bench
+	$(BIN)/python -m bench.performance
 
 clean:
 	rm -rf .venv* .mypy_cache .ruff_cache .pytest_cache .hypothesis dist site

@@ -12,11 +12,11 @@ from typing import Any
 from mkdocs.structure.files import File, Files
 
 ROOT = Path(__file__).resolve().parents[2]
-LANGUAGES = {".html": "html", ".py": "python", ".toml": "toml", ".txt": "text"}
+LANGUAGES = {".html": "html", ".py": "python", ".service": "ini", ".toml": "toml", ".txt": "text"}
 
 
 def on_files(files: Files, config: Any) -> None:
-    for path in sorted((ROOT / "examples").iterdir()):
+    for path in [*sorted((ROOT / "examples").iterdir()), ROOT / "deploy" / "systemd"]:
         sources = [each for each in (sorted(path.iterdir()) if path.is_dir() else [path]) if each.suffix in LANGUAGES]
         blocks = [
             f'````{LANGUAGES[each.suffix]} title="{each.relative_to(ROOT)}"\n{each.read_text(encoding="utf-8")}````'
@@ -32,6 +32,7 @@ def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
         markdown = (ROOT / "README.md").read_text(encoding="utf-8").replace("](docs/", "](")
     markdown = markdown.replace("../README.md", "README.md")
     markdown = re.sub(r"\.\./examples/(\w+)(\.py)?\)", r"examples/\1.md)", markdown)
+    markdown = re.sub(r"\.\./deploy/systemd/[\w.]+", "examples/systemd.md", markdown)
     return re.sub(r"^\|.*$", _table_row, markdown, flags=re.M)
 
 

@@ -1,0 +1,1 @@
+"""Writes docs/performance.md from one run of the benches: ``make performance``."""

@@ -1,0 +1,86 @@
+"""One run of the benches that the page shows, with the machine and the versions."""
+
+from __future__ import annotations
+
+import json
+import os
+import platform
+import re
+import shutil
+import subprocess
+import sys
+from dataclasses import asdict, dataclass
+from importlib.metadata import version
+from pathlib import Path
+
+ROOT = Path(__file__).parents[2]
+SAVED = Path(__file__).with_name("run.json")
+US = "gossamer"
+BENCHES = (
+    "discovery", "broadcast", "replication", "join", "messages", "agents", "letters", "tasks", "consensus",
+    "crdt rates states", "tables", "embedded registers", "sim", "size --plots docs/plots", "idle",
+)  # fmt: skip
+LIBRARIES = ("eclipse-zenoh", "pyzmq", "ray", "dbos", "temporalio", "pycrdt", "loro", "simloop")
+SERVERS = ("etcd", "nats-server", "temporal")
+LOAD_MAX = 0.5
+
+
+@dataclass(frozen=True)
+class Run:
+    """``units`` and ``figures`` are by "bench: what". Each figure has a value for us and for each reference."""
+
+    machine: str
+    versions: str
+    units: dict[str, str]
+    figures: dict[str, dict[str, float]]
+
+    @classmethod
+    def measure(cls) -> Run:
+        _check_machine()
+        run = cls(_machine(), _versions(), {}, {})
+        for bench in BENCHES:
+            print(f"measuring: {bench}", file=sys.stderr)
+            command = [sys.executable, "-m", *f"gossamer.bench.{bench} --json".split()]
+            output = subprocess.check_output(command, cwd=ROOT, text=True)
+            for line in map(json.loads, re.findall(r'^\{"bench".*', output, re.MULTILINE)):
+                name = f"{line['bench']}: {line['what']}"
+                run.units.setdefault(name, line["unit"])
+                run.figures.setdefault(name, {US: line["seen"], **line["beside"]})
+        return run
+
+    @classmethod
+    def load(cls) -> Run:
+        return cls(**json.loads(SAVED.read_text(encoding="utf-8")))
+
+    def save(self) -> None:
+        SAVED.write_text(json.dumps(asdict(self), indent=1) + "\n", encoding="utf-8")
+
+    def text(self, name: str, who: str = US) -> str:
+        """A figure with its unit, and two significant digits: the next run would differ in the third."""
+        rounded = float(f"{self.figures[name][who]:.2g}")
+        unit = self.units[name].replace("us", "µs")
+        gap = "" if unit in ("", "x", "/s") else " "
+        return f"{rounded:,.10g}{gap}{unit}"
+
+
+def _check_machine() -> None:
+    if sys.version_info < (3, 12):
+        sys.exit("simloop needs Python 3.12 or later: make performance PYTHON=python3.12 VENV=.venv-bench")
+    if absent := [server for server in SERVERS if shutil.which(server) is None]:
+        sys.exit(f"put these on PATH first: {', '.join(absent)}")
+    if (load := os.getloadavg()[0]) > LOAD_MAX:
+        sys.exit(f"this machine has a load of {load:.1f}: end its other work, and try again in a minute")
+
+
+def _machine() -> str:
+    models = re.findall(r"^model name\s*: (.*)", Path("/proc/cpuinfo").read_text(encoding="utf-8"), re.MULTILINE)
+    processor = models[0] if models else platform.machine()
+    memory_gb = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 1e9
+    return f"{os.cpu_count()} cores ({processor}), {memory_gb:.0f} GB, Linux and Python {platform.python_version()}"
+
+
+def _versions() -> str:
+    versions = {library: version(library) for library in LIBRARIES}
+    for server in SERVERS:
+        versions[server] = re.findall(r"\d+\.\d+\.\d+", subprocess.check_output([server, "--version"], text=True))[0]
+    return ", ".join(f"{name} {number}" for name, number in versions.items())
