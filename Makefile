@@ -45,7 +45,7 @@ test-services: $(VENV)/.adapters
 	$(BIN)/python -m pytest -m 'services and not soak' -rfEs tests/deploy tests/mesh/adapters tests/mesh/consensus $(TESTS)
 
 test-windows: $(STAMP) $(WINDOWS)/.installed
-	.ci/test-windows $(WINDOWS) --numprocesses auto --dist loadfile --hypothesis-profile few $(TESTS)
+	.ci/test-windows $(WINDOWS) --numprocesses 2 --dist loadfile --max-worker-restart 0 --hypothesis-profile few $(TESTS)
 	GOSSAMER_WINDOWS=$(WINDOWS) $(BIN)/python -m pytest tests/wine
 
 soak: $(VENV)/.adapters

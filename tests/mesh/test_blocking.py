@@ -233,7 +233,7 @@ def test_a_start_that_fails_leaves_no_thread() -> None:
     before = set(threading.enumerate())
     with quiet("ann") as node:
         taken = Node("ben", secret="a secret", listen=node.addresses[0], discovery=False)
-        with pytest.raises(OSError, match=r"[Aa]ddress"), taken:
+        with pytest.raises(OSError, match="the next free port"), taken:
             pass
     assert set(threading.enumerate()) <= before
 

@@ -50,6 +50,7 @@ async def test_addresses_outlast_a_moment_in_which_the_system_does_not_say_them(
     assert listener.addresses == known
 
 
+@pytest.mark.posix  # Windows lets a user listen at all addresses beside a listener at one
 async def test_a_taken_port_raises(net: Net) -> None:
     listener = await net.listen()
     with pytest.raises(OSError, match="in use"):

@@ -11,6 +11,7 @@ import pytest
 from mesh.transport.errors import KeyFileUnsafe
 from mesh.transport.identity import Identity
 from mesh.transport.keyfile import KEY_FILE, load_or_create_seed, read_identity
+from mesh.transport.system.private_files import make_private
 
 
 def drawn(count: int) -> bytes:
@@ -79,7 +80,7 @@ def test_refused_when_others_can_get_at_it(tmp_path: Path, mode: int) -> None:
 def test_a_damaged_file_is_never_replaced_by_a_new_key(tmp_path: Path, damage: bytes) -> None:
     path = tmp_path / "node.key"
     path.write_bytes(damage)
-    path.chmod(0o600)
+    make_private(path)
     with pytest.raises(KeyFileUnsafe, match="backup"):
         load_or_create_seed(path, drawn)
     assert path.read_bytes() == damage

@@ -7,6 +7,7 @@ import tempfile
 import threading
 from unittest.mock import Mock, patch
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -40,7 +41,7 @@ def test_a_large_value_is_in_a_file_unless_the_disk_fills_up(parts, free):
             return super().write(part[: min(7, free - self.tell())])
 
     with (
-        tempfile.TemporaryDirectory() as directory,
+        tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as directory,  # Windows deletes no mapped file
         patch.object(file_spool, "MEMORY_BYTES_MAX", 20),
         patch.object(tempfile, "TemporaryFile", lambda **_: SmallDisk(f"{directory}/file", "w+")),
     ):
@@ -56,6 +57,7 @@ def test_without_a_directory_or_a_mapping_it_is_in_memory(tmp_path):
         assert FileSpool(str(tmp_path)).finish(parts) == b"".join(parts)
 
 
+@pytest.mark.posix
 def test_the_file_has_no_name_and_is_closed_on_another_thread_after_its_last_view(tmp_path):
     closed, threads = threading.Event(), []
 

@@ -245,6 +245,7 @@ def test_the_package_alone_imports_no_aiohttp() -> None:
     subprocess.run([sys.executable, "-c", code], check=True, timeout=WAIT_S)
 
 
+@pytest.mark.posix  # the clock of Windows has steps of 16 ms before Python 3.13
 async def test_whoever_is_dear_to_handle_gets_half_of_the_loop(net: Net) -> None:
     """A member that flooded its link with small dear messages had the users of the node wait for seconds."""
     listener = await net.listen()

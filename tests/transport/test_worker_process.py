@@ -47,7 +47,9 @@ def test_it_calls_in_another_process() -> None:
     assert total == 7 and process != os.getpid()
 
 
-@pytest.mark.parametrize("executable", ["", "/usr/bin/uwsgi", "/nowhere/python3", "/bin/false"])
+@pytest.mark.parametrize(
+    "executable", ["", "/usr/bin/uwsgi", "/nowhere/python3", pytest.param("/bin/false", marks=pytest.mark.posix)]
+)
 def test_where_no_python_can_be_started_it_calls_here(executable: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "executable", executable)
     if executable == "/bin/false":  # it starts, and has no answer

@@ -59,6 +59,7 @@ async def test_state_from_the_shell(node: FakeNode, capsys: pytest.CaptureFixtur
     assert json.loads(capsys.readouterr().out) == {"key": "k", "value": 1, "durable": True, "confirmed": "quorum"}
 
 
+@pytest.mark.posix
 async def test_a_text_is_edited_in_an_editor(
     node: FakeNode, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -118,6 +119,7 @@ async def test_found_what_an_editor_leaves_is_never_lost(
     assert bool(files) == kept and all(str(each) in err for each in files)
 
 
+@pytest.mark.posix
 async def test_line_ends_of_a_text_are_not_the_editors(node: FakeNode, monkeypatch: pytest.MonkeyPatch) -> None:
     """Found by hand: whoever opened a text with CRLF changed all of its lines."""
     page = node.space("main").text("page")
@@ -272,6 +274,7 @@ def test_the_client_of_local_commands_is_light() -> None:
     assert not {"asyncio", "msgspec", "nacl", "cryptography"} & loaded_by("import mesh.control.connection")
 
 
+@pytest.mark.posix
 def test_help_is_quick_and_light() -> None:
     """0.15 s is the promise, and 0.07 what is seen: two thirds of it are click, and it loads little besides. (Counted,
     not timed: a busy machine must not fail this.)"""
@@ -365,6 +368,7 @@ def test_version() -> None:
     assert shell("--version").stdout.startswith("gossamer ")
 
 
+@pytest.mark.posix
 def test_a_reader_that_has_enough_is_no_error() -> None:
     done = subprocess.run(
         f"{sys.executable} -m mesh.cli completion bash | head -c 1", shell=True, capture_output=True, text=True,

@@ -83,6 +83,7 @@ async def test_an_import_reports_what_it_changes(capsys: Capture, monkeypatch: p
         assert node.counter("sold") == 3
 
 
+@pytest.mark.posix  # on Windows an export is ASCII
 async def test_a_large_space_is_imported_and_exported(capsys: Capture) -> None:
     text = large_export()
     save(text)

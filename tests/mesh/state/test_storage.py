@@ -185,6 +185,7 @@ def remove_the_lock(path: Path) -> None:
     [remove, rename, unmount, restore, restore_the_file, remove_the_log, remove_the_lock],
     ids=lambda f: f.__name__,
 )
+@pytest.mark.posix
 def test_what_no_start_would_find_is_not_taken_for_written(directory: str, what: Callable[[Path], None]) -> None:
     storage = SqliteStorage(directory)
     storage.commit([("frames", b"a", b"kept")])

@@ -30,7 +30,7 @@ def render(page: Page) -> Page:
     return Page(page.number + 1)
 
 def hang(page: Page) -> None:
-    subprocess.Popen(["sleep", "600"])
+    subprocess.Popen([sys.executable, "-c", "import time; time.sleep(600)"])
     print("hangs at", page)
     sum(range(10**13))
 
