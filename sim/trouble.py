@@ -94,10 +94,17 @@ class Trouble:
         finally:
             self._naming = before
 
-    def _demand_fired(self) -> None:
+    def _demand_fired(self) -> list[str]:
+        """Raises ``NeverFired``, or returns warnings in the replay of another failure."""
         idle = [fault for fault in self.faults if fault.asked and not fault.fired]
-        if idle:
-            raise NeverFired(f"asked for and never fired: {', '.join(map(repr, idle))}")
+        if not idle:
+            return []
+        text = f"asked for and never fired: {', '.join(map(repr, idle))}"
+        recorded = self.plan.broke
+        if recorded is None or recorded.text.startswith(NeverFired.__name__):
+            raise NeverFired(text)
+        # The recorded run ended before this check, and shrinking may have left a fault too little time to fire.
+        return [f"{text}. A replay may be too short for that, so also run the whole seed {self.seed.value}"]
 
     # -- the network's -----------------------------------------------------------------------------------------------
 

@@ -446,7 +446,7 @@ class World(Course, Trouble, Generic[P]):
                 self._raise_failures()
                 for text, cause in self._unhandled():
                     raise NodeFailed(text) from cause
-                self._demand_fired()
+                self._ambient.warnings.update((line, line) for line in self._demand_fired())
         except SimError as wrong:
             wrong.add_note(self._where())
             raise

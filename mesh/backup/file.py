@@ -25,7 +25,7 @@ import msgspec
 
 from mesh.base.errors import BackupError
 from mesh.base.version import own_version
-from mesh.core.directory_copy import FILES, REQUIRED_FILES, is_data_directory
+from mesh.core.directory_copy import FILES, NOTE, REQUIRED_FILES, is_data_directory
 from mesh.transport.system.files import replace, sync_folder
 from mesh.transport.system.private_files import create_private
 
@@ -43,7 +43,7 @@ Progress: TypeAlias = Callable[[str, int, int], object]
 class BackupMember(msgspec.Struct, frozen=True):
     """One node in a backup. ``files`` has the size of each file in bytes.
 
-    A data directory does not record the name of its node, so ``name`` may be that of the directory.
+    A data directory from before 0.4 does not record the name of its node, so ``name`` may be that of the directory.
     """
 
     name: str
@@ -234,7 +234,8 @@ class BackupReader:
 
 def is_valid(member: BackupMember) -> bool:
     """Whether it has the files of a data directory, and no other. So no name can lead out of a directory."""
-    return set(REQUIRED_FILES) <= member.files.keys() <= set(FILES) and min(member.files.values()) > 0
+    names = {name for name in member.files if not NOTE.fullmatch(name)}
+    return set(REQUIRED_FILES) <= names <= set(FILES) and min(member.files.values()) > 0
 
 
 def _entries(backup: Backup) -> dict[str, int]:

@@ -52,7 +52,7 @@ def directories_in(data: Path) -> dict[str, Path]:
 def back_up_directories(
     file: str | os.PathLike[str], directories: Mapping[str, Path], progress: Progress | None
 ) -> Backup:
-    """``create_backup`` for nodes whose names are known."""
+    """``create_backup`` for these directories. A key names the node if its directory does not."""
     with explained(f"make the backup {file}"), ExitStack() as opened:
         writer = opened.enter_context(closing(BackupWriter(file)))
         created = now()
@@ -62,7 +62,7 @@ def back_up_directories(
         members = []
         for name, copy in copies.items():
             files = copy.take(writer.scratch, Stage(progress, f"copying {name}", copy.size).advance)
-            members.append(BackupMember(name, copy.node_id(), files))
+            members.append(BackupMember(copy.node_name() or name, copy.node_id(), files))
         if len({member.id for member in members}) < len(members):
             raise BackupError(f"some of {', '.join(copies)} are copies of one node. Give one data directory")
         backup = Backup(created, tuple(members))

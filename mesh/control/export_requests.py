@@ -10,6 +10,7 @@ from typing import Any
 from crdt import Document, Restored
 from crdt.export.capture import Export, capture
 from crdt.export.decoder import decode
+from crdt.export.deletions import describe_deletions
 from crdt.export.encoder import encode
 from crdt.export.restore import Restore
 from mesh.audit.extension import AuditExtension
@@ -21,6 +22,7 @@ from mesh.state.space import Space
 from mesh.trust.policy import space_need
 
 EXPORT_BYTES_MAX = 4 << 30  # as for a snapshot
+LOSSES_SHOWN = 20
 TURN_S = 0.05  # guess: far below the time after which peers suspect a node, and above that of a commit
 
 
@@ -48,6 +50,7 @@ class ImportSpace(ControlUpload, frozen=True, tag="import"):
 
     space: Name | None = None  # by default that of the export
     dry_run: bool = False
+    preview: bool = False  # only answer with what it would delete, which is much faster than a dry run
     confirm: Level | None = None
     timeout: Seconds = 10.0
 
@@ -58,6 +61,8 @@ class ImportSpace(ControlUpload, frozen=True, tag="import"):
         name = export.space if self.space is None else self.space
         node._protect(name)
         context.require(space_need(name, "write"), context.id)
+        if self.preview:
+            return await _losses(node, name, export)
         if self.dry_run and not node._has_space(name):
             restored = await context.offload(partial(_restore_copy, Document("nobody").snapshot(), export))
             return {"space": name, **dataclasses.asdict(restored)}
@@ -72,6 +77,15 @@ class ImportSpace(ControlUpload, frozen=True, tag="import"):
                 if self.confirm is not None:
                     await space.confirm(self.confirm, timeout=self.timeout)
         return {"space": name, **dataclasses.asdict(restored)}
+
+
+async def _losses(node: CoreNode, name: str, export: Export) -> list[str]:
+    if not node._has_space(name):
+        return []
+    async with node._borrow(name) as space:
+        await space.ready()
+        present = capture(space._doc)
+    return await AuditExtension.of(node).context.offload(partial(describe_deletions, present, export, LOSSES_SHOWN))
 
 
 async def _joined(parts: AsyncIterator[bytes]) -> bytes:

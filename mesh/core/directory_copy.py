@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import sqlite3
 import tempfile
 from collections.abc import Callable, Generator, Iterator
@@ -11,6 +12,7 @@ from functools import partial
 from pathlib import Path
 from urllib.parse import quote
 
+from mesh.core.stopped_node import stored_name
 from mesh.state.disk import data_format
 from mesh.state.disk.space_budget import pragma
 from mesh.state.disk.sqlite import FILE as STATE
@@ -23,7 +25,8 @@ from mesh.transport.system.private_files import create_private
 ARCHIVE = "archive.db"
 DATABASES = (STATE, ARCHIVE)
 REQUIRED_FILES = (KEY_FILE, STATE)
-FILES = (*DATABASES, KEY_FILE, data_format.FILE)  # a node makes all others anew
+FILES = (*DATABASES, KEY_FILE, data_format.FILE)  # a node makes all others anew, except for notes
+NOTE = re.compile(r"ignores-GOSSAMER_[\w.%-]+")  # see ``mesh.cli.config.older_nodes``
 STEP_BYTES = 4 << 20
 SNAPSHOT_TRIES = 100
 
@@ -104,7 +107,10 @@ class DirectoryCopy:
             for name in DATABASES:
                 if (self._folder / name).exists():
                     self._settle(name)
-        paths = (self._folder / name for name in FILES)
+        notes = sorted(path.name for path in self._directory.iterdir() if NOTE.fullmatch(path.name))
+        for name in notes:
+            (self._folder / name).write_bytes(b"\n")  # only its name counts, but a backup has no empty files
+        paths = (self._folder / name for name in (*FILES, *notes))
         self._files = {path.name: size for path in paths if path.exists() and (size := path.stat().st_size)}
         if STATE not in self._files:
             raise self._damaged(STATE)
@@ -119,6 +125,9 @@ class DirectoryCopy:
             # Unused pages may still hold deleted data. A file of 0.3 or earlier cannot drop them.
             connection.executescript("PRAGMA incremental_vacuum")
             connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+
+    def node_name(self) -> str:
+        return stored_name(self._folder)
 
     def node_id(self) -> str:
         try:

@@ -38,7 +38,7 @@ from mesh.messaging.content.spans import Spans, outside_spans
 from mesh.protocol.joining import DISCOVERY_S, JoinState
 from mesh.state.disk.memory import open_storage
 from mesh.state.disk.restore_mark import open_mark
-from mesh.state.replica.secret_change import META, belong, name_of
+from mesh.state.replica.secret_change import META, NODE_NAME, belong, name_of
 from mesh.transport.address import (
     ALL_INTERFACES,
     is_loopback,
@@ -245,7 +245,8 @@ class CoreNode(SharedState, Messenger, Membership):
             self._given_name, self._is_invited = name, True
         await offloaded(env, partial(belong, storage, identity, mesh, self._data or "", env.entropy), Thread.DISK)
         incarnation = int.from_bytes(storage.get(META, b"incarnation") or b"\0", "big") + 1
-        storage.commit([(META, b"incarnation", incarnation.to_bytes(8, "big"))])
+        raw_name = self.name.encode(errors="replace")
+        storage.commit([(META, b"incarnation", incarnation.to_bytes(8, "big")), (META, NODE_NAME, raw_name)])
         restore = open_mark(storage, env)
         is_copy = restore is not None and restore.is_copy
         if is_copy:

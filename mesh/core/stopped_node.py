@@ -18,7 +18,7 @@ from mesh.state.disk.data_format import read_format
 from mesh.state.disk.sqlite import CHECK_BYTES, FILE, SqliteStorage, while_stopped
 from mesh.state.replica.fork_proof import unpack
 from mesh.state.replica.replay import Replay
-from mesh.state.replica.secret_change import KEY, META, Record
+from mesh.state.replica.secret_change import KEY, META, NODE_NAME, Record
 from mesh.state.replica.snapshot import Snapshot, load
 from mesh.state.replica.spooled_logs import SpooledLogs
 from mesh.transport.base import Storage, StorageFault
@@ -63,11 +63,22 @@ def predates_format(directory: Path, number: int) -> bool:
 
 def stored_mesh(directory: Path) -> str | None:
     """The name of the mesh that ``directory`` belongs to, or None if that cannot be read. SQLite may index its log."""
-    uri = f"file:{quote(bytes(directory / FILE), safe='')}?mode=ro"
-    with suppress(sqlite3.Error, ValueError, IndexError), closing(sqlite3.connect(uri, uri=True)) as database:
-        for (stored,) in database.execute(f'SELECT value FROM "{META}" WHERE key = ?', (KEY,)):
-            return Record.unpack(stored[CHECK_BYTES:]).name
+    with suppress(ValueError, IndexError):
+        return Record.unpack(_read_meta(directory, KEY)).name
     return None
+
+
+def stored_name(directory: Path) -> str:
+    """The name of its node, or "" before 0.4. SQLite may index its log."""
+    return _read_meta(directory, NODE_NAME).decode(errors="replace")
+
+
+def _read_meta(directory: Path, key: bytes) -> bytes:
+    uri = f"file:{quote(bytes(directory / FILE), safe='')}?mode=ro"
+    with suppress(sqlite3.Error), closing(sqlite3.connect(uri, uri=True)) as database:
+        for (stored,) in database.execute(f'SELECT value FROM "{META}" WHERE key = ?', (key,)):
+            return bytes(stored[CHECK_BYTES:])
+    return b""
 
 
 def _copy_database(directory: Path, target: str) -> None:

@@ -15,6 +15,7 @@ import pytest
 
 from mesh.transport.base import SECOND, DialFault
 from sim.base.errors import Gone
+from sim.base.plan import Broke, Plan
 from sim.node import SimNode
 from sim.world import NeverFired, NodeFailed, NotReached, World
 from tests.sim.toy import Toy, pair
@@ -381,3 +382,16 @@ def test_wall_clocks_that_are_years_apart_decide_nothing() -> None:
                 ),
                 within=2.0,
             )
+
+
+def test_an_idle_fault_fails_a_replay_only_if_that_was_the_recorded_failure() -> None:
+    def replay(failure: str) -> World:
+        with World(17, plan=Plan(broke=Broke(failure, f"{failure}: text", 0, "", ""))) as world:
+            world.spawn(1, program=Toy)
+            with world.loss(0.5):
+                world.run_for(1.0)
+        return world
+
+    assert "never fired" in replay("AssertionError").warnings[0]
+    with pytest.raises(NeverFired):
+        replay("NeverFired")

@@ -6,6 +6,7 @@ import codecs
 import sys
 from collections.abc import Iterable
 from functools import partial
+from itertools import tee
 from pathlib import Path
 from typing import Any, Unpack
 
@@ -85,10 +86,10 @@ def _export_directory(directory: Path, space: str) -> None:
 def import_(file: Path, dry_run: bool, **done: Unpack[Done]) -> None:
     """Make a space equal to the export in FILE, on all members.
 
-    Keys that FILE lacks are deleted. A damaged file changes nothing. FILE may be - for standard input.
-    Without --space, it is the space that FILE names, or else main.
+    Keys, nested entries and records that FILE lacks are named first, and then deleted. A damaged file changes nothing.
+    FILE may be - for standard input. Without --space, it is the space that FILE names, or else main.
 
-    The JSON has the keys space, added, changed, deleted, conflicts, durable and confirmed.
+    The JSON has the keys space, added, changed, deleted, losses, conflicts, durable and confirmed.
     """
     from mesh.control.session import PART_BYTES
 
@@ -96,8 +97,11 @@ def import_(file: Path, dry_run: bool, **done: Unpack[Done]) -> None:
     if click.get_current_context().get_parameter_source("space") is ParameterSource.DEFAULT:
         del fields["space"]
     with click.open_file(str(file), "rb") as source, client_of(done["data"], done["mesh"]) as client:
-        parts = iter(partial(source.read, PART_BYTES), b"")
+        previewed, parts = tee(iter(partial(source.read, PART_BYTES), b""))  # a pipe can be read only once
         try:
+            losses = client.upload("import", previewed, wait=IMPORT_WAIT_S, preview=True, **fields)
+            if losses and not dry_run:
+                complain(f"warning: this deletes {', '.join(losses)}")
             restored = client.upload("import", parts, wait=IMPORT_WAIT_S, **fields)
         except Refused as refused:
             if refused.kind != "InvalidValue":
@@ -105,9 +109,9 @@ def import_(file: Path, dry_run: bool, **done: Unpack[Done]) -> None:
             name = "standard input" if str(file) == "-" else file
             raise Misused(f"{name}: {refused.text}", "nothing was changed") from None
     confirmed = None if dry_run else done["confirm"]
-    report = {**restored, "durable": not dry_run, "confirmed": confirmed}
+    report = {**restored, "losses": losses, "durable": not dry_run, "confirmed": confirmed}
     heading = "" if restored["space"] == done["space"] else f"space: {escape(restored['space'])}\n"
-    Output(json=done["as_json"]).value(report, heading + _summary(restored, dry_run))
+    Output(json=done["as_json"]).value(report, heading + _summary(report, dry_run))
     for path in restored["conflicts"]:
         complain(f"{'/'.join(map(str, path))} has concurrent values in the export", "a node can write only the first")
 
@@ -115,7 +119,9 @@ def import_(file: Path, dry_run: bool, **done: Unpack[Done]) -> None:
 def _summary(restored: dict[str, Any], dry_run: bool) -> str:
     lines = []
     for change in ("added", "changed", "deleted"):
-        if keys := restored[change]:
+        if dry_run and change == "deleted" and restored["losses"]:
+            lines.append(f"would be deleted: {escape(', '.join(restored['losses']))}")
+        elif keys := restored[change]:
             more = f" and {len(keys) - KEYS_SHOWN} more" if len(keys) > KEYS_SHOWN else ""
             label = f"would be {change}" if dry_run else change
             lines.append(f"{label}: {escape(', '.join(keys[:KEYS_SHOWN]))}{more}")

@@ -29,6 +29,7 @@ from mesh.transport.mesh_keys import admission
 from mesh.transport.spool import Bytes
 
 META, KEY = "node", b"mesh"  # what a node remembers of itself, and there: a ``Record``
+NODE_NAME = b"name"  # in ``META``: the name at its latest start, for backups
 COMMIT_BYTES = 8 << 20  # of frames that are marked in one go: what a node holds in memory for it
 
 

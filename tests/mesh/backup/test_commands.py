@@ -60,3 +60,18 @@ async def test_audit_verify_names_the_restore_that_has_shortened_a_log(tmp_path:
             await b.wait_for_members(2)
             done = await asyncio.to_thread(Nodes(tmp_path).run, "audit", "verify", "--data", str(tmp_path / "new"))
     assert done.returncode == 1 and "shortened" in done.stdout and "from a restored backup at" in done.stdout
+
+
+def test_a_backup_has_the_name_of_the_node_and_the_notes_of_its_directory(tmp_path: Path) -> None:
+    data = tmp_path / "a"
+    notes = {"ignores-GOSSAMER_NAME", "ignores-GOSSAMER_MESH-my%20shop"}
+    with Node("ann", data=data, listen="127.0.0.1:0", discovery=False) as node:
+        for note in notes:
+            (data / note).touch()
+        node.backup(tmp_path / "own")
+        create_backup(tmp_path / "running", data)
+    create_backup(tmp_path / "stopped", data)
+    for file in ("own", "running", "stopped"):
+        restored = tmp_path / f"from-{file}"
+        restore_backup(tmp_path / file, restored, member="ann")
+        assert {path.name for path in restored.glob("ignores-*")} == notes

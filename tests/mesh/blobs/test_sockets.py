@@ -37,13 +37,14 @@ async def test_blobs_from_the_shell(tmp_path: Path, capsys: pytest.CaptureFixtur
         (tmp_path / "link").symlink_to("copy")
         assert await blob("get", ref, "-o", str(tmp_path / "link")) == (0, "")
         assert (tmp_path / "link").is_symlink() and (tmp_path / "copy").stat().st_mode & 0o777 == 0o600
-        assert await blob("delete", ref) == (0, "deleted")
+        code, printed = await blob("delete", ref)
+        assert code == 0 and printed.startswith("deleted\ngossamer: warning: all copies of the blob are removed")
         reader, writer = os.pipe()  # as for `blob put <(command)`
         os.write(writer, b"piped"), os.close(writer)
         _, piped = await blob("put", f"/dev/fd/{reader}", "--copies", "1")
         os.close(reader)
         assert await node.blobs.get(piped) == b"piped"
-        assert json.loads((await blob("delete", ref, "--json"))[1]) == {"ref": ref, "deleted": False}
+        assert json.loads((await blob("delete", ref, "--json"))[1].splitlines()[0]) == {"ref": ref, "deleted": False}
         code, printed = await blob("get", ref, "-o", str(tmp_path / "copy"))
         assert code == 1 and "it was deleted" in printed
         assert (await blob("delete", "nonsense"))[0] != 0

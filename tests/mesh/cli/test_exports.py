@@ -7,6 +7,7 @@ import sqlite3
 import tarfile
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -72,7 +73,8 @@ async def test_an_import_reports_what_it_changes(capsys: Capture, monkeypatch: p
             ([], "nothing to change\n"),
         ):
             assert await gossamer("import", "shop.json", *words) == 0
-            assert capsys.readouterr() == (printed, "")
+            warning = "gossamer: warning: this deletes junk\n" if printed.startswith("added") else ""
+            assert capsys.readouterr() == (printed, warning)
         save(node.space().export().replace("3", "true"))
         for words, code, error in (
             ("import shop.json", 2, "shop.json: sold: $counter takes an integer"),
@@ -204,3 +206,27 @@ async def test_reading_a_misspelt_space_does_not_create_it() -> None:
             ("export", 1),
         ):
             assert await gossamer(*line.split(), "--space", "typo") == code
+
+
+@dataclass
+class Card:
+    title: str
+
+
+async def test_an_import_names_the_nested_entries_that_it_deletes(capsys: Capture) -> None:
+    async with serving() as node:
+        cards = node.table("cards", Card)
+        cards["old"] = Card("x")
+        node.set("tags").add("old")
+        save(node.space().export())
+        cards["old"] = Card("edited")
+        cards["newer"] = Card("y")
+        node.set("tags").add("newer")
+        assert await gossamer("import", "shop.json", "--dry-run") == 0
+        assert capsys.readouterr().out.endswith("would be deleted: tags (1 of its elements), cards/newer\n")
+        for number in range(30):
+            cards[f"z{number}"] = Card("z")
+        assert await gossamer("import", "shop.json") == 0
+        warning = capsys.readouterr().err
+        assert "cards/newer" in warning and warning.endswith("and 12 more\n")
+        assert list(cards) == ["old"]

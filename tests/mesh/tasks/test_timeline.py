@@ -14,6 +14,7 @@ from mesh.work.tasks.journal.entries import (
     Command,
     Ended,
     OnceStarted,
+    Released,
     Requested,
     Resolved,
     Started,
@@ -102,3 +103,12 @@ def test_the_timeline_of_a_long_task_says_what_it_omits() -> None:
     _, omitted, *steps = status.timeline
     assert (omitted.kind, omitted.text) == ("omitted", "3000 earlier entries of the journal")
     assert [(each.name, each.node) for each in steps] == [(str(number), "first") for number in range(2999, 4500)]
+
+
+def test_a_node_that_releases_a_task_for_a_replay_has_not_left() -> None:
+    status = Status("id", [])
+    for entry in (Submitted("job", "default", NOTHING, 1, "ann"), Started(2), Released("it is replayed once more")):
+        status.apply(entry)
+    for text in ("it was released", "its node left"):
+        status.apply(Started(3, "left"))
+        assert status.timeline[-1].text == status.events[-1].text == text

@@ -58,6 +58,7 @@ from mesh.work.tasks.journal.errors import Fatal, Uncertain, UnfitValue
 from mesh.work.tasks.journal.spans import task_span
 from mesh.work.tasks.journal.status import Status
 from mesh.work.tasks.journal.submission import encoded
+from mesh.work.tasks.journal.timeline import NODE_IS_LEAVING
 from mesh.work.tasks.journal.wire import Offer
 from mesh.work.tasks.scheduling.decisions import canceled
 
@@ -72,7 +73,6 @@ REJECTED_WITHIN_MS = 30_000  # a task that has waited longer may have been valid
 SECOND_REPLAY_S = 1.0  # between two replays that are compared, so that a time in whole seconds differs
 
 # Reasons for a release, as users see them.
-NODE_IS_LEAVING = "its node takes no tasks"
 MAJORITY_LOST = "its node lost the majority"
 HELD_UP = "it is replayed, since it was held up"
 SECOND_REPLAY = "it is replayed once more, to find the arguments that vary between runs"

@@ -91,7 +91,15 @@ from mesh.work.tasks.journal.errors import AlreadyAnswered, NotAsked, NotUncerta
 from mesh.work.tasks.journal.head import WAITING, Head, State
 from mesh.work.tasks.journal.inbox import Inbox, Signal
 from mesh.work.tasks.journal.lease_records import FAILED_BLOCK, LOST_LEASE, LeaseRecords
-from mesh.work.tasks.journal.timeline import CAUSES, ENTRIES_MAX, TIMED, TimelineEntry, command_text, timeline
+from mesh.work.tasks.journal.timeline import (
+    CAUSES,
+    ENTRIES_MAX,
+    TIMED,
+    TimelineEntry,
+    command_text,
+    start_text,
+    timeline,
+)
 
 KEEP_MS = 7 * 86_400_000  # how long a task stays after its end, unless it has ``keep=``
 FAILED_KEEP_MS = KEEP_MS  # a failed task can be retried while it stays
@@ -1008,7 +1016,7 @@ class Status:
             self.call_records.last_waits = frozenset(self.waits)
             self.call_records.waiting_code = self.call_records.code
         self._leave_attempt()
-        text = self.retry_text if self.is_retried else CAUSES.get(entry.cause, entry.cause)
+        text = self.retry_text if self.is_retried else start_text(entry.cause, self.released)
         self.epoch = (entry.epoch, entry.node)
         self.starts += 1
         self.call_records.start(entry.code)

@@ -71,6 +71,8 @@ TIMED = frozenset(
     }
 )
 
+NODE_IS_LEAVING = "its node takes no tasks"  # a ``Released.reason``
+
 # The text for each ``Started.cause``.
 CAUSES = {
     "closed": "its node ended",
@@ -131,6 +133,13 @@ class TimelineEntry:
         return asdict(self)
 
 
+def start_text(cause: str, released: Released | None) -> str:
+    """Describe why a task got an owner. The cause is "left" after any release, even if that node keeps running."""
+    if cause == "left" and released is not None and released.reason != NODE_IS_LEAVING:
+        return "it was released"
+    return CAUSES.get(cause, cause)
+
+
 def command_text(command: Accepted | Requested | Resolved) -> str:
     """Describe what a command did, and who gave it."""
     by = f" by {command.by}" if command.by else ""
@@ -169,6 +178,7 @@ class _Builder:
         self._attempt_began_ms = 0
         self._open: dict[str, int] = {}  # the index of the line of each open operation
         self._answered: dict[str, int] = {}  # the same for answered questions, until ``AnswerSeen`` gives the time
+        self._released: Released | None = None  # until the next start
         self._command_ids: set[str] = set()
         self._has_ended = False
 
@@ -183,6 +193,7 @@ class _Builder:
             case Accepted() | Requested() | Resolved():
                 self._on_command(entry)
             case Released():
+                self._released = entry
                 self.add("released", at_ms=entry.at_ms, text=entry.reason)
             case OnceStarted():
                 self._begin(entry.name, "once", entry.name, entry.at_ms)
@@ -240,7 +251,8 @@ class _Builder:
         self._has_ended = False
         self._node = entry.node
         self._attempt_began_ms = entry.at_ms
-        self.add("started", at_ms=entry.at_ms, text=CAUSES.get(cause, cause))
+        self.add("started", at_ms=entry.at_ms, text=start_text(cause, self._released))
+        self._released = None
 
     def _on_command(self, command: Accepted | Requested | Resolved) -> None:
         # A command may be written twice, but it was given only once.
