@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Mapping
+from collections.abc import Collection, Hashable, Mapping
 
 from gossamer.root import MeshError
+from mesh.base.urls.errors import AdapterError
 
 __all__ = ["RecordsRefused", "RouteStopped"]
 
@@ -16,6 +17,14 @@ class RecordsRefused(MeshError):
     def __init__(self, reasons: Mapping[int, str]) -> None:
         super().__init__(f"the broker refused {len(reasons)} of the messages: {next(iter(reasons.values()))}")
         self.reasons = dict(reasons)
+
+
+class BrokerFull(AdapterError):
+    """The broker takes no more at the moment. It has confirmed the records with the indexes ``confirmed``."""
+
+    def __init__(self, reason: str, remedy: str, confirmed: Collection[int]) -> None:
+        super().__init__(reason, remedy)
+        self.confirmed = confirmed
 
 
 class RouteStopped(MeshError):

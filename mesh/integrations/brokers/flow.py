@@ -14,7 +14,7 @@ from mesh.core.extension import Context
 from mesh.integrations.brokers.bodies import as_bytes, fields_header
 from mesh.integrations.brokers.broker import ERROR, Broker, Record, RecordsRefused
 from mesh.integrations.brokers.ends import BrokerEnd, Ends
-from mesh.integrations.brokers.errors import RouteStopped
+from mesh.integrations.brokers.errors import BrokerFull, RouteStopped
 from mesh.integrations.brokers.events import RouteLost, RouteRejected, RouteResumed, RouteWaiting
 from mesh.integrations.brokers.table import RouteTable
 from mesh.integrations.connections.extension import AdaptersExtension
@@ -143,9 +143,9 @@ class Flow(ABC):
             letter = Record(as_bytes(record.body), record.id, subject=record.subject, key=record.key, headers=headers)
             letter.raw_headers = record.raw_headers
             async with self._rejecting:
-                while (refused := await send(self._dead_letters, [letter])) is None:
+                while not (answers := await send(self._dead_letters, [letter])):
                     pass
-            trouble = f"the dead-letter target refuses it: {refused[0]}" if refused else ""
+            trouble = f"the dead-letter target refuses it: {answers[0]}" if answers[0] else ""
             if rejections % REJECTIONS_MAX == 0:
                 self.fail(
                     f"its dead letters return to it: one message was rejected {rejections} times ({reason:.300})",
@@ -168,17 +168,21 @@ class Flow(ABC):
 
 
 async def send(supervisor: Supervisor[Broker], records: Sequence[Record]) -> Mapping[int, str] | None:
-    """One attempt. Returns why the broker has refused some records, by index, or None if the connection failed."""
-    refused: Mapping[int, str] = {}
+    """One attempt. Returns the broker's final answers by index: why it has refused a record, or "" if it has confirmed
+    it. None if the attempt failed without any."""
+    answers: dict[int, str] = {}
     with suppress(AdapterError):
         async with supervisor.use() as broker:
             try:
                 if records:
                     await broker.send(records)
             except RecordsRefused as some:
-                refused = {at: supervisor.url.hide(reason) for at, reason in some.reasons.items()}
-        return refused
-    return None
+                answers = {at: supervisor.url.hide(reason or "refused") for at, reason in some.reasons.items()}
+            except BrokerFull as full:
+                answers = dict.fromkeys(full.confirmed, "")
+                raise  # so that the supervisor reports it, and pauses
+        return dict.fromkeys(range(len(records)), "") | answers
+    return answers or None
 
 
 def _line(text: str) -> str:

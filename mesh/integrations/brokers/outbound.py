@@ -56,29 +56,32 @@ class _Outbound(Flow):
                 self._queue.task_done()
 
     async def _send(self, items: list[_Item]) -> None:
-        refused = None
-        while refused is None:
+        while True:
             items = [each for each in items if not (each.confirmed and each.confirmed.done())]  # their callers left
             error = self.broker.error
-            refused = await send(self.broker, [each.record for each in items])
+            answers = await send(self.broker, [each.record for each in items])
             if self.broker.error is not error:
                 self.show()
-            if refused is None and len(items) > 1:
-                # Each failed attempt may leave copies, as when only one queue of an exchange is full. And a queue with
-                # space for a few would never take them all.
-                for item in items:
-                    await self._send([item])
-                return
-        self.counts.delivered += len(items) - len(refused)
-        for at, (record, confirmed) in enumerate(items):
-            if confirmed is not None:
-                self.counts.rejected += at in refused
-                if not confirmed.done():
-                    confirmed.set_result(refused.get(at, ""))
-            else:
-                if at in refused:
-                    await self.reject(record, refused[at])
-                self._unsent -= 1
+            if answers is not None or len(items) > 1:
+                break
+        answers = answers or {}
+        for at, refusal in answers.items():
+            await self._settle(items[at], refusal)
+        # The rest goes one by one. Each failed attempt may leave copies, as when only one queue of an exchange is full.
+        for at, item in enumerate(items):
+            if at not in answers:
+                await self._send([item])
+
+    async def _settle(self, item: _Item, refusal: str) -> None:
+        self.counts.delivered += not refusal
+        if item.confirmed is not None:
+            self.counts.rejected += bool(refusal)
+            if not item.confirmed.done():
+                item.confirmed.set_result(refusal)
+        else:
+            if refusal:
+                await self.reject(item.record, refusal)
+            self._unsent -= 1
 
 
 def _record(value: Any, id: str, subject: str, marks: str, trace: Any) -> Record:

@@ -22,6 +22,7 @@ from pamqp.exceptions import AMQPInternalError
 from mesh.base.urls.errors import AdapterError
 from mesh.base.urls.url import Url
 from mesh.integrations.brokers.broker import Broker, Record, RecordsRefused, read_ahead_of, starts_at_newest
+from mesh.integrations.brokers.errors import BrokerFull
 from mesh.integrations.brokers.rabbitmq_bookmarks import Cluster, StreamPosition
 from mesh.integrations.brokers.rabbitmq_consumer import (
     OFFSET,
@@ -123,10 +124,14 @@ class RabbitBroker(Broker):
 
     async def _send(self, records: Sequence[Record]) -> None:
         refused = {at: reason for at, each in enumerate(records) if (reason := self._fault(each))}
+        confirmed: list[int] = []
         with _as_ours():
             for group in _groups(records, [at for at in range(len(records)) if at not in refused]):
                 check_channel(self._channel, self._closing)
                 outcomes = await asyncio.gather(*(self._publish(records[at]) for at in group), return_exceptions=True)
+                confirmed += [
+                    at for at, outcome in zip(group, outcomes, strict=True) if not isinstance(outcome, BaseException)
+                ]
                 for at, outcome in zip(group, outcomes, strict=True):
                     if isinstance(outcome, aiormq.ChannelPreconditionFailed) and len(group) == 1:
                         refused[at] = str(outcome)
@@ -136,7 +141,9 @@ class RabbitBroker(Broker):
                             raise AdapterError(f"the queue {self._queue!r} was deleted", "Create it again")
                         refused[at] = f"no queue is bound to the exchange for the key {self._key_of(records[at])!r}"
                     elif isinstance(outcome, aiormq.DeliveryError):
-                        raise AdapterError("a queue did not take a message", "Check whether it is at its max-length")
+                        raise BrokerFull(
+                            "a queue did not take a message", "Check whether it is at its max-length", confirmed
+                        )
                     elif isinstance(outcome, BaseException):
                         raise outcome
         if refused:

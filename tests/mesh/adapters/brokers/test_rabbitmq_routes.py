@@ -161,7 +161,7 @@ async def test_a_queue_with_little_space_gets_a_whole_burst(place: Place) -> Non
         async with node.bridge(place.url, "call:order"):
             await calls
             await soon(lambda: len({*handled}) == 10)
-    assert len(handled) < 20
+    assert sorted(handled) == [*range(10)]
 
 
 @services
