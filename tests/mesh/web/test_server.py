@@ -147,7 +147,7 @@ async def test_each_control_request_is_a_read_a_write_or_refused(tmp_path: Path,
 
 
 def test_the_page_sends_each_allowed_request_and_never_parses_markup() -> None:
-    source = "".join(each.read_text() for each in STATIC.glob("*.js"))
+    source = "".join(each.read_text(encoding="utf-8") for each in STATIC.glob("*.js"))
     assert [each for each in api.READS | api.WRITES if f'"{each}"' not in source] == []
     assert not re.findall(r"(?i)innerHTML|insertAdjacentHTML|document\.write|https?://", source)
 
