@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 F = TypeVar("F", bound=Fault)
 
 SWIZZLED = 0.5  # that a node is clogged in a swizzle: FoundationDB's figure
+NEVER_FIRED = "asked for and never fired"
 
 
 class NeverFired(SimError, AssertionError):
@@ -99,7 +100,7 @@ class Trouble:
         idle = [fault for fault in self.faults if fault.asked and not fault.fired]
         if not idle:
             return []
-        text = f"asked for and never fired: {', '.join(map(repr, idle))}"
+        text = f"{NEVER_FIRED}: {', '.join(map(repr, idle))}"
         recorded = self.plan.broke
         if recorded is None or recorded.text.startswith(NeverFired.__name__):
             raise NeverFired(text)

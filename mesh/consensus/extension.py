@@ -122,7 +122,7 @@ class ConsensusExtension(Extension):
 
             self._group = Group(self.context, self.new_machine)
             self._group.is_in_use = lambda: self.stores() <= {VOTERS}
-            self._group.voters.before_founding = self._before_founding
+            self._group.voters._before_founding = self._before_founding
         return self._group
 
     @property

@@ -24,6 +24,7 @@ from sim.tools.cause import likely_cause
 from sim.tools.record import Recorder
 from sim.tools.taps.timeline import EVENTS_MAX, Event
 from sim.tools.taps.traffic import Message
+from sim.trouble import NEVER_FIRED
 
 TEMPLATE = Path(__file__).with_name("report.html")
 MESSAGES_MAX = 400_000  # how many were left out is said on the page
@@ -149,6 +150,8 @@ def _ends(outcome: Outcome) -> list[dict[str, Any]]:
     """What every world demands when it ends."""
     kind = None if outcome.error is None else type(outcome.error).__name__
     bit = {None: True, "NeverFired": False}.get(kind)  # any other failure ended the run before that was asked
+    if any(warning.startswith(NEVER_FIRED) for warning in outcome.warnings):
+        bit = False
     return [
         {"name": "no error in a node that nobody handled", "held": kind != "NodeFailed"},
         {"name": "every fault asked for took effect", "held": bit},

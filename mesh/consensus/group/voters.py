@@ -76,7 +76,7 @@ class Voters:
     def __init__(self, context: Context, directory: Directory, ask: Ask, on_written: Callable[[], None]) -> None:
         self._context, self._directory, self._ask, self._on_written = context, directory, ask, on_written
         self._recovery: Recovery | None = None
-        self.before_founding: Callable[[float], Awaitable[None]] | None = None  # gets a timeout, and may refuse
+        self._before_founding: Callable[[float], Awaitable[None]] | None = None  # gets a timeout, and may refuse
 
     async def found(self, *names: str | NodeId, force: bool = False, timeout: float | timedelta = CHANGE_S) -> None:
         """Make these members the voters, and wait for their first leader. All need a disk.
@@ -88,8 +88,8 @@ class Voters:
         if not 1 <= len(names) <= VOTERS_MAX:
             raise ValueError(f"name 1 to {VOTERS_MAX} members as voters, usually 3 or 5; got {len(names)}")
         await self._context.wait_for_mesh()
-        if self.before_founding is not None:
-            await self.before_founding(until - self._context.clock())
+        if self._before_founding is not None:
+            await self._before_founding(until - self._context.clock())
         if force and directory.groups:
             self._check_is_lost(await self._survey(self._group()))
         if force or not directory.groups:
