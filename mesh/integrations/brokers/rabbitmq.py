@@ -129,9 +129,6 @@ class RabbitBroker(Broker):
             for group in _groups(records, [at for at in range(len(records)) if at not in refused]):
                 check_channel(self._channel, self._closing)
                 outcomes = await asyncio.gather(*(self._publish(records[at]) for at in group), return_exceptions=True)
-                confirmed += [
-                    at for at, outcome in zip(group, outcomes, strict=True) if not isinstance(outcome, BaseException)
-                ]
                 for at, outcome in zip(group, outcomes, strict=True):
                     if isinstance(outcome, aiormq.ChannelPreconditionFailed) and len(group) == 1:
                         refused[at] = str(outcome)
@@ -141,11 +138,14 @@ class RabbitBroker(Broker):
                             raise AdapterError(f"the queue {self._queue!r} was deleted", "Create it again")
                         refused[at] = f"no queue is bound to the exchange for the key {self._key_of(records[at])!r}"
                     elif isinstance(outcome, aiormq.DeliveryError):
+                        # Later ones may have taken a freed place. They are sent again, so that the newest comes last.
                         raise BrokerFull(
                             "a queue did not take a message", "Check whether it is at its max-length", confirmed
                         )
                     elif isinstance(outcome, BaseException):
                         raise outcome
+                    else:
+                        confirmed.append(at)
         if refused:
             raise RecordsRefused(refused)
 
