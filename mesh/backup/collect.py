@@ -87,11 +87,9 @@ async def _choose(context: Context, skip: Collection[str]) -> tuple[list[NodeId]
     def is_skipped(id: NodeId, name: str) -> bool:
         return any(label in skip for label in (name, str(id), id.short))
 
-    ids = [id for id, name in present.items() if not is_skipped(id, name)]
-    skipped = [name for id, name in present.items() if is_skipped(id, name)]
-    problems = []
+    skipped, problems = [], []
     # This node may have joined after a member stopped, so the others are asked too.
-    asked = dict.fromkeys([context.id, *ids])
+    asked = dict.fromkeys([context.id, *(id for id, name in present.items() if not is_skipped(id, name))])
     answers = await asyncio.gather(*(_absent_disks(context, member) for member in asked))
     seen = set(present)
     for member, absent in zip(asked, answers, strict=True):
@@ -104,10 +102,14 @@ async def _choose(context: Context, skip: Collection[str]) -> tuple[list[NodeId]
             else:
                 retire = f"run `gossamer retire {id.short}` on {context.name_of(member)}"
                 problems.append(f"{name} ({id.short}) is offline, so start it, or {retire} if it will not return")
+    # A name that an offline member shares with its replacement means the offline one.
+    skip = set(skip) - set(skipped)
+    ids = [id for id, name in present.items() if not is_skipped(id, name)]
+    skipped += [name for id, name in present.items() if is_skipped(id, name)]
     for name in context.outdated_nodes():
         if name in skip:
             skipped.append(name)
-        else:
+        elif name not in skipped:
             problems.append(f"{name}: {OLDER}")
     if problems:
         raise _incomplete(problems)

@@ -6,17 +6,19 @@ import os
 import re
 import sqlite3
 import tempfile
+from collections import Counter
 from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from pathlib import Path
 from urllib.parse import quote
 
+from mesh.base.loggers import escaping_logger
 from mesh.core.stopped_node import stored_name
 from mesh.state.disk import data_format
 from mesh.state.disk.space_budget import pragma
 from mesh.state.disk.sqlite import FILE as STATE
-from mesh.state.disk.sqlite import is_broken, is_whole, while_stopped
+from mesh.state.disk.sqlite import check_records, is_broken, is_whole, while_stopped
 from mesh.transport.base import StorageFault, StorageInUse
 from mesh.transport.errors import KeyFileUnsafe
 from mesh.transport.keyfile import KEY_FILE, read_identity
@@ -29,6 +31,8 @@ FILES = (*DATABASES, KEY_FILE, data_format.FILE)  # a node makes all others anew
 NOTE = re.compile(r"ignores-GOSSAMER_[\w.%-]+")  # see ``mesh.cli.config.older_nodes``
 STEP_BYTES = 4 << 20
 SNAPSHOT_TRIES = 100
+
+log = escaping_logger("gossamer.backup")
 
 
 def is_data_directory(path: Path) -> bool:
@@ -122,9 +126,19 @@ class DirectoryCopy:
         with closing(sqlite3.connect(self._folder / name)) as connection:
             if not is_whole(connection):
                 raise self._damaged(name)
+            if name == STATE:
+                self._check_records(connection)
             # Unused pages may still hold deleted data. A file of 0.3 or earlier cannot drop them.
             connection.executescript("PRAGMA incremental_vacuum")
             connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+
+    def _check_records(self, connection: sqlite3.Connection) -> None:
+        """One damaged record must not prevent a backup of all the others."""
+        intact = Counter(check_records(connection))
+        if not intact[True]:
+            raise self._damaged(STATE)
+        if intact[False]:
+            log.warning("%s has %d damaged records, so keep an earlier backup too", self._directory, intact[False])
 
     def node_name(self) -> str:
         return stored_name(self._folder)

@@ -30,7 +30,7 @@ OLDER_RELEASE = (
 @command()
 @click.argument("file", type=PathName(dir_okay=False, readable=False))
 @click.option("--all", "is_all", is_flag=True, help="Every member that has a disk, through a running node.")
-@click.option("--skip", metavar="NAME", multiple=True, help="With --all: leave this member out. May be repeated.")
+@click.option("--skip", metavar="NAME", multiple=True, help="With --all: leave out this name or id. May be repeated.")
 @click.option("--verify", is_flag=True, help="Only check FILE, and list what it has.")
 @node_options
 def backup(

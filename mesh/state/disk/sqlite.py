@@ -95,6 +95,13 @@ def is_broken(error: Exception) -> bool:
     return getattr(error, "sqlite_errorcode", 0) & 0xFF in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB)
 
 
+def check_records(connection: sqlite3.Connection) -> Iterator[bool]:
+    """For each record, whether it matches its checksum."""
+    for (table,) in connection.execute("SELECT name FROM sqlite_master WHERE type = 'table'").fetchall():
+        for key, stored in connection.execute(f'SELECT CAST(key AS BLOB), CAST(value AS BLOB) FROM "{table}"'):
+            yield stored[:CHECK_BYTES] == checksum(table, key, stored[CHECK_BYTES:])
+
+
 def is_whole(connection: sqlite3.Connection) -> bool:
     """Whether every page is where it should be. What is *in* the values is the checksums' to say."""
     try:

@@ -171,7 +171,19 @@ def test_a_damaged_directory_does_not_replace_a_good_backup(file: Path, tmp_path
         database.write(b"\xff" * 4096)
     with pytest.raises(StorageFault, match="damaged"):
         create_backup(file, tmp_path / "a")
+    (tmp_path / "a/state.db").write_bytes(b"")
+    with pytest.raises(StorageFault, match="damaged"):
+        create_backup(file, tmp_path / "a")
     assert file.read_bytes() == good
+
+
+def test_a_damaged_record_is_reported(tmp_path: Path, caplog) -> None:
+    with node_in(tmp_path / "a") as node:
+        node.store("own").put("key", "precious")
+    database = tmp_path / "a/state.db"
+    database.write_bytes(database.read_bytes().replace(b"precious", b"previous"))
+    create_backup(tmp_path / "file", tmp_path / "a")
+    assert "has 1 damaged records" in caplog.text
 
 
 @pytest.mark.skipif(os.name == "nt", reason="modes")

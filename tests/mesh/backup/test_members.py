@@ -122,5 +122,8 @@ async def test_a_member_that_has_stopped_is_missed_after_restarts_until_it_is_re
             with pytest.raises(BackupError, match=f"written: b .*retire {short}` on a"):
                 await asked.backup(file, all=True)
         assert (await new.backup(file, all=True, skip="b")).skipped == ("b",)
-        a.retire(short)
-        assert len((await new.backup(file, all=True)).members) == 2
+        async with node_in(tmp_path / "replaced" / "b", bootstrap=a.addresses):
+            await new.wait_for_members(3)
+            assert len((await new.backup(file, all=True, skip="b")).members) == 3
+            a.retire(short)
+            assert len((await new.backup(file, all=True)).members) == 3
