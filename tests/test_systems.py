@@ -14,10 +14,13 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from hypothesis import given
 from hypothesis import strategies as st
 
+from gossamer import Node
+from gossamer.sim import World
 from mesh.base.http.tls import Tls
 from mesh.base.urls.tls import load_context
 from mesh.cli.output.values import ascii_json
 from mesh.transport.mesh_keys import new_secret, spelled
+from tests.fuzz.trust import INVITE
 from tests.test_house import imports, sources, uses
 
 NOT_PORTABLE = re.compile(
@@ -59,6 +62,18 @@ def test_a_secret_that_was_read_by_a_code_page_is_the_same(encoding: str, code_p
         (tmp_path / "secret").write_bytes(from_windows(secret + "\n", encoding))
         text = (tmp_path / "secret").read_text(code_page)
         assert spelled(text) == spelled(text.strip()) == secret.encode()
+
+
+@pytest.mark.parametrize("encoding", ENCODINGS)
+def test_a_node_takes_a_secret_or_an_invitation_that_was_read_by_a_code_page(encoding: str) -> None:
+    def read(text: str) -> str:
+        return from_windows(text + "\n", encoding).decode("cp1252")
+
+    assert Node(invite=read(INVITE.text)).name == INVITE.invitation.name
+    with World() as world:
+        world.spawn(secret="correct horse")
+        (till,) = world.spawn(secret=read("correct horse"))
+        world.run_in(till, till.node.wait_for_members(2, timeout=10))
 
 
 def test_a_phrase_that_only_begins_like_a_byte_order_mark_is_unchanged() -> None:

@@ -78,7 +78,7 @@ def text_of(raw: bytes) -> str:
     return raw.decode("utf-16" if marked else "utf-8-sig")
 
 
-def _undo_code_page(text: str) -> str:
+def undo_code_page(text: str) -> str:
     """``Path.read_text()`` decodes by a legacy code page on Windows, also a file that has a byte-order mark."""
     if not text[:1].isascii():
         for page in range(1250, 1259):
@@ -99,7 +99,7 @@ def spelled(secret: str | bytes) -> bytes:
     and a byte-order mark do not count; bytes that are no text stay as they are.
     """
     if isinstance(secret, str):
-        text = _undo_code_page(secret).removeprefix("\ufeff")
+        text = undo_code_page(secret).removeprefix("\ufeff")
     else:
         try:
             text = text_of(secret)

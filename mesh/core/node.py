@@ -50,7 +50,7 @@ from mesh.transport.address import (
 from mesh.transport.base import SECOND, Announcement, Discovery, Env, Hint, Listener, Put, Storage, Thread
 from mesh.transport.discovery.bootstrap import Bootstrap
 from mesh.transport.identity import Identity, Mesh, NodeId, verify
-from mesh.transport.mesh_keys import admission
+from mesh.transport.mesh_keys import admission, undo_code_page
 from mesh.transport.offload import offloaded
 from mesh.transport.upkeep import Upkeep
 from mesh.trust.invite import Invite
@@ -120,7 +120,7 @@ class CoreNode(SharedState, Messenger, Membership):
             if not self._invite.is_for_replicas:
                 name = name or self._invite.invitation.name
         if isinstance(secret, str):
-            secret = secret.encode()
+            secret = undo_code_page(secret).encode()
         if secret is not None and not (secret := secret.strip()):
             raise ValueError("the secret is empty: make one with 'gossamer secret > FILE'")
         if listen is not None:

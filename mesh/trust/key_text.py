@@ -12,6 +12,7 @@ import msgspec
 from msgspec import Meta
 
 from mesh.transport.identity import KEY_BYTES, fingerprint
+from mesh.transport.mesh_keys import undo_code_page
 
 TEXT_CHARS_MAX = 8192
 _CHECK_BYTES = 4
@@ -30,7 +31,7 @@ def to_text(prefix: str, seed: bytes, chain: Sequence[bytes]) -> str:
 def from_text(prefix: str, text: str) -> tuple[bytes, tuple[bytes, ...]]:
     """The seed and the statements. Capitals, quotes, line breaks, comment lines and text before and after do not
     count. Raises ``ValueError``, which never quotes the text."""
-    _, found, rest = re.sub(r"#.*", "", text[:TEXT_CHARS_MAX]).lower().partition(prefix)
+    _, found, rest = re.sub(r"#.*", "", undo_code_page(text)[:TEXT_CHARS_MAX]).lower().partition(prefix)
     if not found:
         raise ValueError(f"it does not begin with {prefix!r}")
     if prefix in rest:

@@ -48,7 +48,7 @@ def from_file(path: Path) -> list[Entry]:
         pairs = list(_flatten(tomllib.loads(text_of(content, str(path)))))
     except (ValueError, RecursionError) as wrong:
         remedy = (
-            "write TOML, with each key once and text in quotes: data = 'DIR'. "
+            "write TOML, with each key once and text in quotes, single ones if it has a backslash: data = 'DIR'. "
             "Beside a table of its name, an option goes into that table: archive.url, audit.enabled, web.listen"
         )
         raise Misused(f"{path}: {wrong}", remedy) from None
