@@ -51,7 +51,10 @@ class Recorder:
         guard = self._context.guard
         caller = guard and guard.caller
         fields = {"caller": caller and caller.name, **danger.fields, "losses": "; ".join(danger.losses)}
-        self._log.add(danger.event, fields)
+        if danger.event == "blob.deleted":  # a program may do that for each job
+            self._limited(danger.event, fields["caller"], str(fields["blob"]), fields)
+        else:
+            self._log.add(danger.event, fields)
 
     def _on_event(self, event: Fact) -> None:
         fields: dict[str, object]

@@ -9,6 +9,7 @@ import pytest
 
 from gossamer import ConsensusRefused, Node
 from mesh.audit.extension import AuditExtension
+from mesh.audit.flood import OF_SOURCE_MAX
 from mesh.base import own_names
 from mesh.base.dangers import Removal
 from mesh.control import requests
@@ -86,6 +87,18 @@ def test_a_dangerous_request_is_previewed_and_audited(mesh: World, do: str) -> N
     assert logged(mesh, a, event) == before
     ask(mesh, a, **request)
     assert [entry["caller"] for entry in logged(mesh, a, event)[len(before) :]] == ["a"]
+
+
+def test_a_program_that_deletes_many_blobs_does_not_flood_the_audit_log(mesh: World) -> None:
+    host = mesh.nodes[0]
+
+    async def churn() -> None:
+        for number in range(OF_SOURCE_MAX + 3):
+            await host.node.blobs.delete(await host.node.blobs.put(b"%d" % number))
+
+    mesh.run_in(host, churn())
+    assert len(logged(mesh, host, "blob.deleted")) == OF_SOURCE_MAX
+    assert sum(entry["blob.deleted"] for entry in logged(mesh, host, "audit.omitted")) == 3
 
 
 def test_no_way_drops_or_overwrites_a_space_of_the_mesh(mesh: World) -> None:
