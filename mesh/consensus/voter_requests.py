@@ -33,9 +33,11 @@ class VotersRequest(ControlRequest, frozen=True, kw_only=True):
     timeout: Seconds = 30.0
 
     async def answer(self, node: CoreNode) -> list[dict[str, Any]]:
-        voters = ConsensusExtension.of(node).voters
+        consensus = ConsensusExtension.of(node)
+        if not isinstance(self, FoundVoters):  # that one can leave etcd, and checks by itself
+            consensus.require_voters()
+        voters = consensus.voters
         await self.change(voters)
-        ConsensusExtension.of(node).require_voters()
         return [*map(_row, await voters.list(timeout=min(1.0, self.timeout)))]
 
     async def change(self, voters: Voters) -> None:

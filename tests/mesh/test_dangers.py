@@ -12,6 +12,8 @@ from mesh.audit.extension import AuditExtension
 from mesh.audit.flood import OF_SOURCE_MAX
 from mesh.base import own_names
 from mesh.base.dangers import Removal
+from mesh.consensus.choices import Choices
+from mesh.consensus.extension import ConsensusExtension
 from mesh.control import requests
 from mesh.control.session import pack
 from mesh.core.control_request import ControlQuery, DangerousRequest
@@ -99,6 +101,21 @@ def test_a_program_that_deletes_many_blobs_does_not_flood_the_audit_log(mesh: Wo
     mesh.run_in(host, churn())
     assert len(logged(mesh, host, "blob.deleted")) == OF_SOURCE_MAX
     assert sum(entry["blob.deleted"] for entry in logged(mesh, host, "audit.omitted")) == 3
+
+
+def test_a_command_that_is_refused_after_a_move_to_etcd_changes_no_voters(mesh: World) -> None:
+    host = mesh.nodes[0]
+    consensus = ConsensusExtension.of(host.node)
+
+    async def move() -> None:
+        await host.node.voters.found("a", "b")
+        Choices(consensus.context).choose("e7cd", consensus.groups())
+
+    mesh.run_in(host, move())
+    before = consensus.groups()
+    with pytest.raises(ConsensusRefused, match="uses an etcd cluster"):
+        ask(mesh, host, do="voters.remove", name="b")
+    assert consensus.groups() == before
 
 
 def test_no_way_drops_or_overwrites_a_space_of_the_mesh(mesh: World) -> None:
