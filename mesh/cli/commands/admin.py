@@ -293,6 +293,8 @@ def revoke(
             f"these keys have used an invitation for {escape(member)}, and stay members: {', '.join(users)}",
             "if one of them is not yours: gossamer revoke ID",
         )
+    if not isinstance(meant, str):
+        _report_open_invitation(trust, meant)
     if isinstance(meant, str) and abs(behind_ms) > SKEW_MS_MAX:
         complain(
             f"this clock and the node's differ by {abs(behind_ms) // 1000} s: an unused invitation may remain valid",
