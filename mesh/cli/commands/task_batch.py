@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Any
 
-from mesh.cli.commands.dangers import announce
+from mesh.cli.commands.dangers import announce, is_dry_run
 from mesh.cli.commands.task_list import Filters, fetch
 from mesh.cli.output.printer import Output, complain
 from mesh.control.connection import TASK_WAIT_S
@@ -31,6 +31,8 @@ def select(client: Any, want: str, filters: Filters) -> list[str]:
         shown = ", ".join(f"{count} of {name!r}" for name, count in names.most_common(NAMES_SHOWN))
         text = f"{_tasks(len(rows))} would be {DONE[want]} ({shown}{', …' if len(names) > NAMES_SHOWN else ''})"
         announce([text + RISKS.get(want, "")], "this changes each task that matches")
+    elif is_dry_run():
+        announce([])
     return [row["id"] for row in reversed(rows)]
 
 

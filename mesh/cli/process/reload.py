@@ -83,10 +83,8 @@ async def run(target: Path, arguments: Sequence[str], grace_s: float) -> int:
     """
     sources, over = Sources(target), asyncio.Event()
     safe_path = () if {"", str(Path.cwd())} & {*sys.path} else ("-P",)  # the child imports what this process would
-    environment = {
-        **child_environment(),
-        "PYTHONDONTWRITEBYTECODE": "1",
-    }  # bytecode hides a second change within a second
+    # Bytecode hides a second change within a second.
+    environment = {**child_environment(), "PYTHONDONTWRITEBYTECODE": "1"}
     child: Child | None = None
 
     def force(number: int) -> None:
