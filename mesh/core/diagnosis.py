@@ -415,12 +415,13 @@ def _keepers(explained: Sequence[Row]) -> Iterator[Finding]:
 def _cleanup(delays: Sequence[Row]) -> Iterator[Finding]:
     """Members for whose sake the spaces keep more than their values."""
     for row in delays[:DELAYS_SHOWN]:
-        text = f"{row['name']} delays the clean-up of {', '.join(map(repr, row['spaces']))}"
-        retire = f"If it will not return: gossamer retire {row['id']}"
+        spaces = ", ".join(map(repr, row["spaces"])) or "internal or private data"
+        text = f"{row['name']} delays the clean-up of {spaces}"
+        retire = f"Only if it is lost for good, and not just cut off: gossamer retire {row['id']}"
         if row["reason"] == "absent":
             left = f"{row['left_s'] / 3600:.1f} h" if row["left_s"] >= 3600 else f"{row['left_s']:.0f} s"
             text += f": it is absent, and removals are kept for it for up to {left} more"
-            yield Finding("note", text, f"start it. {retire}")
+            yield Finding("note", text, f"start or reconnect it, or wait. {retire}")
         elif row["reason"] == "older":
             text += ": it runs release 0.3, which needs the logs of all nodes that have left"
             yield Finding("note", text, f"upgrade it. {retire}")

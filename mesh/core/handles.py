@@ -52,9 +52,7 @@ class SharedState:
 
         The mesh's own spaces are left out. So are those of a private namespace that this node is not in.
         """
-        runtime = self._running("node.spaces()")
-        names = runtime.spaces.names
-        return [name for name in names if name not in runtime.spaces.own and _is_listed(runtime, name)]
+        return listed_spaces(self._running("node.spaces()"))
 
     def rejected_writes(self, space: str = "main") -> list[LostWrite]:
         """Like ``Space.rejected_writes``, also for a private space that this node may no longer open."""
@@ -153,6 +151,11 @@ def _read_need(runtime: Runtime, space: str) -> Need | None:
     """None unless the space is private."""
     namespace = of_space(runtime.trust, space) if runtime.trust is not None and isinstance(space, str) else None
     return None if namespace is None else Need("space", space, namespace, "read")
+
+
+def listed_spaces(runtime: Runtime) -> list[str]:
+    """The spaces of the application that both this node and the caller for which it acts may read."""
+    return [name for name in runtime.spaces.names if name not in runtime.spaces.own and _is_listed(runtime, name)]
 
 
 def _is_listed(runtime: Runtime, space: str) -> bool:

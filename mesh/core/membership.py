@@ -17,6 +17,7 @@ from mesh.base.dangers import Danger, Removal
 from mesh.base.durations import to_seconds
 from mesh.base.errors import AmbiguousName, MembersMissing, UnknownMember, names_of
 from mesh.base.reader import Reader, Readers
+from mesh.core.handles import listed_spaces
 from mesh.core.runtime import Runtime
 from mesh.protocol.facts import Dropped, Fact
 from mesh.protocol.members import MemberState, MemberView
@@ -240,7 +241,10 @@ class Membership:
         if (space := disk_space(runtime.storage)) is not None and space.is_low:
             disk.append({"kind": "low-disk", **space._asdict(), "is_urgent": space.free < 2 * space.headroom})
         trust = [runtime.admission.explain()] if runtime.admission else []
-        return [*sources, *candidates, *copies, *disk, *trust, *_limited_members(runtime), *runtime.spaces.delays()]
+        # The caller may be outside a private namespace, whose spaces must not be named.
+        listed = set(listed_spaces(runtime))
+        delays = [{**row, "spaces": sorted(listed.intersection(row["spaces"]))} for row in runtime.spaces.delays()]
+        return [*sources, *candidates, *copies, *disk, *trust, *_limited_members(runtime), *delays]
 
     def chaos_cut(self, nodes: Iterable[NodeId]) -> None:
         """For demos and tests: close the links to ``nodes`` and refuse new ones, until ``chaos_heal``."""

@@ -187,6 +187,7 @@ def test_a_command_for_many_asks_first_and_reaches_exactly_those_that_match(worl
     for line in ("task retry", "task retry --all", "task cancel mail --all", "task cancel mail --dry-run"):
         assert typed(line).code == 2
     assert "55 tasks would be retried" in typed("task retry --all --dry-run").out
+    assert typed("task cancel --name other --dry-run --json") == {"losses": []}
     assert set(runs.values()) == {1}
     assert typed("task retry --all --yes").out == "55 tasks retried\n"
     assert runs == {"child": 1, **dict.fromkeys(labels, 2)}
@@ -222,6 +223,19 @@ def test_an_outsider_neither_sees_nor_commands_what_is_private() -> None:
             assert len(ask(world, team.ann, "task-list", caller, key="kim")["tasks"]) == count
             assert ask(world, team.ann, "task-batch", caller, ids=[id], want="cancel")[0]["outcome"] == outcome
         assert ask(world, team.ann, "route-dismiss", "ben", route="review")
+
+
+def test_a_delay_of_clean_up_names_only_the_spaces_that_the_caller_can_list() -> None:
+    with World(seed=1, invited=True) as world:
+        team = Team(world)
+        team.on(team.ben, lambda node: node.add(Agent("clerk")))
+        team.on(team.ben, lambda node: node.namespace(HR).space("layoffs").counter("n").increment(), then_s=3)
+        team.ben.kill()
+        world.run_for(15)
+        inside, outside = (str(ask(world, team.ann, "findings", caller)) for caller in ("ann", "out"))
+        assert "ben delays the clean-up" in outside and "layoffs" not in outside
+        assert "layoffs" in inside and "mesh.providers" not in inside
+        assert "Only if it is lost for good" in inside
 
 
 def test_a_schedule_shows_its_runs_and_that_no_node_offers_it(world: World, typed: Any) -> None:
