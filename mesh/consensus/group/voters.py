@@ -177,7 +177,8 @@ class Voters:
         If this member has missed earlier recoveries or choices, tokens grow only if the members that ran them had
         correct clocks, and 5 minutes have passed for each.
         """
-        until, survey = self._deadline(timeout), await self._survey(self._group())
+        until = self._deadline(timeout)
+        survey = await self._survey_survivors(to_seconds(timeout) / 2)
         recovery = self._recovery
         if recovery is None or recovery.successor != survey.group or force or survey.is_lost:
             if not force:
@@ -316,6 +317,16 @@ class Voters:
         raise ConsensusRefused(f"a majority of the voters answers, so nothing needs a recovery. {remedy}")
 
     # -- recovering
+
+    async def _survey_survivors(self, timeout: float) -> Survey:
+        """Ask until each voter has answered or is down. One that is only reconnecting may have the newest log."""
+        until = self._context.clock() + timeout
+        while True:
+            survey = await self._survey(self._group())
+            silent = {*map(node_of, survey.roster.voters)} - survey.reports.keys()
+            if not any(map(self._is_present, silent)) or self._context.clock() >= until:
+                return survey
+            await asyncio.sleep(AGAIN_S)
 
     def _newest(self, survey: Survey, force: bool) -> NodeId:
         """The voter that continues: one that has begun to, else the one with the newest log."""
