@@ -38,6 +38,15 @@ class Member:
         return set(map(int, output.split()))
 
 
+@pytest.fixture(scope="module", autouse=True)
+def wine_keeps_running():
+    """Wine shuts down three seconds after its last process. No test should start one in that moment."""
+    command = [WINDOWS, "-uc", "import sys; print(); sys.stdin.read()"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as process:
+        process.stdout.readline()
+        yield
+
+
 @pytest.fixture
 def start(tmp_path):
     def start_member(python, name, *addresses):
@@ -92,9 +101,11 @@ def test_the_directory_of_a_killed_node_has_all_that_was_flushed(start, before, 
     assert second(f"node.task('{task}').result()") == [began_on, second("system()")]
 
 
+def trace_of(python):
+    done = subprocess.run([python, "-c", TRACE], cwd=ROOT, input="", capture_output=True, text=True)
+    assert done.returncode == 0 and done.stdout.strip(), done.stderr
+    return done.stdout
+
+
 def test_a_seed_has_one_trace_on_both_systems():
-    linux, windows = (
-        subprocess.run([python, "-c", TRACE], cwd=ROOT, input="", capture_output=True, text=True, check=True).stdout
-        for python in (LINUX, WINDOWS)
-    )
-    assert linux.strip() and windows == linux
+    assert trace_of(WINDOWS) == trace_of(LINUX)

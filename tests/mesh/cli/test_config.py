@@ -181,7 +181,8 @@ def test_stray_variables_change_nothing(parse: Parse, capsys: pytest.CaptureFixt
     assert "GOSSAMER_LISTEN?" in warnings and warnings.count("is ignored") == 6
 
 
-def test_files_in_urls_are_relative_to_the_file(parse: Parse, tmp_path: Path) -> None:
+def test_files_in_urls_are_relative_to_the_file(parse: Parse, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))  # the user of a pod has none
     found = parse(toml="archive = 'sqlite:///a%20b.db'\nconsensus = 'etcd://u@a/apps?cacert=ca.pem&password_file=~/p'")
     assert Path(Url.parse(found["archive"]).path) == tmp_path / "a b.db"
     etcd = Url.parse(found["consensus"])
