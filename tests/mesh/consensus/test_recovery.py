@@ -48,6 +48,17 @@ def test_a_restored_majority_ends_watches_and_a_forced_recovery_ends_leases(mesh
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("apart_s", [0.3, 1.2])  # after two seconds it counts as down
+def test_a_recovery_keeps_a_voter_that_is_cut_off_for_a_moment(mesh: Mesh, apart_s: float) -> None:
+    with mesh.world.partition([mesh.c], [mesh.a, mesh.b, mesh.d]):
+        recovery = mesh.world.start_in(mesh.d, mesh.d.node.voters.recover(force=True))
+        mesh.world.run_for(apart_s)
+    mesh.world.run_until(recovery.done, within=30.0)
+    recovery.result()
+    assert [each.name for each in mesh.do(mesh.d, mesh.d.node.voters.list())] == ["a", "b", "c"]
+
+
+@pytest.mark.slow
 def test_a_recovery_that_has_missed_an_earlier_one_gives_greater_versions(mesh: Mesh) -> None:
     versions = []
     for each in mesh.nodes:
