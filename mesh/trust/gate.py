@@ -186,8 +186,10 @@ class Gate:
         invitation = claimed.invitation_of(peer)
         if is_witnessed(trust, peer, invitation.ticket, shown.witnesses):
             return True
+        if self.is_settled or me not in trust.standings:
+            return False
         # A device that was set up offline is a newcomer as long as its invitation lasts, and believes a mesh's dates.
-        is_newcomer = not self.is_settled and trust.invitation_of(me).expires_ms >= self.now_ms()
+        is_newcomer = trust.invitation_of(me).expires_ms >= self.now_ms()
         is_mesh = me not in trust.issuers and (shown.is_settled or peer in claimed.issuers) and not shown.is_joining
         return is_newcomer and is_mesh and claimed.joined_ms(peer) <= invitation.expires_ms
 
