@@ -24,6 +24,7 @@ from typing import IO, TypeAlias, cast
 import msgspec
 
 from mesh.base.errors import BackupError
+from mesh.base.loggers import escaping_logger
 from mesh.base.version import own_version
 from mesh.core.directory_copy import FILES, NOTE, REQUIRED_FILES, is_data_directory
 from mesh.transport.system.files import replace, sync_folder
@@ -35,6 +36,9 @@ MANIFEST_BYTES_MAX = 16 << 20
 TRAILER = b"\ngossamer backup sha256 "
 TRAILER_BYTES = len(TRAILER) + 64 + 1
 BLOCK_BYTES = 1 << 20
+SCRATCH_PREFIX = ".gossamer-backup-"
+
+log = escaping_logger("gossamer.backup")
 
 Progress: TypeAlias = Callable[[str, int, int], object]
 """Receives the name of a stage, the bytes of it that are done, and their total."""
@@ -137,7 +141,9 @@ class BackupWriter:
             raise BackupError(f"{path} belongs to a node. Give the backup another name")
         if not self._path.parent.is_dir():
             raise BackupError(f"the folder {self._path.parent} does not exist. Create it first")
-        self.scratch = Path(tempfile.mkdtemp(prefix=".gossamer-backup-", dir=self._path.parent))
+        for other in self._path.parent.glob(f"{SCRATCH_PREFIX}*"):
+            log.warning("%s holds an unfinished backup, with keys. Delete it, unless that backup still runs", other)
+        self.scratch = Path(tempfile.mkdtemp(prefix=SCRATCH_PREFIX, dir=self._path.parent))
         self._draft = self.scratch / "draft"
         self._opened = ExitStack()
         self._entry = ExitStack()

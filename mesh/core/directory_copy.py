@@ -11,10 +11,9 @@ from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from pathlib import Path
-from urllib.parse import quote
 
 from mesh.base.loggers import escaping_logger
-from mesh.core.stopped_node import stored_name
+from mesh.core.stopped_node import connect_read_only, stored_name
 from mesh.state.disk import data_format
 from mesh.state.disk.space_budget import pragma
 from mesh.state.disk.sqlite import FILE as STATE
@@ -83,10 +82,7 @@ class DirectoryCopy:
         for name in DATABASES:
             path = (self._directory / name).absolute()
             if path.exists():
-                # Not ``as_uri``: SQLite refuses the host name in the URI of a Windows share.
-                uri = f"file:{quote(bytes(path), safe='')}?mode=ro"
-                connection = sqlite3.connect(uri, uri=True, isolation_level=None)
-                self._snapshots[name] = self._source.enter_context(closing(connection))
+                self._snapshots[name] = self._source.enter_context(closing(connect_read_only(path)))
         archive = self._snapshots.get(ARCHIVE)
         # If the archive has not changed meanwhile, both are of the same moment. Should it never pause, it is the later
         # one, so a task that moves there from the state is in at least one of them.

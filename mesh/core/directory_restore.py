@@ -27,11 +27,6 @@ def require_empty(directory: Path, *own: str) -> None:
         )
 
 
-def is_of_earlier_release(directory: Path) -> bool:
-    """Whether a release that knows no restores can start on it."""
-    return (data_format.read_format(directory) or 0) < MARKS_SINCE
-
-
 @contextmanager
 def restoring(directory: Path, *, as_copy: bool) -> Iterator[Path]:
     """Yields a folder for the files. They become those of ``directory`` unless the block raises.

@@ -73,9 +73,14 @@ def stored_name(directory: Path) -> str:
     return _read_meta(directory, NODE_NAME).decode(errors="replace")
 
 
+def connect_read_only(path: Path) -> sqlite3.Connection:
+    """Open a database without creating it. Raises ``sqlite3.Error``."""
+    # Not ``as_uri``: SQLite refuses the host name in the URI of a Windows share.
+    return sqlite3.connect(f"file:{quote(bytes(path), safe='')}?mode=ro", uri=True, isolation_level=None)
+
+
 def _read_meta(directory: Path, key: bytes) -> bytes:
-    uri = f"file:{quote(bytes(directory / FILE), safe='')}?mode=ro"
-    with suppress(sqlite3.Error), closing(sqlite3.connect(uri, uri=True)) as database:
+    with suppress(sqlite3.Error), closing(connect_read_only(directory / FILE)) as database:
         for (stored,) in database.execute(f'SELECT value FROM "{META}" WHERE key = ?', (key,)):
             return bytes(stored[CHECK_BYTES:])
     return b""

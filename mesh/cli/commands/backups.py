@@ -85,7 +85,8 @@ def restore(file: Path, data: Path, member: str | None, as_copy: bool, as_json: 
     The JSON has the keys name, id, data and copy.
     """
     from mesh.backup.local import restore_backup
-    from mesh.core.directory_restore import is_of_earlier_release
+    from mesh.core.directory_restore import MARKS_SINCE
+    from mesh.core.stopped_node import predates_format
 
     with _working() as progress:
         restored = restore_backup(file, data, member=member, as_copy=as_copy, progress=progress)
@@ -97,7 +98,7 @@ def restore(file: Path, data: Path, member: str | None, as_copy: bool, as_json: 
     else:
         out.note("Start the node there with its former options, and never start the original again.")
         out.note("To continue the tasks that this version then holds: gossamer task resolve --accept --all")
-        if is_of_earlier_release(data.expanduser()):
+        if predates_format(data.expanduser(), MARKS_SINCE):
             complain(OLDER_RELEASE, "start its nodes without agents first, and cancel the tasks that are done")
 
 

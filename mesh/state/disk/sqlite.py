@@ -61,8 +61,8 @@ def _lock(path: Path) -> IO[bytes]:
     except BlockingIOError as held:
         file.close()
         raise StorageInUse(
-            f"another node is using {path.parent}; nothing was opened. "
-            "Stop that node, or give this one another data directory"
+            f"another node is using {path.parent}, or a backup or export is copying it; nothing was opened. "
+            "Stop that node, wait for the copy, or give this one another data directory"
         ) from held
     except OSError:
         file.close()

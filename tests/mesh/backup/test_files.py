@@ -18,7 +18,7 @@ from random import Random
 import pytest
 
 from gossamer import BackupError, Node, StorageFault, create_backup, restore_backup, verify_backup
-from mesh.backup.file import TRAILER
+from mesh.backup.file import TRAILER, BackupWriter
 from mesh.core import directory_copy
 from mesh.core.stopped_node import read_space
 from mesh.state.disk.data_format import FORMAT, read_format
@@ -242,3 +242,11 @@ def test_deleted_records_are_not_backed_up_and_are_erased_where_sqlite_does_so(
     assert (b"secretsecret" in (tmp_path / "a/state.db").read_bytes()) != erases
     create_backup(file, tmp_path / "a")
     assert b"secretsecret" not in file.read_bytes()
+
+
+def test_the_next_backup_names_what_a_killed_one_has_left(file: Path, tmp_path: Path, caplog) -> None:
+    create_backup(file, tmp_path / "a")
+    assert not caplog.text
+    left = BackupWriter(file).scratch
+    create_backup(file, tmp_path / "a")
+    assert left.name in caplog.text and left.exists()
