@@ -94,6 +94,14 @@ def test_all_pages_are_in_the_navigation_once() -> None:
     assert sorted(ROOT / "docs" / each for each in site) == [each for each in PAGES if each.name != "README.md"]
 
 
+def test_the_manual_stays_short() -> None:
+    words = {page: len(page.read_text(encoding="utf-8").split()) for page in PAGES}
+    assert sum(words.values()) <= 65_000
+    navigation = (ROOT / "mkdocs.yml").read_text(encoding="utf-8")
+    guides = re.findall(r"\S+\.md", navigation[navigation.index("- Tutorials:") : navigation.index("- Concepts:")])
+    assert guides and not [name for name in guides if words[ROOT / "docs" / name] > 1500]
+
+
 def test_pages_import_only_public_names() -> None:
     wrong = []
     public = {module: listed(module) for module in MODULES}

@@ -82,5 +82,7 @@ def _machine() -> str:
 def _versions() -> str:
     versions = {library: version(library) for library in LIBRARIES}
     for server in SERVERS:
-        versions[server] = re.findall(r"\d+\.\d+\.\d+", subprocess.check_output([server, "--version"], text=True))[0]
+        printed = subprocess.check_output([server, "--version"], text=True)
+        of_server = printed.rpartition("(Server")[2]  # Temporal first names the version of its command
+        versions[server] = re.findall(r"\d+\.\d+\.\d+", of_server)[0]
     return ", ".join(f"{name} {number}" for name, number in versions.items())
