@@ -1,4 +1,7 @@
-"""The control requests of ``gossamer voters``. Each but ``voters.status`` answers with the list of voters."""
+"""The control requests of ``gossamer voters``. Each but ``voters.status`` answers with the list of voters.
+
+``mesh.consensus.group`` is imported late, so that a mesh without voters never loads it.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,6 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 from mesh.base.dangers import Danger
 from mesh.consensus.extension import ConsensusExtension
-from mesh.consensus.group import dangers
 from mesh.core.control_request import ControlQuery, ControlRequest, DangerousRequest, Name, Seconds
 from mesh.core.node import CoreNode
 from mesh.trust.policy import VOTE, Need
@@ -54,6 +56,8 @@ class FoundVoters(VotersRequest, DangerousRequest, frozen=True, tag="voters.foun
     force: bool = False
 
     async def danger(self, node: CoreNode) -> Danger:
+        from mesh.consensus.group import dangers
+
         return dangers.founding(_directory(node), self.names, self.force)
 
     async def change(self, voters: Voters) -> None:
@@ -64,6 +68,8 @@ class AddVoter(VotersRequest, DangerousRequest, frozen=True, tag="voters.add"):
     name: Name
 
     async def danger(self, node: CoreNode) -> Danger:
+        from mesh.consensus.group import dangers
+
         return dangers.addition(self.name)
 
     async def change(self, voters: Voters) -> None:
@@ -74,6 +80,8 @@ class RemoveVoter(VotersRequest, DangerousRequest, frozen=True, tag="voters.remo
     name: Name
 
     async def danger(self, node: CoreNode) -> Danger:
+        from mesh.consensus.group import dangers
+
         return dangers.removal(_directory(node), self.name)
 
     async def change(self, voters: Voters) -> None:
@@ -85,6 +93,8 @@ class ReplaceVoter(VotersRequest, DangerousRequest, frozen=True, tag="voters.rep
     new: Name
 
     async def danger(self, node: CoreNode) -> Danger:
+        from mesh.consensus.group import dangers
+
         return dangers.replacement(self.old, self.new)
 
     async def change(self, voters: Voters) -> None:
@@ -95,6 +105,8 @@ class ChooseVoters(VotersRequest, DangerousRequest, frozen=True, tag="voters.cho
     group: Name
 
     async def danger(self, node: CoreNode) -> Danger:
+        from mesh.consensus.group import dangers
+
         return dangers.choice(_directory(node), _directory(node).group_named(self.group))
 
     async def change(self, voters: Voters) -> None:
@@ -105,6 +117,8 @@ class RecoverVoters(VotersRequest, DangerousRequest, frozen=True, tag="voters.re
     force: bool = False
 
     async def danger(self, node: CoreNode) -> Danger:
+        from mesh.consensus.group import dangers
+
         return dangers.recovery(self.force)
 
     async def change(self, voters: Voters) -> None:

@@ -174,6 +174,8 @@ class Voters:
         ``force``: also if a majority answers. That is needed if it has a voter from a backup, which has forgotten
         versions and tokens.
 
+        For up to half of ``timeout``, it waits for voters that neither answer nor count as down.
+
         If this member has missed earlier recoveries or choices, tokens grow only if the members that ran them had
         correct clocks, and 5 minutes have passed for each.
         """

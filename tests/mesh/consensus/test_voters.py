@@ -308,8 +308,7 @@ with World(seed=1) as world:
         assert world.run_in(each, VotersStatus().answer(each.node)) == []
         each.node.metrics()
     world.run_for(5.0)
-loaded = sys.modules.keys() - {"mesh.consensus.group", "mesh.consensus.group.dangers"}  # these have only texts
-print([name for name in loaded if name.startswith(("mesh.consensus.group", "mesh.consensus.raft"))])
+print([name for name in sys.modules if name.startswith(("mesh.consensus.group", "mesh.consensus.raft"))])
 """
 
 

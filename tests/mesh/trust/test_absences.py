@@ -9,6 +9,7 @@ import pytest
 
 from gossamer import NoQuorum, NotAdmitted
 from mesh.observe.web.control import Readiness
+from mesh.transport.identity import Identity
 from mesh.trust import gate
 from mesh.trust.statements import Witness, sign
 from mesh.trust.witnesses import chain_of
@@ -113,6 +114,17 @@ def test_a_device_that_was_set_up_offline_arrives_on_day_nine(days: int) -> None
             device.stop()
             device.restart(invite=world.invite("n2"))
         world.run_until(lambda: office.node.counter("n").value == 1, within=10.0)
+
+
+def test_a_node_without_an_invitation_refuses_a_late_device() -> None:
+    with World(invited=True) as world:
+        (office,) = world.spawn(role="admin", discovery=False)
+        (device,) = world.spawn(invite=world.invite("n2", expires=DAY_S), discovery=False)
+        late_ms = device.inside.trust.invitation_of(device.node.id).expires_ms + 1
+        shown = gate.Gate(device.inside.identity, device.inside.trust, bytes(16), lambda: late_ms).credential()
+        uninvited = gate.Gate(Identity(bytes(32)), office.inside.trust, bytes(16), lambda: late_ms)
+        with pytest.raises(gate.Expired):
+            uninvited.check(device.node.id, shown, dialed=False, is_for_client=False)
 
 
 def test_the_end_of_a_certificate_shows_in_metrics_probes_and_errors(world: World) -> None:
