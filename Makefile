@@ -42,7 +42,7 @@ test: $(STAMP)
 test-services soak: export PATH := $(PATH):$(abspath $(SERVICES))/bin
 
 test-services: $(VENV)/.adapters
-	$(BIN)/python -m pytest -m 'services and not soak' -rfEs tests/deploy tests/mesh/adapters tests/mesh/consensus $(TESTS)
+	$(BIN)/python -m pytest -m 'services and not soak' -rfEs tests/deploy tests/mesh/extensions $(TESTS)
 
 test-windows: $(STAMP) $(WINDOWS)/.installed
 	.ci/test-windows $(WINDOWS) --numprocesses 2 --dist loadfile --max-worker-restart 0 --hypothesis-profile few $(TESTS)

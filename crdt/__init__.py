@@ -4,78 +4,21 @@ This package does no I/O, and depends on neither the transport nor the node. ``c
 and ``causal.register`` adds a new one. Programs import from ``gossamer.crdt``.
 """
 
-import gossamer.moved  # noqa: F401
-from crdt.core.clock import VectorClock
-from crdt.core.errors import (
-    ActorReused,
-    BoundExceeded,
-    CausalBufferFull,
-    ChangeTooLarge,
-    CrdtError,
-    HistoryCut,
-    InvalidBytes,
-    InvalidValue,
-    LogClosed,
-    ObjectRemoved,
-    TransactionOpen,
-    TypeClash,
-    UnknownOperation,
-)
-from crdt.core.value import DEPTH_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX, Value
-from crdt.document import Document
-from crdt.engine.change import CHANGE_BYTES_MAX, Change
-from crdt.engine.events import Conflict, Event, fold
-from crdt.export.restore import Restored
-from crdt.tables.table import Table
-from crdt.types.add_wins_set import Set
-from crdt.types.bounded import Bounded
-from crdt.types.counter import Counter
-from crdt.types.cursor import Cursor
-from crdt.types.flag import Flag, StrictFlag
-from crdt.types.list import List
-from crdt.types.objects import Map, Objects
-from crdt.types.register import Multi, Register
-from crdt.types.remove_wins_set import StrictSet
-from crdt.types.text import Text
+from importlib import import_module
+from typing import TYPE_CHECKING
 
-__all__ = [
-    "CHANGE_BYTES_MAX",
-    "DEPTH_MAX",
-    "KEY_BYTES_MAX",
-    "VALUE_BYTES_MAX",
-    "ActorReused",
-    "BoundExceeded",
-    "Bounded",
-    "CausalBufferFull",
-    "Change",
-    "ChangeTooLarge",
-    "Conflict",
-    "Counter",
-    "CrdtError",
-    "Cursor",
-    "Document",
-    "Event",
-    "Flag",
-    "HistoryCut",
-    "InvalidBytes",
-    "InvalidValue",
-    "List",
-    "LogClosed",
-    "Map",
-    "Multi",
-    "ObjectRemoved",
-    "Objects",
-    "Register",
-    "Restored",
-    "Set",
-    "StrictFlag",
-    "StrictSet",
-    "Table",
-    "Text",
-    "TransactionOpen",
-    "TypeClash",
-    "UnknownOperation",
-    "Value",
-    "VectorClock",
-    "fold",
-]
+import crdt.compat  # noqa: F401
+
+if TYPE_CHECKING:
+    from crdt.names import *  # noqa: F403
+    from crdt.names import __all__ as __all__
+else:
+    # The names are imported at first use: every command imports ``root_errors``, and few need a document.
+    def __getattr__(name):
+        is_public = name[:1].isupper() or name in ("fold", "__all__")
+        if not is_public or not hasattr(names := import_module("crdt.names"), name):
+            raise AttributeError(f"module 'crdt' has no attribute {name!r}")
+        return getattr(names, name)
+
+    def __dir__():
+        return sorted({*globals(), *__getattr__("__all__")})

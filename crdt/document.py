@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Any
 
 from crdt import genesis
+from crdt.compat import Renamed
 from crdt.core.causal import Store
 from crdt.core.clock import VectorClock
 from crdt.core.errors import ActorReused, HistoryCut, InvalidValue, LogClosed
@@ -25,13 +26,12 @@ from crdt.export.capture import capture
 from crdt.export.decoder import decode
 from crdt.export.encoder import encode
 from crdt.export.restore import Restore, Restored
+from crdt.root_errors import MeshError
 from crdt.tables.model import stored_form
 from crdt.tables.table import Record, Table
 from crdt.typed.fields import has_fields
 from crdt.types.bounded import Bounded, bounded_paths
 from crdt.types.objects import Objects
-from gossamer.moved import Renamed
-from gossamer.root import MeshError
 
 
 class Document(Intake, Objects):

@@ -309,14 +309,9 @@ if TYPE_CHECKING:
         TransactionOpen,
         TypeClash,
     )
+    from crdt.root_errors import MayHaveHappened, NotPermitted, TryAgain, UsageError
     from crdt.typed.registration import register_type
-    from gossamer.root import MayHaveHappened, NotPermitted, TryAgain, UsageError
     from mesh.agent_types import Agent
-    from mesh.audit.events import AuditLogAltered
-    from mesh.backup.file import Backup, BackupMember
-    from mesh.backup.local import create_backup, restore_backup, verify_backup
-    from mesh.base.archive_config import ArchiveConfig
-    from mesh.base.audit_config import AuditConfig
     from mesh.base.errors import (
         AccessDenied,
         AmbiguousName,
@@ -360,13 +355,53 @@ if TYPE_CHECKING:
         ValueRefused,
         WritesUndone,
     )
-    from mesh.base.score_weights import ScoreWeights
     from mesh.base.state_config import StateConfig
     from mesh.base.urls.errors import AdapterError, InvalidUrl, MissingExtra
     from mesh.base.urls.url import Url
     from mesh.blocking_types import BlockingClient, BlockingNode
     from mesh.client import Client
-    from mesh.consensus.base.errors import (
+    from mesh.control.client.errors import MeshUnreachable
+    from mesh.control.socket_extension import ControlSocket
+    from mesh.core.config import NodeConfig
+    from mesh.core.extension import Context as ExtensionContext
+    from mesh.core.extension import Extension, Peer
+    from mesh.core.membership import Member
+    from mesh.core.node import CoreNode
+    from mesh.extensions.agents.call import Call
+    from mesh.extensions.agents.caller import Answers
+    from mesh.extensions.agents.conversation import Conversation
+    from mesh.extensions.agents.errors import NoProvider, NotPrivate, ProvidersBusy, QuotaExceeded, UnexpectedResult
+    from mesh.extensions.agents.pools import Pool
+    from mesh.extensions.agents.records import AgentRecord, Capability
+    from mesh.extensions.agents.score_weights import ScoreWeights
+    from mesh.extensions.archive.config import ArchiveConfig
+    from mesh.extensions.archive.drivers import register_archive
+    from mesh.extensions.archive.errors import RowRefused
+    from mesh.extensions.archive.events import ArchiveRowsLost
+    from mesh.extensions.archive.history import ArchiveList
+    from mesh.extensions.archive.interface import Archive, ArchiveQuery, ArchiveRow
+    from mesh.extensions.archive.memory import MemoryArchive
+    from mesh.extensions.audit.config import AuditConfig
+    from mesh.extensions.audit.events import AuditLogAltered
+    from mesh.extensions.backup.file import Backup, BackupMember
+    from mesh.extensions.backup.local import create_backup, restore_backup, verify_backup
+    from mesh.extensions.blobs.blobs import BlobRef, Blobs
+    from mesh.extensions.brokers.broker import Broker, Record
+    from mesh.extensions.brokers.ends import register_broker
+    from mesh.extensions.brokers.errors import RecordsRefused, RouteStopped
+    from mesh.extensions.brokers.events import (
+        RouteEnded,
+        RouteLost,
+        RouteNotDurable,
+        RouteRejected,
+        RouteResumed,
+        RouteWaiting,
+    )
+    from mesh.extensions.brokers.flow import RouteCounts
+    from mesh.extensions.brokers.memory import MemoryBroker
+    from mesh.extensions.brokers.route import Route
+    from mesh.extensions.connections.events import AdapterDown, AdapterUp
+    from mesh.extensions.consensus.base.errors import (
         Compacted,
         ConsensusFull,
         ConsensusRefused,
@@ -375,48 +410,62 @@ if TYPE_CHECKING:
         OutcomeUnknown,
         VersionMismatch,
     )
-    from mesh.consensus.base.events import LeaseExpired, LeaseNotReleased
-    from mesh.consensus.group.events import VoterFailed, VotersChanged, VotersConflict, VotersLeaderChanged
-    from mesh.consensus.group.status import Voter, VoterGroup
-    from mesh.consensus.group.voters import Voters
-    from mesh.consensus.recipes.keys import KeyEntry, KeyList, KeyValues
-    from mesh.consensus.recipes.lease import Lease, LostEvent
-    from mesh.consensus.recipes.lock import Holder, Lock
-    from mesh.consensus.recipes.watch import KeyChange, KeyWatch
-    from mesh.control.client.errors import MeshUnreachable
-    from mesh.control.socket_extension import ControlSocket
-    from mesh.core.config import NodeConfig
-    from mesh.core.extension import Context as ExtensionContext
-    from mesh.core.extension import Extension, Peer
-    from mesh.core.membership import Member
-    from mesh.core.node import CoreNode
-    from mesh.integrations.archive.drivers import register_archive
-    from mesh.integrations.archive.errors import RowRefused
-    from mesh.integrations.archive.events import ArchiveRowsLost
-    from mesh.integrations.archive.history import ArchiveList
-    from mesh.integrations.archive.interface import Archive, ArchiveQuery, ArchiveRow
-    from mesh.integrations.archive.memory import MemoryArchive
-    from mesh.integrations.brokers.broker import Broker, Record
-    from mesh.integrations.brokers.ends import register_broker
-    from mesh.integrations.brokers.errors import RecordsRefused, RouteStopped
-    from mesh.integrations.brokers.events import (
-        RouteEnded,
-        RouteLost,
-        RouteNotDurable,
-        RouteRejected,
-        RouteResumed,
-        RouteWaiting,
+    from mesh.extensions.consensus.base.events import LeaseExpired, LeaseNotReleased
+    from mesh.extensions.consensus.group.events import VoterFailed, VotersChanged, VotersConflict, VotersLeaderChanged
+    from mesh.extensions.consensus.group.status import Voter, VoterGroup
+    from mesh.extensions.consensus.group.voters import Voters
+    from mesh.extensions.consensus.recipes.keys import KeyEntry, KeyList, KeyValues
+    from mesh.extensions.consensus.recipes.lease import Lease, LostEvent
+    from mesh.extensions.consensus.recipes.lock import Holder, Lock
+    from mesh.extensions.consensus.recipes.watch import KeyChange, KeyWatch
+    from mesh.extensions.gateway.backends.base import Backend, NoEndpoint, NotAMessage, NotSupported, Reply, Turn
+    from mesh.extensions.gateway.backends.local import LocalBackend
+    from mesh.extensions.gateway.backends.on_mesh import MeshBackend
+    from mesh.extensions.gateway.backends.remote import Remote
+    from mesh.extensions.namespaces.namespace import Namespace
+    from mesh.extensions.quotas.events import QuotaOverdrawn, QuotaReclaimed, QuotaRevoked
+    from mesh.extensions.quotas.quota import Quota
+    from mesh.extensions.records.errors import NoQuorum
+    from mesh.extensions.records.events import MajorityOverridden, TaskDuplicated, TasksEvicted
+    from mesh.extensions.registries.memory import MemoryRegistry
+    from mesh.extensions.registries.registry import Registry, RegistryEntry, register_registry
+    from mesh.extensions.storage.errors import (
+        BlobDamaged,
+        BlobNotDeleted,
+        BlobsFull,
+        KeepersUnreachable,
+        RecordFenced,
+        UnknownBlob,
+        UnknownRecord,
     )
-    from mesh.integrations.brokers.flow import RouteCounts
-    from mesh.integrations.brokers.memory import MemoryBroker
-    from mesh.integrations.brokers.route import Route
-    from mesh.integrations.connections.events import AdapterDown, AdapterUp
-    from mesh.integrations.gateway.backends.base import Backend, NoEndpoint, NotAMessage, NotSupported, Reply, Turn
-    from mesh.integrations.gateway.backends.local import LocalBackend
-    from mesh.integrations.gateway.backends.on_mesh import MeshBackend
-    from mesh.integrations.gateway.backends.remote import Remote
-    from mesh.integrations.registries.memory import MemoryRegistry
-    from mesh.integrations.registries.registry import Registry, RegistryEntry, register_registry
+    from mesh.extensions.tasks.api.handle import TaskHandle
+    from mesh.extensions.tasks.execution.context import TaskContext
+    from mesh.extensions.tasks.execution.step_options import StepOptions
+    from mesh.extensions.tasks.journal.child_records import ChildTask
+    from mesh.extensions.tasks.journal.entries import Asked
+    from mesh.extensions.tasks.journal.errors import (
+        AlreadyAnswered,
+        Fatal,
+        KeyTaken,
+        NameInUse,
+        NotAsked,
+        NotAwaited,
+        NotUncertain,
+        SignalsFull,
+        TaskCanceled,
+        TaskFailed,
+        TaskOver,
+        TasksFull,
+        TooFewCopies,
+        TookTooLong,
+        Uncertain,
+        UnfitValue,
+        UnknownTask,
+    )
+    from mesh.extensions.tasks.journal.status import Attempt, TaskEvent
+    from mesh.extensions.tasks.journal.status import Status as TaskStatus
+    from mesh.extensions.tasks.journal.timeline import TimelineEntry
+    from mesh.extensions.tasks.store.listing import TaskList, TaskSummary
     from mesh.messaging.calls.hooks import CallInfo
     from mesh.messaging.config import MessagingConfig
     from mesh.messaging.content.metadata import Context as MessageContext
@@ -428,7 +477,6 @@ if TYPE_CHECKING:
     from mesh.messaging.durable.message import DeadLetter, PendingLetter
     from mesh.messaging.topics.group import Group
     from mesh.messaging.topics.subscription import Subscription, TopicMessage
-    from mesh.namespace import Namespace
     from mesh.node import Node
     from mesh.protocol.antientropy import AntiEntropyConfig
     from mesh.protocol.facts import (
@@ -478,105 +526,57 @@ if TYPE_CHECKING:
     from mesh.state.space import Space, Transaction
     from mesh.state.store import Scan, Store
     from mesh.state.table import RecordChange, Table, TableWatch
-    from mesh.storage.blobs.blobs import BlobRef, Blobs
-    from mesh.storage.errors import (
-        BlobDamaged,
-        BlobNotDeleted,
-        BlobsFull,
-        KeepersUnreachable,
-        RecordFenced,
-        UnknownBlob,
-        UnknownRecord,
-    )
-    from mesh.storage.records.errors import NoQuorum
-    from mesh.storage.records.events import MajorityOverridden, TaskDuplicated, TasksEvicted
     from mesh.transport.base import Announcement, Discovery, Env, Hint, Timer
     from mesh.transport.config import DialerConfig
     from mesh.transport.errors import Misuse
     from mesh.transport.identity import NodeId, Origin
     from mesh.transport.lanes import LanesConfig
     from mesh.trust.principal import Principal
-    from mesh.work.agents.call import Call
-    from mesh.work.agents.caller import Answers
-    from mesh.work.agents.conversation import Conversation
-    from mesh.work.agents.errors import NoProvider, NotPrivate, ProvidersBusy, QuotaExceeded, UnexpectedResult
-    from mesh.work.agents.pools import Pool
-    from mesh.work.agents.records import AgentRecord, Capability
-    from mesh.work.quotas.events import QuotaOverdrawn, QuotaReclaimed, QuotaRevoked
-    from mesh.work.quotas.quota import Quota
-    from mesh.work.tasks.api.handle import TaskHandle
-    from mesh.work.tasks.execution.context import TaskContext
-    from mesh.work.tasks.execution.step_options import StepOptions
-    from mesh.work.tasks.journal.child_records import ChildTask
-    from mesh.work.tasks.journal.entries import Asked
-    from mesh.work.tasks.journal.errors import (
-        AlreadyAnswered,
-        Fatal,
-        KeyTaken,
-        NameInUse,
-        NotAsked,
-        NotAwaited,
-        NotUncertain,
-        SignalsFull,
-        TaskCanceled,
-        TaskFailed,
-        TaskOver,
-        TasksFull,
-        TooFewCopies,
-        TookTooLong,
-        Uncertain,
-        UnfitValue,
-        UnknownTask,
-    )
-    from mesh.work.tasks.journal.status import Attempt, TaskEvent
-    from mesh.work.tasks.journal.status import Status as TaskStatus
-    from mesh.work.tasks.journal.timeline import TimelineEntry
-    from mesh.work.tasks.store.listing import TaskList, TaskSummary
 
     __version__: str
 else:
     # A name is imported on first use, because every run of pytest imports this module where gossamer is installed.
     # Names that are not listed here come from ``mesh``.
     _HOMES = {
-        "Answers": "mesh.work.agents.caller.Answers",
+        "Answers": "mesh.extensions.agents.caller.Answers",
         "AntiEntropyConfig": "mesh.protocol.antientropy.AntiEntropyConfig",
-        "Asked": "mesh.work.tasks.journal.entries.Asked",
-        "Attempt": "mesh.work.tasks.journal.status.Attempt",
-        "Backend": "mesh.integrations.gateway.backends.base.Backend",
-        "BlobRef": "mesh.storage.blobs.blobs.BlobRef",
-        "Blobs": "mesh.storage.blobs.blobs.Blobs",
+        "Asked": "mesh.extensions.tasks.journal.entries.Asked",
+        "Attempt": "mesh.extensions.tasks.journal.status.Attempt",
+        "Backend": "mesh.extensions.gateway.backends.base.Backend",
+        "BlobRef": "mesh.extensions.blobs.blobs.BlobRef",
+        "Blobs": "mesh.extensions.blobs.blobs.Blobs",
         "BlockingNode": "mesh.blocking_types.BlockingNode",
         "Bounded": "crdt.Bounded",
-        "Capability": "mesh.work.agents.records.Capability",
-        "ChildTask": "mesh.work.tasks.journal.child_records.ChildTask",
+        "Capability": "mesh.extensions.agents.records.Capability",
+        "ChildTask": "mesh.extensions.tasks.journal.child_records.ChildTask",
         "BlockingClient": "mesh.blocking_types.BlockingClient",
         "Client": "mesh.client.Client",
         "MeshUnreachable": "mesh.control.client.errors.MeshUnreachable",
-        "Compacted": "mesh.consensus.base.errors.Compacted",
-        "ConsensusFull": "mesh.consensus.base.errors.ConsensusFull",
-        "ConsensusRefused": "mesh.consensus.base.errors.ConsensusRefused",
-        "LeaseLost": "mesh.consensus.base.errors.LeaseLost",
-        "LockTimeout": "mesh.consensus.base.errors.LockTimeout",
-        "OutcomeUnknown": "mesh.consensus.base.errors.OutcomeUnknown",
-        "VersionMismatch": "mesh.consensus.base.errors.VersionMismatch",
-        "LeaseExpired": "mesh.consensus.base.events.LeaseExpired",
-        "LeaseNotReleased": "mesh.consensus.base.events.LeaseNotReleased",
-        "VoterFailed": "mesh.consensus.group.events.VoterFailed",
-        "VotersChanged": "mesh.consensus.group.events.VotersChanged",
-        "VotersConflict": "mesh.consensus.group.events.VotersConflict",
-        "VotersLeaderChanged": "mesh.consensus.group.events.VotersLeaderChanged",
-        "Voter": "mesh.consensus.group.status.Voter",
-        "VoterGroup": "mesh.consensus.group.status.VoterGroup",
-        "Voters": "mesh.consensus.group.voters.Voters",
-        "KeyEntry": "mesh.consensus.recipes.keys.KeyEntry",
-        "KeyList": "mesh.consensus.recipes.keys.KeyList",
-        "KeyValues": "mesh.consensus.recipes.keys.KeyValues",
-        "Lease": "mesh.consensus.recipes.lease.Lease",
-        "LostEvent": "mesh.consensus.recipes.lease.LostEvent",
-        "Holder": "mesh.consensus.recipes.lock.Holder",
-        "Lock": "mesh.consensus.recipes.lock.Lock",
-        "KeyChange": "mesh.consensus.recipes.watch.KeyChange",
-        "KeyWatch": "mesh.consensus.recipes.watch.KeyWatch",
+        "Compacted": "mesh.extensions.consensus.base.errors.Compacted",
+        "ConsensusFull": "mesh.extensions.consensus.base.errors.ConsensusFull",
+        "ConsensusRefused": "mesh.extensions.consensus.base.errors.ConsensusRefused",
+        "LeaseLost": "mesh.extensions.consensus.base.errors.LeaseLost",
+        "LockTimeout": "mesh.extensions.consensus.base.errors.LockTimeout",
+        "OutcomeUnknown": "mesh.extensions.consensus.base.errors.OutcomeUnknown",
+        "VersionMismatch": "mesh.extensions.consensus.base.errors.VersionMismatch",
+        "LeaseExpired": "mesh.extensions.consensus.base.events.LeaseExpired",
+        "LeaseNotReleased": "mesh.extensions.consensus.base.events.LeaseNotReleased",
+        "VoterFailed": "mesh.extensions.consensus.group.events.VoterFailed",
+        "VotersChanged": "mesh.extensions.consensus.group.events.VotersChanged",
+        "VotersConflict": "mesh.extensions.consensus.group.events.VotersConflict",
+        "VotersLeaderChanged": "mesh.extensions.consensus.group.events.VotersLeaderChanged",
+        "Voter": "mesh.extensions.consensus.group.status.Voter",
+        "VoterGroup": "mesh.extensions.consensus.group.status.VoterGroup",
+        "Voters": "mesh.extensions.consensus.group.voters.Voters",
+        "KeyEntry": "mesh.extensions.consensus.recipes.keys.KeyEntry",
+        "KeyList": "mesh.extensions.consensus.recipes.keys.KeyList",
+        "KeyValues": "mesh.extensions.consensus.recipes.keys.KeyValues",
+        "Lease": "mesh.extensions.consensus.recipes.lease.Lease",
+        "LostEvent": "mesh.extensions.consensus.recipes.lease.LostEvent",
+        "Holder": "mesh.extensions.consensus.recipes.lock.Holder",
+        "Lock": "mesh.extensions.consensus.recipes.lock.Lock",
+        "KeyChange": "mesh.extensions.consensus.recipes.watch.KeyChange",
+        "KeyWatch": "mesh.extensions.consensus.recipes.watch.KeyWatch",
         "CoreNode": "mesh.core.node.CoreNode",
         "Counter": "crdt.Counter",
         "Cursor": "crdt.Cursor",
@@ -586,96 +586,96 @@ else:
         "Group": "mesh.messaging.topics.group.Group",
         "HyParViewConfig": "mesh.protocol.hyparview.HyParViewConfig",
         "List": "crdt.List",
-        "LocalBackend": "mesh.integrations.gateway.backends.local.LocalBackend",
+        "LocalBackend": "mesh.extensions.gateway.backends.local.LocalBackend",
         "LostWrite": "mesh.state.replica.rejected_writes.LostWrite",
         "Map": "crdt.Map",
-        "MeshBackend": "mesh.integrations.gateway.backends.on_mesh.MeshBackend",
+        "MeshBackend": "mesh.extensions.gateway.backends.on_mesh.MeshBackend",
         "MessageContext": "mesh.messaging.content.metadata.Context",
         "Multi": "crdt.Multi",
-        "Namespace": "mesh.namespace.Namespace",
-        "NoEndpoint": "mesh.integrations.gateway.backends.base.NoEndpoint",
-        "NotAMessage": "mesh.integrations.gateway.backends.base.NotAMessage",
-        "NotSupported": "mesh.integrations.gateway.backends.base.NotSupported",
+        "Namespace": "mesh.extensions.namespaces.namespace.Namespace",
+        "NoEndpoint": "mesh.extensions.gateway.backends.base.NoEndpoint",
+        "NotAMessage": "mesh.extensions.gateway.backends.base.NotAMessage",
+        "NotSupported": "mesh.extensions.gateway.backends.base.NotSupported",
         "Origin": "mesh.transport.identity.Origin",
         "PartitionConfig": "mesh.protocol.partition.PartitionConfig",
         "PlumtreeConfig": "mesh.protocol.plumtree.PlumtreeConfig",
-        "Pool": "mesh.work.agents.pools.Pool",
+        "Pool": "mesh.extensions.agents.pools.Pool",
         "ProberConfig": "mesh.protocol.prober.ProberConfig",
-        "Quota": "mesh.work.quotas.quota.Quota",
+        "Quota": "mesh.extensions.quotas.quota.Quota",
         "Register": "crdt.Register",
-        "Remote": "mesh.integrations.gateway.backends.remote.Remote",
-        "Reply": "mesh.integrations.gateway.backends.base.Reply",
+        "Remote": "mesh.extensions.gateway.backends.remote.Remote",
+        "Reply": "mesh.extensions.gateway.backends.base.Reply",
         "Scan": "mesh.state.store.Scan",
         "Set": "crdt.Set",
-        "StepOptions": "mesh.work.tasks.execution.step_options.StepOptions",
+        "StepOptions": "mesh.extensions.tasks.execution.step_options.StepOptions",
         "SuspicionConfig": "mesh.protocol.suspicion.SuspicionConfig",
         "SwimConfig": "mesh.protocol.swim.SwimConfig",
-        "TaskList": "mesh.work.tasks.store.listing.TaskList",
-        "TaskStatus": "mesh.work.tasks.journal.status.Status",
+        "TaskList": "mesh.extensions.tasks.store.listing.TaskList",
+        "TaskStatus": "mesh.extensions.tasks.journal.status.Status",
         "Text": "crdt.Text",
-        "TimelineEntry": "mesh.work.tasks.journal.timeline.TimelineEntry",
+        "TimelineEntry": "mesh.extensions.tasks.journal.timeline.TimelineEntry",
         "Traced": "mesh.messaging.content.trace.Arrived",
         "Transaction": "mesh.state.space.Transaction",
-        "Turn": "mesh.integrations.gateway.backends.base.Turn",
+        "Turn": "mesh.extensions.gateway.backends.base.Turn",
         "Table": "mesh.state.table.Table",
         "TableWatch": "mesh.state.table.TableWatch",
         "RecordChange": "mesh.state.table.RecordChange",
         "Listener": "mesh.state.listener.Listener",
         "ValueChange": "mesh.state.listener.ValueChange",
         "Watch": "mesh.state.replica.watch.Watch",
-        "Broker": "mesh.integrations.brokers.broker.Broker",
-        "Record": "mesh.integrations.brokers.broker.Record",
-        "RecordsRefused": "mesh.integrations.brokers.errors.RecordsRefused",
-        "MemoryBroker": "mesh.integrations.brokers.memory.MemoryBroker",
-        "Route": "mesh.integrations.brokers.route.Route",
-        "RouteCounts": "mesh.integrations.brokers.flow.RouteCounts",
-        "RouteStopped": "mesh.integrations.brokers.errors.RouteStopped",
-        "register_broker": "mesh.integrations.brokers.ends.register_broker",
-        "RouteEnded": "mesh.integrations.brokers.events.RouteEnded",
-        "RouteLost": "mesh.integrations.brokers.events.RouteLost",
-        "RouteNotDurable": "mesh.integrations.brokers.events.RouteNotDurable",
-        "RouteRejected": "mesh.integrations.brokers.events.RouteRejected",
-        "RouteResumed": "mesh.integrations.brokers.events.RouteResumed",
-        "RouteWaiting": "mesh.integrations.brokers.events.RouteWaiting",
-        "AdapterDown": "mesh.integrations.connections.events.AdapterDown",
-        "AdapterUp": "mesh.integrations.connections.events.AdapterUp",
+        "Broker": "mesh.extensions.brokers.broker.Broker",
+        "Record": "mesh.extensions.brokers.broker.Record",
+        "RecordsRefused": "mesh.extensions.brokers.errors.RecordsRefused",
+        "MemoryBroker": "mesh.extensions.brokers.memory.MemoryBroker",
+        "Route": "mesh.extensions.brokers.route.Route",
+        "RouteCounts": "mesh.extensions.brokers.flow.RouteCounts",
+        "RouteStopped": "mesh.extensions.brokers.errors.RouteStopped",
+        "register_broker": "mesh.extensions.brokers.ends.register_broker",
+        "RouteEnded": "mesh.extensions.brokers.events.RouteEnded",
+        "RouteLost": "mesh.extensions.brokers.events.RouteLost",
+        "RouteNotDurable": "mesh.extensions.brokers.events.RouteNotDurable",
+        "RouteRejected": "mesh.extensions.brokers.events.RouteRejected",
+        "RouteResumed": "mesh.extensions.brokers.events.RouteResumed",
+        "RouteWaiting": "mesh.extensions.brokers.events.RouteWaiting",
+        "AdapterDown": "mesh.extensions.connections.events.AdapterDown",
+        "AdapterUp": "mesh.extensions.connections.events.AdapterUp",
         "AdapterError": "mesh.base.urls.errors.AdapterError",
         "InvalidUrl": "mesh.base.urls.errors.InvalidUrl",
         "MissingExtra": "mesh.base.urls.errors.MissingExtra",
         "Url": "mesh.base.urls.url.Url",
-        "Registry": "mesh.integrations.registries.registry.Registry",
-        "RegistryEntry": "mesh.integrations.registries.registry.RegistryEntry",
-        "register_registry": "mesh.integrations.registries.registry.register_registry",
-        "Archive": "mesh.integrations.archive.interface.Archive",
-        "ArchiveQuery": "mesh.integrations.archive.interface.ArchiveQuery",
-        "ArchiveRow": "mesh.integrations.archive.interface.ArchiveRow",
-        "RowRefused": "mesh.integrations.archive.errors.RowRefused",
-        "Backup": "mesh.backup.file.Backup",
-        "BackupMember": "mesh.backup.file.BackupMember",
+        "Registry": "mesh.extensions.registries.registry.Registry",
+        "RegistryEntry": "mesh.extensions.registries.registry.RegistryEntry",
+        "register_registry": "mesh.extensions.registries.registry.register_registry",
+        "Archive": "mesh.extensions.archive.interface.Archive",
+        "ArchiveQuery": "mesh.extensions.archive.interface.ArchiveQuery",
+        "ArchiveRow": "mesh.extensions.archive.interface.ArchiveRow",
+        "RowRefused": "mesh.extensions.archive.errors.RowRefused",
+        "Backup": "mesh.extensions.backup.file.Backup",
+        "BackupMember": "mesh.extensions.backup.file.BackupMember",
         "BackupError": "mesh.base.errors.BackupError",
-        "create_backup": "mesh.backup.local.create_backup",
-        "verify_backup": "mesh.backup.local.verify_backup",
-        "restore_backup": "mesh.backup.local.restore_backup",
-        "ArchiveList": "mesh.integrations.archive.history.ArchiveList",
-        "ArchiveRowsLost": "mesh.integrations.archive.events.ArchiveRowsLost",
-        "MemoryArchive": "mesh.integrations.archive.memory.MemoryArchive",
-        "register_archive": "mesh.integrations.archive.drivers.register_archive",
-        "ArchiveConfig": "mesh.base.archive_config.ArchiveConfig",
-        "NotPrivate": "mesh.work.agents.errors.NotPrivate",
+        "create_backup": "mesh.extensions.backup.local.create_backup",
+        "verify_backup": "mesh.extensions.backup.local.verify_backup",
+        "restore_backup": "mesh.extensions.backup.local.restore_backup",
+        "ArchiveList": "mesh.extensions.archive.history.ArchiveList",
+        "ArchiveRowsLost": "mesh.extensions.archive.events.ArchiveRowsLost",
+        "MemoryArchive": "mesh.extensions.archive.memory.MemoryArchive",
+        "register_archive": "mesh.extensions.archive.drivers.register_archive",
+        "ArchiveConfig": "mesh.extensions.archive.config.ArchiveConfig",
+        "NotPrivate": "mesh.extensions.agents.errors.NotPrivate",
         "Principal": "mesh.trust.principal.Principal",
         "RightDenied": "mesh.protocol.facts.RightDenied",
-        "AuditLogAltered": "mesh.audit.events.AuditLogAltered",
-        "AuditConfig": "mesh.base.audit_config.AuditConfig",
+        "AuditLogAltered": "mesh.extensions.audit.events.AuditLogAltered",
+        "AuditConfig": "mesh.extensions.audit.config.AuditConfig",
         "MessageEnvelope": "mesh.messaging.content.metadata.Envelope",
-        "ScoreWeights": "mesh.base.score_weights.ScoreWeights",
-        "MemoryRegistry": "mesh.integrations.registries.memory.MemoryRegistry",
+        "ScoreWeights": "mesh.extensions.agents.score_weights.ScoreWeights",
+        "MemoryRegistry": "mesh.extensions.registries.memory.MemoryRegistry",
         "Discovery": "mesh.transport.base.Discovery",
         "Hint": "mesh.transport.base.Hint",
         "Announcement": "mesh.transport.base.Announcement",
-        "TryAgain": "gossamer.root.TryAgain",
-        "MayHaveHappened": "gossamer.root.MayHaveHappened",
-        "NotPermitted": "gossamer.root.NotPermitted",
-        "UsageError": "gossamer.root.UsageError",
+        "TryAgain": "crdt.root_errors.TryAgain",
+        "MayHaveHappened": "crdt.root_errors.MayHaveHappened",
+        "NotPermitted": "crdt.root_errors.NotPermitted",
+        "UsageError": "crdt.root_errors.UsageError",
         "Extension": "mesh.core.extension.Extension",
         "ExtensionContext": "mesh.core.extension.Context",
         "ControlSocket": "mesh.control.socket_extension.ControlSocket",

@@ -9,17 +9,17 @@ from gossamer.shadowing import require_ours
 require_ours("mesh", "crdt")
 
 try:
-    from mesh.base.http.admission import Limits
-    from mesh.base.http.callers import Caller, Callers, Tokens
-    from mesh.base.http.tls import Certificates, Tls
-    from mesh.integrations.a2a.backend import A2ABackend
-    from mesh.integrations.a2a.blocks import ToolCall, ToolResult, from_block, to_block
-    from mesh.integrations.a2a.executor import A2AExecutorAgent
-    from mesh.integrations.a2a.gateway import A2AGateway
-    from mesh.integrations.a2a.parts import from_a2a, to_a2a
-    from mesh.integrations.gateway.http.endpoint import Endpoint
-    from mesh.integrations.gateway.http.oidc import Oidc
-    from mesh.integrations.gateway.http.outbound import NotAllowed, Outbound
+    from mesh.extensions.a2a.backend import A2ABackend
+    from mesh.extensions.a2a.blocks import ToolCall, ToolResult, from_block, to_block
+    from mesh.extensions.a2a.executor import A2AExecutorAgent
+    from mesh.extensions.a2a.gateway import A2AGateway
+    from mesh.extensions.a2a.parts import from_a2a, to_a2a
+    from mesh.extensions.gateway.http.endpoint import Endpoint
+    from mesh.extensions.gateway.http.oidc import Oidc
+    from mesh.extensions.gateway.http.outbound import NotAllowed, Outbound
+    from mesh.extensions.http.admission import Limits
+    from mesh.extensions.http.callers import Caller, Callers, Tokens
+    from mesh.extensions.http.tls import Certificates, Tls
 except ModuleNotFoundError as missing:
     missing.add_note("gossamer.a2a needs an extra: pip install 'gossamer[a2a]'")
     raise

@@ -9,13 +9,13 @@ from gossamer.shadowing import require_ours
 require_ours("mesh", "crdt")
 
 try:
-    from mesh.base.http.admission import Limits
-    from mesh.base.http.callers import Caller, Callers, Tokens
-    from mesh.base.http.tls import Certificates, Tls
-    from mesh.integrations.gateway.http.endpoint import Endpoint
-    from mesh.integrations.gateway.http.oidc import Oidc
-    from mesh.integrations.gateway.http.outbound import NotAllowed, Outbound
-    from mesh.integrations.mcp.server import MCPGateway
+    from mesh.extensions.gateway.http.endpoint import Endpoint
+    from mesh.extensions.gateway.http.oidc import Oidc
+    from mesh.extensions.gateway.http.outbound import NotAllowed, Outbound
+    from mesh.extensions.http.admission import Limits
+    from mesh.extensions.http.callers import Caller, Callers, Tokens
+    from mesh.extensions.http.tls import Certificates, Tls
+    from mesh.extensions.mcp.server import MCPGateway
 except ModuleNotFoundError as missing:
     missing.add_note("gossamer.mcp needs an extra: pip install 'gossamer[mcp]'")
     raise

@@ -18,14 +18,6 @@ def require_ours(*packages: str) -> None:
         raise ImportError(f"{own} hides gossamer's package {package!r}: rename it, for example to my_{own.name}")
 
 
-def hidden_in(folder: Path) -> list[Path]:
-    """The program's modules in ``folder`` that cannot be imported where installed packages come first."""
-    if _holds_gossamer(folder):
-        return []
-    names = ("crdt", "mesh", "sim", "transport")
-    return [path for name in names for path in (folder / f"{name}.py", folder / name) if path.exists()]
-
-
 def _holds_gossamer(folder: Path) -> bool:
     """Whether ``folder`` is this installation or another copy, such as a checkout that pytest has put on the path."""
     this = Path(__file__)

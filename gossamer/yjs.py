@@ -8,11 +8,11 @@ from gossamer.shadowing import require_ours
 require_ours("mesh", "crdt")
 
 try:
-    from mesh.integrations.yjs.connection import Permit, Socket
-    from mesh.integrations.yjs.document import text_offset
-    from mesh.integrations.yjs.limits import RoomLimits
-    from mesh.integrations.yjs.rooms import Rooms
-    from mesh.integrations.yjs.sockets import RoomRequest
+    from mesh.extensions.yjs.connection import Permit, Socket
+    from mesh.extensions.yjs.document import text_offset
+    from mesh.extensions.yjs.limits import RoomLimits
+    from mesh.extensions.yjs.rooms import Rooms
+    from mesh.extensions.yjs.sockets import RoomRequest
 except ModuleNotFoundError as missing:
     missing.add_note("gossamer.yjs needs an extra: pip install 'gossamer[yjs]'")
     raise

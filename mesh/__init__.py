@@ -9,7 +9,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-import gossamer.moved  # noqa: F401
+from mesh.compat import old_paths, second_names  # noqa: F401
 
 __all__ = [
     "Agent",
@@ -53,13 +53,13 @@ __all__ = [
 
 if TYPE_CHECKING:
     import mesh.base.errors
+    import mesh.extensions.agents.errors
+    import mesh.extensions.quotas.events
+    import mesh.extensions.records.errors
+    import mesh.extensions.records.events
+    import mesh.extensions.storage.errors
+    import mesh.extensions.tasks.journal.errors
     import mesh.protocol.facts
-    import mesh.storage.errors
-    import mesh.storage.records.errors
-    import mesh.storage.records.events
-    import mesh.work.agents.errors
-    import mesh.work.quotas.events
-    import mesh.work.tasks.journal.errors
     from crdt.core.errors import (
         BoundExceeded,
         ChangeTooLarge,
@@ -75,6 +75,19 @@ if TYPE_CHECKING:
     from mesh.base.state_config import StateConfig
     from mesh.core.config import NodeConfig
     from mesh.core.membership import Member
+    from mesh.extensions.agents.call import Call
+    from mesh.extensions.agents.conversation import Conversation
+    from mesh.extensions.agents.errors import *  # noqa: F403
+    from mesh.extensions.agents.records import AgentRecord
+    from mesh.extensions.quotas.events import *  # noqa: F403
+    from mesh.extensions.records.errors import *  # noqa: F403
+    from mesh.extensions.records.events import *  # noqa: F403
+    from mesh.extensions.storage.errors import *  # noqa: F403
+    from mesh.extensions.tasks.api.handle import TaskHandle
+    from mesh.extensions.tasks.execution.context import TaskContext
+    from mesh.extensions.tasks.journal.errors import *  # noqa: F403
+    from mesh.extensions.tasks.journal.status import TaskEvent
+    from mesh.extensions.tasks.store.listing import TaskSummary
     from mesh.messaging.calls.hooks import CallInfo
     from mesh.messaging.config import MessagingConfig
     from mesh.messaging.content.metadata import Trace
@@ -88,38 +101,25 @@ if TYPE_CHECKING:
     from mesh.protocol.stack import StackConfig
     from mesh.state.space import Space
     from mesh.state.store import Store
-    from mesh.storage.errors import *  # noqa: F403
-    from mesh.storage.records.errors import *  # noqa: F403
-    from mesh.storage.records.events import *  # noqa: F403
     from mesh.transport.config import DialerConfig
     from mesh.transport.errors import Misuse
     from mesh.transport.identity import NodeId
     from mesh.transport.lanes import LanesConfig
-    from mesh.work.agents.call import Call
-    from mesh.work.agents.conversation import Conversation
-    from mesh.work.agents.errors import *  # noqa: F403
-    from mesh.work.agents.records import AgentRecord
-    from mesh.work.quotas.events import *  # noqa: F403
-    from mesh.work.tasks.api.handle import TaskHandle
-    from mesh.work.tasks.execution.context import TaskContext
-    from mesh.work.tasks.journal.errors import *  # noqa: F403
-    from mesh.work.tasks.journal.status import TaskEvent
-    from mesh.work.tasks.store.listing import TaskSummary
 
     __all__ += mesh.base.errors.__all__
-    __all__ += mesh.work.agents.errors.__all__
-    __all__ += mesh.work.quotas.events.__all__
-    __all__ += mesh.storage.records.events.__all__
-    __all__ += mesh.work.tasks.journal.errors.__all__
-    __all__ += mesh.storage.errors.__all__
-    __all__ += mesh.storage.records.errors.__all__
+    __all__ += mesh.extensions.agents.errors.__all__
+    __all__ += mesh.extensions.quotas.events.__all__
+    __all__ += mesh.extensions.records.events.__all__
+    __all__ += mesh.extensions.tasks.journal.errors.__all__
+    __all__ += mesh.extensions.storage.errors.__all__
+    __all__ += mesh.extensions.records.errors.__all__
     __all__ += mesh.protocol.facts.__all__
 else:
     _HOMES = {
-        "Agent": "mesh.work.agents.agent",
-        "AgentRecord": "mesh.work.agents.records",
-        "Call": "mesh.work.agents.call",
-        "Conversation": "mesh.work.agents.conversation",
+        "Agent": "mesh.extensions.agents.agent",
+        "AgentRecord": "mesh.extensions.agents.records",
+        "Call": "mesh.extensions.agents.call",
+        "Conversation": "mesh.extensions.agents.conversation",
         "CallInfo": "mesh.messaging.calls.hooks",
         "DeadLetter": "mesh.messaging.durable.message",
         "DialerConfig": "mesh.transport.config",
@@ -140,10 +140,10 @@ else:
         "StateConfig": "mesh.base.state_config",
         "Store": "mesh.state.store",
         "Subscription": "mesh.messaging.topics.subscription",
-        "TaskContext": "mesh.work.tasks.execution.context",
-        "TaskEvent": "mesh.work.tasks.journal.status",
-        "TaskHandle": "mesh.work.tasks.api.handle",
-        "TaskSummary": "mesh.work.tasks.store.listing",
+        "TaskContext": "mesh.extensions.tasks.execution.context",
+        "TaskEvent": "mesh.extensions.tasks.journal.status",
+        "TaskHandle": "mesh.extensions.tasks.api.handle",
+        "TaskSummary": "mesh.extensions.tasks.store.listing",
         "TopicMessage": "mesh.messaging.topics.subscription",
         "Trace": "mesh.messaging.content.metadata",
     }
@@ -151,12 +151,12 @@ else:
     _MODULES = (  # all that their ``__all__`` names
         "mesh.base.errors",
         "mesh.protocol.facts",
-        "mesh.work.agents.errors",
-        "mesh.storage.errors",
-        "mesh.storage.records.errors",
-        "mesh.work.quotas.events",
-        "mesh.storage.records.events",
-        "mesh.work.tasks.journal.errors",  # last, so that no other name loads tasks
+        "mesh.extensions.agents.errors",
+        "mesh.extensions.storage.errors",
+        "mesh.extensions.records.errors",
+        "mesh.extensions.quotas.events",
+        "mesh.extensions.records.events",
+        "mesh.extensions.tasks.journal.errors",  # last, so that no other name loads tasks
     )
     del __all__  # ``import *`` asks ``__getattr__`` for it, and gets all that type checkers see
 

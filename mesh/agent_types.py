@@ -1,5 +1,5 @@
 """``Agent`` for programs. ``agent_types.pyi`` adds the type of ``agent.node``, which its own module cannot name."""
 
-from mesh.work.agents.agent import Agent
+from mesh.extensions.agents.agent import Agent
 
 __all__ = ["Agent"]

@@ -1,5 +1,5 @@
+from mesh.extensions.agents import agent
 from mesh.node import Node
-from mesh.work.agents import agent
 
 class Agent(agent.Agent):
     @property

@@ -32,24 +32,41 @@ from crdt.types.text import Text
 from datetime import datetime
 from datetime import timedelta
 from mesh.agent_types import Agent
-from mesh.backup.file import Backup
-from mesh.consensus.group.status import Voter
-from mesh.consensus.group.status import VoterGroup
-from mesh.consensus.recipes.keys import KeyEntry
-from mesh.consensus.recipes.keys import KeyList
-from mesh.consensus.recipes.lease import Lease
-from mesh.consensus.recipes.lock import Holder
-from mesh.consensus.recipes.watch import KeyChange
 from mesh.core.membership import Member
 from mesh.core.messenger import Answer
 from mesh.core.messenger import MessageHandlerT
 from mesh.core.messenger import RequestHandlerT
-from mesh.integrations.archive.history import ArchiveList
-from mesh.integrations.brokers.broker import Broker
-from mesh.integrations.brokers.flow import RouteCounts
-from mesh.integrations.gateway.backends.base import Backend
-from mesh.integrations.gateway.backends.base import Message
-from mesh.integrations.gateway.backends.base import Reply
+from mesh.extensions.agents.conversation import Conversation
+from mesh.extensions.agents.pools import Pool
+from mesh.extensions.agents.records import AgentRecord
+from mesh.extensions.archive.history import ArchiveList
+from mesh.extensions.backup.file import Backup
+from mesh.extensions.blobs.blobs import BlobRef
+from mesh.extensions.blobs.blobs import Data
+from mesh.extensions.brokers.broker import Broker
+from mesh.extensions.brokers.flow import RouteCounts
+from mesh.extensions.consensus.group.status import Voter
+from mesh.extensions.consensus.group.status import VoterGroup
+from mesh.extensions.consensus.recipes.keys import KeyEntry
+from mesh.extensions.consensus.recipes.keys import KeyList
+from mesh.extensions.consensus.recipes.lease import Lease
+from mesh.extensions.consensus.recipes.lock import Holder
+from mesh.extensions.consensus.recipes.watch import KeyChange
+from mesh.extensions.gateway.backends.base import Backend
+from mesh.extensions.gateway.backends.base import Message
+from mesh.extensions.gateway.backends.base import Reply
+from mesh.extensions.tasks.api.handle import OnRead
+from mesh.extensions.tasks.api.handle import Result
+from mesh.extensions.tasks.api.handle import T as T_
+from mesh.extensions.tasks.execution.context import P
+from mesh.extensions.tasks.execution.context import T as T__
+from mesh.extensions.tasks.execution.step_options import P as P_
+from mesh.extensions.tasks.execution.step_options import T as T___
+from mesh.extensions.tasks.journal.entries import Priority
+from mesh.extensions.tasks.journal.head import State
+from mesh.extensions.tasks.journal.status import Status
+from mesh.extensions.tasks.journal.status import TaskEvent
+from mesh.extensions.tasks.store.listing import TaskList
 from mesh.messaging.calls.hooks import Hook
 from mesh.messaging.content.part import Part
 from mesh.messaging.content.trace import Cause
@@ -67,25 +84,8 @@ from mesh.state.listener import ValueChange
 from mesh.state.members.quorum import Level
 from mesh.state.replica.rejected_writes import LostWrite
 from mesh.state.table import RecordChange
-from mesh.storage.blobs.blobs import BlobRef
-from mesh.storage.blobs.blobs import Data
 from mesh.transport.identity import NodeId
 from mesh.trust.principal import Principal
-from mesh.work.agents.conversation import Conversation
-from mesh.work.agents.pools import Pool
-from mesh.work.agents.records import AgentRecord
-from mesh.work.tasks.api.handle import OnRead
-from mesh.work.tasks.api.handle import Result
-from mesh.work.tasks.api.handle import T as T_
-from mesh.work.tasks.execution.context import P
-from mesh.work.tasks.execution.context import T as T__
-from mesh.work.tasks.execution.step_options import P as P_
-from mesh.work.tasks.execution.step_options import T as T___
-from mesh.work.tasks.journal.entries import Priority
-from mesh.work.tasks.journal.head import State
-from mesh.work.tasks.journal.status import Status
-from mesh.work.tasks.journal.status import TaskEvent
-from mesh.work.tasks.store.listing import TaskList
 from os import PathLike
 from pathlib import Path
 from ssl import SSLContext

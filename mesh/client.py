@@ -19,13 +19,13 @@ from mesh.base.secret_file import given_secret
 from mesh.base.simulated_process import suite_of
 from mesh.control.client import local_node
 from mesh.control.client.background import Background
-from mesh.control.client.blobs import RemoteBlobs
-from mesh.control.client.calls import RemoteAgents
 from mesh.control.client.connection import Connection
 from mesh.control.client.failover import TIMEOUT_S, Locate, Memory, locate_by_address
-from mesh.control.client.tasks import RemoteTasks
 from mesh.core.blocking import Blocking
 from mesh.core.membership import Member
+from mesh.extensions.agents.client import RemoteAgents
+from mesh.extensions.blobs.client import RemoteBlobs
+from mesh.extensions.tasks.client import RemoteTasks
 from mesh.shared_methods import Work
 from mesh.transport.base import Env
 from mesh.transport.system import host_name
@@ -33,9 +33,9 @@ from mesh.trust.invite import Invite
 
 if TYPE_CHECKING:
     from mesh.blocking_types import BlockingClient
-    from mesh.consensus.recipes.service import Service
-    from mesh.integrations.registries.registry import Registry
-    from mesh.storage.blobs.blobs import Blobs
+    from mesh.extensions.blobs.blobs import Blobs
+    from mesh.extensions.consensus.recipes.service import Service
+    from mesh.extensions.registries.registry import Registry
 
 
 class Client(Work):
@@ -179,7 +179,7 @@ class Client(Work):
 
     def _service(self) -> Service:
         if (connection := self._connection()).consensus is None:
-            from mesh.control.client.consensus import service_of
+            from mesh.extensions.consensus.client import service_of
 
             connection.consensus = service_of(connection, self._name)
         return connection.consensus

@@ -9,31 +9,35 @@ from collections.abc import AsyncIterator
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
-from mesh.base.task_names import FORWARD, IMPORT_ASK, IMPORT_STORE
-from mesh.base.voter_names import NOTES, REQUESTS, SPACE, TABLE, USED_STORE
 from mesh.core.extension import Context, Extension
+from mesh.extensions.agents.extension import AgentsExtension
+from mesh.extensions.consensus.base.names import NOTES, REQUESTS, SPACE, TABLE, USED_STORE
+from mesh.extensions.records.extension import RecordsExtension
+from mesh.extensions.records.task_names import FORWARD, IMPORT_ASK, IMPORT_STORE
 from mesh.messaging.content.received import Request
-from mesh.storage.records.extension import RecordsExtension
-from mesh.work.agents.extension import AgentsExtension
 
 if TYPE_CHECKING:
-    from mesh.consensus.extension import ConsensusExtension
     from mesh.core.node import CoreNode
-    from mesh.work.agents.runner import Runner
-    from mesh.work.tasks.extension import TasksExtension
+    from mesh.extensions.agents.runner import Runner
+    from mesh.extensions.consensus.extension import ConsensusExtension
+    from mesh.extensions.tasks.extension import TasksExtension
 
 
 class TasksLoader(Extension):
     """Passes on what agents, records and other members ask of ``TasksExtension``."""
 
-    _loads = "mesh.work.tasks.extension"
-    control = ("mesh.work.tasks.control", "mesh.work.tasks.client_requests", "mesh.work.tasks.schedule_requests")
+    _loads = "mesh.extensions.tasks.extension"
+    control = (
+        "mesh.extensions.tasks.control",
+        "mesh.extensions.tasks.client_requests",
+        "mesh.extensions.tasks.schedule_requests",
+    )
     is_idle = True
     _node: CoreNode
 
     @cached_property
     def tasks(self) -> TasksExtension:
-        from mesh.work.tasks.extension import TasksExtension
+        from mesh.extensions.tasks.extension import TasksExtension
 
         return TasksExtension.of(self._node)
 
@@ -70,14 +74,14 @@ class TasksLoader(Extension):
 class ConsensusLoader(Extension):
     """Passes on what other members ask of ``ConsensusExtension``, and starts a voter that has a log."""
 
-    _loads = "mesh.consensus.extension"
-    control = ("mesh.consensus.voter_requests", "mesh.consensus.control")
+    _loads = "mesh.extensions.consensus.extension"
+    control = ("mesh.extensions.consensus.voter_requests", "mesh.extensions.consensus.control")
     is_idle = True
     _node: CoreNode
 
     @cached_property
     def consensus(self) -> ConsensusExtension:
-        from mesh.consensus.extension import ConsensusExtension
+        from mesh.extensions.consensus.extension import ConsensusExtension
 
         return ConsensusExtension.of(self._node)
 

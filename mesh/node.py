@@ -16,9 +16,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast, overload
 
 from crdt import Map
-from gossamer.moved import warn_renamed
-from mesh.audit.extension import AuditExtension
-from mesh.backup.extension import BackupExtension
+from crdt.compat import warn_renamed
 from mesh.base.durations import to_seconds
 from mesh.control.extension import ClientsExtension
 from mesh.core import data_in_use
@@ -27,43 +25,45 @@ from mesh.core.extension import Extension
 from mesh.core.holders_extension import HoldersExtension
 from mesh.core.node import DEFAULT_MESH, CoreNode
 from mesh.core.restore_extension import RestoreExtension
-from mesh.integrations.archive.extension import ArchiveExtension
-from mesh.integrations.brokers.extension import BridgesExtension
-from mesh.integrations.connections.extension import AdaptersExtension
-from mesh.integrations.gateway.extension import GatewayExtension
+from mesh.extensions.agents.extension import CALL_S, AgentsExtension
+from mesh.extensions.archive.extension import ArchiveExtension
+from mesh.extensions.audit.extension import AuditExtension
+from mesh.extensions.backup.extension import BackupExtension
+from mesh.extensions.blobs.extension import BlobsExtension
+from mesh.extensions.brokers.extension import BridgesExtension
+from mesh.extensions.connections.extension import AdaptersExtension
+from mesh.extensions.gateway.extension import GatewayExtension
+from mesh.extensions.namespaces.extension import PrivacyExtension
+from mesh.extensions.observe.metrics.extension import MetricsExtension
+from mesh.extensions.observe.tracing.extension import TracingExtension
+from mesh.extensions.observe.web.extension import WebExtension
+from mesh.extensions.quotas.extension import QuotaExtension
+from mesh.extensions.records.extension import RecordsExtension
 from mesh.loaders import ConsensusLoader, TasksLoader
-from mesh.observe.metrics.extension import MetricsExtension
-from mesh.observe.tracing.extension import TracingExtension
-from mesh.observe.web.extension import WebExtension
 from mesh.shared_methods import Work
-from mesh.storage.blobs.extension import BlobsExtension
-from mesh.storage.records.extension import RecordsExtension
 from mesh.transport.address import read_advertised, read_join
 from mesh.transport.base import Discovery, Env
-from mesh.work.agents.extension import CALL_S, AgentsExtension
-from mesh.work.private.extension import PrivacyExtension
-from mesh.work.quotas.extension import QuotaExtension
 
 if TYPE_CHECKING:
     from pathlib import Path
     from ssl import SSLContext
 
     from mesh.agent_types import Agent
-    from mesh.backup.file import Backup
     from mesh.blocking_types import BlockingNode
-    from mesh.consensus.group.voters import Voters
-    from mesh.consensus.recipes.service import Service
-    from mesh.integrations.archive.history import ArchiveList
-    from mesh.integrations.archive.interface import Archive
-    from mesh.integrations.brokers.broker import Broker
-    from mesh.integrations.brokers.route import Route
-    from mesh.integrations.gateway.backends.base import Backend
-    from mesh.integrations.gateway.backends.remote import Remote
-    from mesh.integrations.registries.registry import Registry
-    from mesh.namespace import Namespace
-    from mesh.storage.blobs.blobs import Blobs
-    from mesh.work.agents.agent import Agent as AnyAgent
-    from mesh.work.tasks.engine import Engine
+    from mesh.extensions.agents.agent import Agent as AnyAgent
+    from mesh.extensions.archive.history import ArchiveList
+    from mesh.extensions.archive.interface import Archive
+    from mesh.extensions.backup.file import Backup
+    from mesh.extensions.blobs.blobs import Blobs
+    from mesh.extensions.brokers.broker import Broker
+    from mesh.extensions.brokers.route import Route
+    from mesh.extensions.consensus.group.voters import Voters
+    from mesh.extensions.consensus.recipes.service import Service
+    from mesh.extensions.gateway.backends.base import Backend
+    from mesh.extensions.gateway.backends.remote import Remote
+    from mesh.extensions.namespaces.namespace import Namespace
+    from mesh.extensions.registries.registry import Registry
+    from mesh.extensions.tasks.engine import Engine
 
 A = TypeVar("A", bound="AnyAgent")
 
@@ -186,17 +186,17 @@ class Node(CoreNode, Work):
             extension.of(self)
         self._advertised = read_advertised(advertise or ())
         if registries:
-            from mesh.integrations.registries.extension import RegistriesExtension
-            from mesh.integrations.registries.source import Source
+            from mesh.extensions.registries.extension import RegistriesExtension
+            from mesh.extensions.registries.source import Source
 
             RegistriesExtension.of(self).sources, self._joins = Source.all_of(registries), True
             self._look_ups = [source.keep_looking_up for source in RegistriesExtension.of(self).sources]
         if consensus is not None:
             if not isinstance(consensus, str):
                 raise TypeError(f"consensus must be str, not {type(consensus).__name__}")
-            from mesh.consensus.coordination import CoordinationExtension
-            from mesh.consensus.etcd.url import EtcdUrl
-            from mesh.consensus.extension import ConsensusExtension
+            from mesh.extensions.consensus.coordination import CoordinationExtension
+            from mesh.extensions.consensus.etcd.url import EtcdUrl
+            from mesh.extensions.consensus.extension import ConsensusExtension
 
             EtcdUrl.parse(consensus)
             ConsensusExtension.of(self).url = consensus
@@ -257,7 +257,7 @@ class Node(CoreNode, Work):
         Raises ``BackupError``, also if a member is offline or refuses, unless ``skip`` has its name or id. With
         invitations, ``all`` raises ``AccessDenied`` unless this node has the role admin.
         """
-        from mesh.backup.collect import write_backup
+        from mesh.extensions.backup.collect import write_backup
 
         skipped = [skip] if isinstance(skip, str) else [str(member) for member in skip]
         return await write_backup(self._use(BackupExtension, "node.backup()").context, file, all, skipped, progress)
@@ -350,7 +350,7 @@ class Node(CoreNode, Work):
         Raises ``AccessDenied`` if it is private, and this node has no grant for it. With ``private``, raises
         ``NotPrivate`` unless this node knows that an administrator has made it private.
         """
-        from mesh.namespace import Namespace
+        from mesh.extensions.namespaces.namespace import Namespace
 
         self._running("node.namespace()")
         return Namespace(self, name, private=private)
@@ -392,7 +392,7 @@ class Node(CoreNode, Work):
         return self._use(ConsensusLoader, "node.voters").consensus.voters
 
     def _consensus(self, method: str) -> Callable[[], Service]:
-        from mesh.consensus.coordination import CoordinationExtension
+        from mesh.extensions.consensus.coordination import CoordinationExtension
 
         self._running(f"node.{method}()")
         return lambda: self._use(CoordinationExtension, f"a call of node.{method}()").service

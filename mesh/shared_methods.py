@@ -9,24 +9,24 @@ from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
 from mesh.base.durations import to_seconds
-from mesh.work.agents.extension import CALL_S
-from mesh.work.agents.waiting import current_holder
+from mesh.extensions.agents.extension import CALL_S
+from mesh.extensions.agents.waiting import current_holder
 
 if TYPE_CHECKING:
-    from mesh.consensus.recipes.keys import KeyValues
-    from mesh.consensus.recipes.lock import Lock
-    from mesh.consensus.recipes.service import Service
-    from mesh.control.client.calls import RemoteAgents
-    from mesh.control.client.tasks import RemoteTasks
-    from mesh.work.agents.caller import Answers
-    from mesh.work.agents.conversation import Conversation
-    from mesh.work.agents.extension import AgentsExtension
-    from mesh.work.agents.records import AgentRecord
-    from mesh.work.tasks.api.handle import TaskHandle
-    from mesh.work.tasks.engine import Engine
-    from mesh.work.tasks.journal.entries import Priority
-    from mesh.work.tasks.journal.head import State
-    from mesh.work.tasks.store.listing import TaskList
+    from mesh.extensions.agents.caller import Answers
+    from mesh.extensions.agents.client import RemoteAgents
+    from mesh.extensions.agents.conversation import Conversation
+    from mesh.extensions.agents.extension import AgentsExtension
+    from mesh.extensions.agents.records import AgentRecord
+    from mesh.extensions.consensus.recipes.keys import KeyValues
+    from mesh.extensions.consensus.recipes.lock import Lock
+    from mesh.extensions.consensus.recipes.service import Service
+    from mesh.extensions.tasks.api.handle import TaskHandle
+    from mesh.extensions.tasks.client import RemoteTasks
+    from mesh.extensions.tasks.engine import Engine
+    from mesh.extensions.tasks.journal.entries import Priority
+    from mesh.extensions.tasks.journal.head import State
+    from mesh.extensions.tasks.store.listing import TaskList
 
 T = TypeVar("T")
 
@@ -226,7 +226,7 @@ class Work:
 
         Acquiring it raises ``LockTimeout`` and ``NoQuorum``.
         """
-        from mesh.consensus.recipes.lock import Lock
+        from mesh.extensions.consensus.recipes.lock import Lock
 
         return Lock(self._consensus("lock"), "lock", name, ttl, timeout, value, current_holder)
 
@@ -239,7 +239,7 @@ class Work:
         ``await node.leader(name).holder()`` returns who leads now. The arguments and errors are those of ``lock``, but
         a lock of the same name is another thing. Without a ``timeout`` it also waits through an outage of the voters.
         """
-        from mesh.consensus.recipes.lock import Lock
+        from mesh.extensions.consensus.recipes.lock import Lock
 
         return Lock(self._consensus("leader"), "leader", name, ttl, timeout, value, current_holder)
 
@@ -249,6 +249,6 @@ class Work:
         ``values``: the type of all values, such as a dataclass. The default is plain values. ``timeout``: how long
         each call waits for a majority.
         """
-        from mesh.consensus.recipes.keys import KeyValues
+        from mesh.extensions.consensus.recipes.keys import KeyValues
 
         return KeyValues(self._consensus("kv"), name, values, timeout)

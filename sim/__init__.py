@@ -3,11 +3,11 @@
 Programs import from ``gossamer.sim``.
 """
 
-import gossamer.moved  # noqa: F401
+import mesh.compat.old_paths  # noqa: F401
 from sim.base.errors import Deadlock, Gone, Livelock, NotSimulated, SimError
 from sim.base.faults import Fault
 from sim.convergence import check_clocks, converged
-from sim.endurance import Survived, survives
+from sim.extensions.tasks.endurance import Survived, survives
 from sim.host import Host
 from sim.node import SimNode
 from sim.scenario import scenario

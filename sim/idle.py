@@ -140,8 +140,8 @@ def _members_agree(runtimes: Sequence[Runtime]) -> bool:
 
 def _are_leases_renewed(marks: Sequence[Mark]) -> bool:
     """Whether the voters and the holders have the same leases. One without a holder has to age, and to expire."""
-    from mesh.consensus.embedded.machine import KeyValueMachine
-    from mesh.consensus.group.replica import Replica
+    from mesh.extensions.consensus.embedded.machine import KeyValueMachine
+    from mesh.extensions.consensus.group.replica import Replica
 
     renewed = {mark.lease for mark in marks if isinstance(mark, Upkeep) and mark.lease is not None}
     granted: set[int] = set()

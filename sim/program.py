@@ -19,7 +19,7 @@ def _agents_of(program: object) -> AgentsExtension | None:
     if not hasattr(program, "_runtime"):
         return None
     from mesh import Node  # late: ``sim`` is imported by programs that have no mesh in them
-    from mesh.work.agents.extension import AgentsExtension
+    from mesh.extensions.agents.extension import AgentsExtension
 
     return AgentsExtension.of(program) if isinstance(program, Node) else None
 
@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from typing_extensions import TypeVar
 
     from mesh import Node
-    from mesh.work.agents.extension import AgentsExtension
+    from mesh.extensions.agents.extension import AgentsExtension
 
     P = TypeVar("P", default=Node)
     Q = TypeVar("Q")

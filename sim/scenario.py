@@ -16,6 +16,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any, overload
 
+from sim import extensions
 from sim.base.errors import SimError
 from sim.base.place import where
 from sim.base.plan import Broke, Plan
@@ -73,7 +74,7 @@ class Scenario:
     @property
     def spelled(self) -> str:
         """How ``find`` finds it from this directory."""
-        if self.module.startswith("sim.scenarios."):
+        if self.module.startswith(("sim.scenarios.", "sim.extensions.")):
             return self.name
         file = Path(self.file)
         shown = file.relative_to(Path.cwd()) if file.is_relative_to(Path.cwd()) else file
@@ -251,10 +252,16 @@ def _of(module: Any) -> list[Scenario]:
 
 def shipped() -> dict[str, Scenario]:
     """The scenarios that come along, by name."""
-    package = importlib.import_module("sim.scenarios")
+    folders = ["sim.scenarios"]
+    folders += [f"sim.extensions.{each.name}.scenarios" for each in pkgutil.iter_modules(extensions.__path__)]
+    modules = {
+        info.name: f"{folder}.{info.name}"
+        for folder in folders
+        for info in pkgutil.iter_modules(importlib.import_module(folder).__path__)
+    }
     found: dict[str, Scenario] = {}
-    for info in sorted(pkgutil.iter_modules(package.__path__), key=lambda each: each.name):
-        for each in _of(importlib.import_module(f"sim.scenarios.{info.name}")):
+    for _, module in sorted(modules.items()):
+        for each in _of(importlib.import_module(module)):
             if (other := found.setdefault(each.name, each)) is not each:
                 raise SimError(f"two stories are called {each.name}: one in {other.module}, one in {each.module}")
     return found

@@ -322,7 +322,7 @@ class World(Course, Trouble, Generic[P]):
     def make_private(self, namespace: str, *, at: SimNode[Any]) -> None:
         """Do what ``gossamer namespace private --force`` does on the machine of the running node ``at``, without
         letting time pass. So earlier writes of outsiders count as far as ``at`` has them."""
-        from mesh.cli.commands.namespaces import RESERVED
+        from mesh.extensions.namespaces.cli.commands import RESERVED
 
         if namespace in RESERVED:
             raise ValueError(f"all members need the namespace {namespace!r}, so it cannot be private: choose another")

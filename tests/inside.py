@@ -6,9 +6,9 @@ from __future__ import annotations
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Protocol
 
-from mesh.storage.blobs.extension import BlobsExtension
-from mesh.storage.records.extension import RecordsExtension
-from mesh.work.agents.extension import AgentsExtension
+from mesh.extensions.agents.extension import AgentsExtension
+from mesh.extensions.blobs.extension import BlobsExtension
+from mesh.extensions.records.extension import RecordsExtension
 
 if TYPE_CHECKING:
     from mesh.base.dispatch import Handled

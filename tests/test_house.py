@@ -26,7 +26,7 @@ MAY_IMPORT: dict[str, frozenset[str]] = {
 
 # The cores: pure modules, and whole folders of them. A new core is added here the day it is written.
 CORES = (
-    "gossamer/root.py", "crdt/*",
+    "crdt/root_errors.py", "crdt/*",
     "transport/base.py", "transport/errors.py", "transport/identity.py", "transport/codec.py", "transport/frame.py",
     "transport/handshake.py", "transport/mesh_keys.py", "transport/lanes.py", "transport/packing.py",
     "transport/candidates.py", "transport/halfopen.py", "transport/repeated_refusals.py", "transport/dial_attempts.py",
@@ -35,35 +35,35 @@ CORES = (
     "transport/config.py", "transport/spool.py", "transport/backoff.py", "transport/upkeep.py",
     "mesh/core/config.py", "mesh/base/state_config.py", "mesh/messaging/config.py", "mesh/messaging/topics/pattern.py",
     "mesh/messaging/topics/window.py", "mesh/base/errors.py", "mesh/base/messages.py",
-    "mesh/base/stored_names.py", "mesh/base/dispatch.py", "mesh/base/node_names.py", "mesh/base/wire.py",
+    "mesh/compat/stored_names.py", "mesh/base/dispatch.py", "mesh/base/node_names.py", "mesh/base/wire.py",
     "mesh/state/holders/placement.py", "mesh/state/holders/audience.py", "mesh/messaging/topics/runs.py",
-    "mesh/protocol/*", "mesh/consensus/raft/*", "mesh/consensus/base/backend.py", "mesh/consensus/base/errors.py",
-    "mesh/storage/records/errors.py", "mesh/storage/errors.py",
-    *(f"mesh/consensus/group/{each}.py" for each in ("machine", "wire", "sessions")),
-    *(f"mesh/consensus/embedded/{each}.py" for each in ("wire", "history", "store", "machine")),
-    *(f"mesh/observe/web/{each}.py" for each in ("topology", "excerpts", "json_values")),
+    "mesh/protocol/*", "mesh/extensions/consensus/raft/*", "mesh/extensions/consensus/base/backend.py", "mesh/extensions/consensus/base/errors.py",
+    "mesh/extensions/records/errors.py", "mesh/extensions/storage/errors.py",
+    *(f"mesh/extensions/consensus/group/{each}.py" for each in ("machine", "wire", "sessions")),
+    *(f"mesh/extensions/consensus/embedded/{each}.py" for each in ("wire", "history", "store", "machine")),
+    *(f"mesh/extensions/observe/web/{each}.py" for each in ("topology", "excerpts", "json_values")),
     "mesh/messaging/calls/idempotency.py", "mesh/messaging/content/metadata.py",
-    *(f"mesh/work/tasks/journal/{each}.py" for each in ("entries", "status", "wire", "errors", "failures")),
-    *(f"mesh/work/tasks/journal/{each}.py" for each in ("timeline", "child_records", "head", "call_records", "rewind")),
-    "mesh/work/tasks/journal/inbox.py", "mesh/work/tasks/journal/child_questions.py",
-    "mesh/work/tasks/execution/signal_names.py", "mesh/work/tasks/execution/child_retry.py",
-    "mesh/work/tasks/execution/detour.py", "mesh/work/tasks/journal/failed_blocks.py",
-    "mesh/work/tasks/execution/sample_sites.py", "mesh/work/tasks/execution/sample_sites.py",
-    "mesh/work/tasks/scheduling/candidates.py",
-    "mesh/work/tasks/scheduling/decisions.py", "mesh/work/tasks/scheduling/queue.py",
-    "mesh/work/tasks/execution/replay.py", "mesh/work/tasks/execution/pace.py", "mesh/work/tasks/importer/format_2.py",
-    *(f"mesh/integrations/archive/{each}.py" for each in ("errors", "interface", "items", "columns", "sql")),
-    "mesh/base/urls/errors.py", "mesh/base/archive_config.py", "mesh/base/audit_config.py",
+    *(f"mesh/extensions/tasks/journal/{each}.py" for each in ("entries", "status", "wire", "errors", "failures")),
+    *(f"mesh/extensions/tasks/journal/{each}.py" for each in ("timeline", "child_records", "head", "call_records", "rewind")),
+    "mesh/extensions/tasks/journal/inbox.py", "mesh/extensions/tasks/journal/child_questions.py",
+    "mesh/extensions/tasks/execution/signal_names.py", "mesh/extensions/tasks/execution/child_retry.py",
+    "mesh/extensions/tasks/execution/detour.py", "mesh/extensions/tasks/journal/failed_blocks.py",
+    "mesh/extensions/tasks/execution/sample_sites.py", "mesh/extensions/tasks/execution/sample_sites.py",
+    "mesh/extensions/tasks/scheduling/candidates.py",
+    "mesh/extensions/tasks/scheduling/decisions.py", "mesh/extensions/tasks/scheduling/queue.py",
+    "mesh/extensions/tasks/execution/replay.py", "mesh/extensions/tasks/execution/pace.py", "mesh/extensions/tasks/importer/format_2.py",
+    *(f"mesh/extensions/archive/{each}.py" for each in ("errors", "interface", "items", "columns", "sql")),
+    "mesh/base/urls/errors.py", "mesh/extensions/archive/config.py", "mesh/extensions/audit/config.py",
     "mesh/base/setting_names.py",
-    "mesh/base/score_weights.py", "mesh/base/sizes.py",
-    "mesh/base/task_names.py",
-    "mesh/work/tasks/journal/lease_records.py", "mesh/work/tasks/execution/detour.py",
-    "mesh/work/tasks/execution/sample_sites.py",
-    *(f"mesh/audit/{each}.py" for each in ("chain", "witness", "flood")),
+    "mesh/extensions/agents/score_weights.py", "mesh/base/sizes.py",
+    "mesh/extensions/records/task_names.py",
+    "mesh/extensions/tasks/journal/lease_records.py", "mesh/extensions/tasks/execution/detour.py",
+    "mesh/extensions/tasks/execution/sample_sites.py",
+    *(f"mesh/extensions/audit/{each}.py" for each in ("chain", "witness", "flood")),
     "mesh/trust/principal.py", "mesh/trust/statements.py",
-    "mesh/work/agents/cron.py", "mesh/integrations/yjs/wire.py", "mesh/integrations/yjs/presence.py",
-    "mesh/observe/tracing/tree.py", "mesh/storage/records/log.py", "mesh/storage/records/wire.py",
-    *(f"mesh/storage/blobs/{each}.py" for each in ("wire", "log", "chunks")), "mesh/base/placement.py",
+    "mesh/extensions/agents/cron.py", "mesh/extensions/yjs/wire.py", "mesh/extensions/yjs/presence.py",
+    "mesh/extensions/observe/tracing/tree.py", "mesh/extensions/records/log.py", "mesh/extensions/records/wire.py",
+    *(f"mesh/extensions/blobs/{each}.py" for each in ("wire", "log", "chunks")), "mesh/base/placement.py",
     "mesh/state/base/records.py", "mesh/state/base/early_frames.py", "mesh/state/disk/pieces.py",
     "mesh/state/base/visitors.py", "mesh/state/replica/pruning.py", "mesh/state/replica/provenance.py",
     *(f"mesh/state/replica/{each}.py" for each in ("state", "actions", "log", "fork_proof", "snapshot", "replay")),
@@ -81,27 +81,27 @@ CORE_NEVER = frozenset(
 # The world beside ``Env``: clocks, randomness, threads. Only its two implementations hold the door.
 DOORS = (
     "mesh/control/connection.py",  # a command waits for real nodes to meet
-    "mesh/cli/process/held_command.py",  # supervises a real process, and never runs in a world
+    "mesh/extensions/consensus/cli/held_command.py",  # supervises a real process, and never runs in a world
     "transport/system/*", "transport/system_env/*", "transport/threads.py", "transport/host_names.py", "sim/*",
     "transport/switch_interval.py", "mesh/core/function_threads.py",
     "mesh/core/reserved_loop.py",  # for threads of the program
     "mesh/client.py", "mesh/control/client/background.py",  # the same
-    "mesh/work/agents/hooks.py",  # recognises thread-locals, and starts no thread
+    "mesh/extensions/agents/hooks.py",  # recognises thread-locals, and starts no thread
     "mesh/cli/process/stopping.py",  # the time between two signals, also while the loop is blocked
     "mesh/cli/output/logs.py", "mesh/cli/output/json_logs.py",  # which thread of the program prints, or has crashed
     "mesh/cli/output/thread.py",  # how long a real reader is waited for
-    "mesh/backup/file.py",  # when a real file was made
+    "mesh/extensions/backup/file.py",  # when a real file was made
     "mesh/cli/input/times.py",  # what `--since 1d` means now
-    "mesh/base/http/tls.py",  # whether a certificate has expired
-    "mesh/base/http/token_file.py",  # how long ago a real file has changed
-    "mesh/integrations/gateway/http/provider_keys.py",  # how old the keys of a real provider are
-    "mesh/base/http/refusal_log.py",  # the rate of a real server's log
-    "mesh/integrations/mcp/transports.py",  # a thread reads the error output of a real process
-    "mesh/observe/tracing/pipeline.py",  # threads send the last spans to a real collector
-    "mesh/integrations/brokers/rabbitmq.py",  # the time from which a real stream is read
-    "mesh/integrations/connections/worker.py",  # a thread for the client library of a real server
-    "crdt/typed/validation.py", "mesh/work/tasks/journal/failures.py",  # import the class UUID, and generate none
-    "mesh/work/tasks/execution/context.py",  # makes a UUID from the entropy of its node
+    "mesh/extensions/http/tls.py",  # whether a certificate has expired
+    "mesh/extensions/http/token_file.py",  # how long ago a real file has changed
+    "mesh/extensions/gateway/http/provider_keys.py",  # how old the keys of a real provider are
+    "mesh/extensions/http/refusal_log.py",  # the rate of a real server's log
+    "mesh/extensions/mcp/transports.py",  # a thread reads the error output of a real process
+    "mesh/extensions/observe/tracing/pipeline.py",  # threads send the last spans to a real collector
+    "mesh/extensions/brokers/rabbitmq.py",  # the time from which a real stream is read
+    "mesh/extensions/connections/worker.py",  # a thread for the client library of a real server
+    "crdt/typed/validation.py", "mesh/extensions/tasks/journal/failures.py",  # import the class UUID, and generate none
+    "mesh/extensions/tasks/execution/context.py",  # makes a UUID from the entropy of its node
 )  # fmt: skip
 WORLD_MODULES = frozenset({"time", "uuid", "secrets", "threading", "concurrent", "multiprocessing"})
 WORLD_CALLS = ("os.urandom", "os.getrandom", "datetime.now", "datetime.utcnow", "date.today", "asyncio.to_thread")
@@ -128,7 +128,7 @@ def sources(*patterns: str) -> list[Path]:
     """Files of ours that a pattern names: one file, or ``folder/*`` for all below it. Each has to name some."""
     found: dict[Path, None] = {}
     for pattern in patterns:
-        named = sorted((ROOT / pattern[:-2]).rglob("*.py")) if pattern.endswith("/*") else [ROOT / pattern]
+        named = sorted(ROOT.glob(f"{pattern[:-2]}/**/*.py")) if pattern.endswith("/*") else [ROOT / pattern]
         assert named and all(each.is_file() for each in named), f"{pattern} names nothing: is the table still true?"
         found.update(dict.fromkeys(named))
     return list(found)
@@ -171,7 +171,7 @@ def imports(path: Path, *, for_types: bool = False) -> Iterator[tuple[int, str]]
     return (
         (line, name)
         for line, name in found
-        if not name.startswith(("gossamer.root", "gossamer.moved", "gossamer.shadowing"))
+        if not name.startswith(("crdt.root_errors", "crdt.compat", "gossamer.shadowing"))
     )
 
 
@@ -377,20 +377,20 @@ def test_every_package_says_what_it_is_for() -> None:
 
 
 PLAIN_ENGLISH = (
-    "mesh/integrations/*",
-    "mesh/observe/web/*",
-    "mesh/audit/*",
-    "mesh/backup/*",
-    "mesh/work/*",
+    *(f"mesh/extensions/{name}/*" for name in ("a2a", "archive", "brokers", "connections", "gateway", "mcp", "yjs")),
+    *(f"mesh/extensions/{name}/*" for name in ("agents", "audit", "backup", "demo", "namespaces", "quotas", "tasks")),
+    "mesh/extensions/registries/*",
+    "mesh/extensions/*/cli/*",
+    "mesh/extensions/observe/web/*",
     "mesh/cli/*",
     "mesh/control/*",
-    "mesh/base/http/*",
+    "mesh/extensions/http/*",
     "mesh/base/urls/*",
     "crdt/typed/*",
-    "mesh/storage/blobs/*",
-    "mesh/observe/tracing/*",
-    "mesh/storage/records/*",
-    "mesh/consensus/raft/*",
+    "mesh/extensions/blobs/*",
+    "mesh/extensions/observe/tracing/*",
+    "mesh/extensions/records/*",
+    "mesh/extensions/consensus/raft/*",
 )  # add a folder once it passes
 UNUSUAL_WORDS = {  # and what to write instead
     r"told|tells?|telling|says|said": "reports, returns, notifies, receives",
@@ -408,7 +408,7 @@ UNUSUAL_WORDS = {  # and what to write instead
     r"calls? off|called off": "cancel",
     r"disk refuse[sd]": "writing to disk failed",
 }
-RELEASED_NAMES = {"mesh/work/tasks/journal/status.py": "wishes"}  # programs may use them
+RELEASED_NAMES = {"mesh/extensions/tasks/journal/status.py": "wishes"}  # programs may use them
 YJS_TERM = "room"  # its word for a shared document
 
 

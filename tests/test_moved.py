@@ -9,9 +9,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from gossamer.moved import present_path
-from gossamer.old_paths import OLD_PATHS
-from mesh.work.tasks.journal.failures import describe, rebuild
+from crdt.compat import OLD_PATHS, present_path
+from mesh.extensions.tasks.journal.failures import describe, rebuild
 
 ROOT = Path(__file__).parent.parent
 
@@ -20,8 +19,8 @@ ROOT = Path(__file__).parent.parent
     ("old", "new"),
     [
         ("sim.nemesis", "sim.chaos.nemesis"),
-        ("mesh.gateway.http.admission", "mesh.base.http.admission"),
-        ("mesh.gateway.backends.base", "mesh.integrations.gateway.backends.base"),
+        ("mesh.gateway.http.admission", "mesh.extensions.http.admission"),
+        ("mesh.gateway.backends.base", "mesh.extensions.gateway.backends.base"),
         ("crdt.causal", "crdt.core.causal"),
         ("mesh.state.quorum", "mesh.state.members.quorum"),
         ("mesh.messaging.once", "mesh.messaging.calls.idempotency"),
@@ -55,7 +54,7 @@ def test_each_old_path_leads_to_a_module():
 
 
 def test_errors_are_recorded_under_their_released_names():
-    for released in (ROOT / "tests/released/0.3/errors.txt").read_text().split():
+    for released in (name for file in ROOT.glob("tests/released/*/errors.txt") for name in file.read_text().split()):
         module, _, name = released.rpartition(".")
         cls = getattr(importlib.import_module(present_path(module)), name)
         error = cls.__new__(cls)

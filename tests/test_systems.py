@@ -16,9 +16,9 @@ from hypothesis import strategies as st
 
 from gossamer import Node
 from gossamer.sim import World
-from mesh.base.http.tls import Tls
 from mesh.base.urls.tls import load_context
 from mesh.cli.output.values import ascii_json
+from mesh.extensions.http.tls import Tls
 from mesh.transport.mesh_keys import new_secret, spelled
 from tests.fuzz.trust import INVITE
 from tests.test_house import imports, sources, uses

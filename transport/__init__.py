@@ -6,12 +6,13 @@
 one does not load all.
 
 It is imported as ``mesh.transport``, since a program may have a ``transport.py`` of its own. A checkout has a link
-there, and the wheel has the modules. Programs for 0.1 can still import ``transport``: it gives the same modules.
+there, and the wheel has the modules. Programs can also import ``transport``: it gives the same modules.
 """
-
-from gossamer.moved import alias_transport
 
 __all__ = ["base", "codec", "dialer", "errors", "frame", "handshake", "identity", "keyfile", "lanes", "link", "memory",
            "mesh_keys", "opening"]  # fmt: skip
 
-alias_transport(__name__)
+if __name__ == "transport":
+    from mesh.compat.second_names import alias_transport
+
+    alias_transport()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-import gossamer.root as root
+import crdt.root_errors as root
 
 from .identity import NodeId
 

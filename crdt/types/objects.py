@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
+from crdt.compat import Renamed
 from crdt.core.errors import InvalidValue
 from crdt.core.owner import Owner
 from crdt.core.path import SHORT_KEY, Step, below
@@ -12,7 +13,6 @@ from crdt.core.value import DEPTH_MAX, Value, check_key
 from crdt.types.handle import HANDLES, Container, Handle, shown
 from crdt.types.map import MapStore, delete, empty
 from crdt.types.register import assign
-from gossamer.moved import Renamed
 
 if TYPE_CHECKING:
     from crdt.core.causal import Store

@@ -23,10 +23,10 @@ from mkdocs.structure.files import File, Files
 import gossamer
 from gossamer.sim import World
 from mesh.base.setting_names import variable_of
-from mesh.cli.commands.agents import run
 from mesh.cli.config.settings import setting_keys
-from mesh.integrations.gateway.http.open_requests import OpenRequests
-from mesh.observe.metrics.exposition import PREFIX
+from mesh.extensions.agents.cli.commands import run
+from mesh.extensions.gateway.http.open_requests import OpenRequests
+from mesh.extensions.observe.metrics.exposition import PREFIX
 
 MODULES = ("gossamer", "gossamer.sim", "gossamer.crdt", "gossamer.a2a", "gossamer.mcp", "gossamer.yjs")
 PACKAGES = ("crdt", "mesh", "sim", "transport")

@@ -13,8 +13,16 @@ from statistics import median_low
 
 from gossamer.bench.size_plot import Panel, plot
 from gossamer.bench.table import Line, show
+from sim.extensions.tasks.scenarios.size import (
+    FIRST_CALL_FRAMES,
+    REPEATED_CALL_FRAMES,
+    Cost,
+    call_costs,
+    idle_cost,
+    settle,
+    worker,
+)
 from sim.node import SimNode
-from sim.scenarios.size import FIRST_CALL_FRAMES, REPEATED_CALL_FRAMES, Cost, call_costs, idle_cost, settle, worker
 from sim.tools.message_text import Describer
 from sim.world import World
 

@@ -7,16 +7,16 @@ from collections.abc import Mapping
 from importlib import import_module
 from typing import Any
 
-from gossamer.moved import present_path
+from crdt.compat import present_path
 from mesh.base.errors import MeshError
-from mesh.base.stored_names import stored_module
+from mesh.compat.stored_names import stored_module
 from mesh.transport.identity import NodeId
 
 MODULES = (  # the only ones in which a name from a member is looked up
-    "gossamer.root", "crdt.core.errors", "mesh.transport.base", "mesh.transport.errors", "mesh.base.errors",
-    "mesh.core.control_request", "mesh.work.agents.errors", "mesh.storage.errors", "mesh.storage.records.errors",
-    "mesh.work.tasks.journal.errors", "mesh.consensus.base.errors", "mesh.base.urls.errors",
-    "mesh.integrations.archive.errors", "mesh.integrations.brokers.errors",
+    "crdt.root_errors", "crdt.core.errors", "mesh.transport.base", "mesh.transport.errors", "mesh.base.errors",
+    "mesh.core.control_request", "mesh.extensions.agents.errors", "mesh.extensions.storage.errors", "mesh.extensions.records.errors",
+    "mesh.extensions.tasks.journal.errors", "mesh.extensions.consensus.base.errors", "mesh.base.urls.errors",
+    "mesh.extensions.archive.errors", "mesh.extensions.brokers.errors",
 )  # fmt: skip
 BUILT_IN = (TimeoutError, OSError, ValueError, TypeError, LookupError)
 EXPECTED = (MeshError, *BUILT_IN)

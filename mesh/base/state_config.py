@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from gossamer.moved import with_old_settings
+from crdt.compat import with_old_settings
 
 FRAME_OPERATIONS = 10  # to take in a frame costs 0.1 ms, as much as to apply so many operations
 OPERATION_BYTES = 4096  # and so many of its bytes count as one more

@@ -13,11 +13,11 @@ from crdt.export.decoder import decode
 from crdt.export.deletions import describe_deletions
 from crdt.export.encoder import encode
 from crdt.export.restore import Restore
-from mesh.audit.extension import AuditExtension
 from mesh.control.session import PART_BYTES
 from mesh.control.state_requests import Level, SpaceQuery
 from mesh.core.control_request import ControlStream, ControlUpload, Name, NotSo, Seconds
 from mesh.core.node import CoreNode
+from mesh.extensions.audit.extension import AuditExtension
 from mesh.state.space import Space
 from mesh.trust.policy import space_need
 

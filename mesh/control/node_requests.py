@@ -16,7 +16,7 @@ from mesh.core.control_request import ControlQuery, ControlRequest, ControlStrea
 from mesh.core.diagnosis import Finding, diagnose
 from mesh.core.extension import Extension
 from mesh.core.node import CoreNode
-from mesh.integrations.connections.extension import AdaptersExtension
+from mesh.extensions.connections.extension import AdaptersExtension
 from mesh.protocol.facts import ClockAhead, ClockUnset, Fact, PeerMisbehaved, PeerRefused
 from mesh.transport.identity import NodeId
 
@@ -121,8 +121,8 @@ class Invite(ControlRequest, frozen=True, tag="invite"):
 
 def _etcd_setting(node: CoreNode) -> dict[str, str]:
     """Only a URL with credentials. Without one the other node inherits the address, and so follows a move."""
-    from mesh.consensus.etcd.url import EtcdUrl
-    from mesh.consensus.extension import ConsensusExtension
+    from mesh.extensions.consensus.etcd.url import EtcdUrl
+    from mesh.extensions.consensus.extension import ConsensusExtension
 
     if (given := ConsensusExtension.of(node).url) is None:
         return {}

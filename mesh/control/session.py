@@ -18,7 +18,7 @@ from typing import Any
 
 import msgpack
 
-from gossamer.root import ValueRefused
+from crdt.root_errors import ValueRefused
 from mesh.control.errors import Refused
 
 WINDOW = 8  # items

@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from gossamer.root import ValueRefused
+from crdt.root_errors import ValueRefused
 from mesh.control import data_directories, legacy
 from mesh.control.errors import ConnectionLost, ControlError, NoNode, Refused, Unanswered
 from mesh.control.session import MESSAGE_BYTES_MAX, Channel, Kind, Session, pack, unpack

@@ -184,7 +184,7 @@ class Context:
     ``table``, ``title``, ``trust``, ``unheard``, ``uptime_ms``, ``voters``, ``wait_for_mesh``, ``within``.
     """
 
-    namespace: str | None = None  # the private one that it serves: see ``mesh/work/private/context.py``
+    namespace: str | None = None  # the private one that it serves: see ``mesh/extensions/namespaces/context.py``
 
     def __init__(
         self, node: CoreNode, runtime: Runtime, config: NodeConfig, exits: AsyncExitStack, *,

@@ -9,8 +9,8 @@ from functools import partial
 from typing import Any
 
 from crdt import Bounded, Counter, Flag, List, Map, Multi, Register, Set, Text
+from crdt.compat import Renamed
 from crdt.tables.table import Record
-from gossamer.moved import Renamed
 from mesh.base.dangers import Danger
 from mesh.core.runtime import Runtime
 from mesh.state.cuts import Cuts

@@ -11,7 +11,7 @@ from dataclasses import dataclass, fields
 from datetime import timedelta
 from typing import Any
 
-from gossamer.moved import warn_renamed
+from crdt.compat import warn_renamed
 from mesh.base.callbacks import Callbacks
 from mesh.base.dangers import Danger, Removal
 from mesh.base.durations import to_seconds

@@ -1,4 +1,4 @@
-"""The registry in which a node and its extensions declare their metrics. ``mesh/observe/metrics`` exports it.
+"""The registry in which a node and its extensions declare their metrics. An extension exports it.
 
 Recording is an addition on the node's loop, without a lock. Whatever a part knows anyway is read only when asked for.
 """

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from gossamer.moved import with_old_settings
+from crdt.compat import with_old_settings
 
 
 @with_old_settings(aside_bytes_max="pending_frames_bytes_max")

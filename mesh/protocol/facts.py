@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass, fields
 from typing import Any, ClassVar
 
-from gossamer.moved import warn_renamed
+from crdt.compat import warn_renamed
 from mesh.protocol.reasons import DropReason
 from mesh.transport.errors import BadProof, Selfie, UnexpectedPeer, WrongVersion
 from mesh.transport.identity import NodeId, Origin

@@ -9,13 +9,13 @@ from types import TracebackType
 from typing import Any, Protocol
 
 from crdt import Conflict, Document, Objects, Restored
+from crdt.compat import Renamed
 from crdt.core.path import Step
 from crdt.core.value import check_key
 from crdt.export.capture import Export
 from crdt.export.decoder import decode
 from crdt.export.restore import Restore
 from crdt.tables.table import Record
-from gossamer.moved import Renamed
 from mesh.base.callbacks import log as logger
 from mesh.base.dangers import Danger
 from mesh.base.durations import to_seconds

@@ -10,7 +10,6 @@ from pathlib import Path
 from sim.base.errors import NotSimulated, SimError
 
 _HERE = Path(__file__).parents[1]  # the simulator
-_STORIES = str(_HERE / "scenarios")
 _LIBRARY = (
     *(sysconfig.get_path(each) for each in ("stdlib", "purelib", "platlib")),
     *(str(_HERE.parent / each) for each in ("sim", "mesh", "transport", "crdt")),
@@ -42,8 +41,13 @@ def where(error: BaseException) -> str:
     return f"{kinds} in {Path(last.filename).name}:{last.name}:{last.lineno}"
 
 
+def is_shipped_scenario(file: str) -> bool:
+    """Such a file is part of the simulator, but counts as the program under test."""
+    return file.startswith(str(_HERE)) and Path(file).parent.name == "scenarios"
+
+
 def _is_ours(file: str) -> bool:
-    return file.startswith(str(_HERE)) and not file.startswith(_STORIES)
+    return file.startswith(str(_HERE)) and not is_shipped_scenario(file)
 
 
 def line_of(error: BaseException) -> str:
@@ -66,7 +70,7 @@ def from_the_app(error: BaseException) -> BaseException:
 
 
 def _is_theirs(file: str) -> bool:
-    return file.startswith(_STORIES) or not is_of_library(file)
+    return is_shipped_scenario(file) or not is_of_library(file)
 
 
 def is_of_library(file: str) -> bool:

@@ -21,11 +21,12 @@ from pathlib import Path
 from types import FrameType
 from zlib import crc32
 
+from sim.base.place import is_shipped_scenario
+
 ORIGIN_FRAMES = 4
 HASHED_LINES = 512  # hashed together, and up to the end of their last instant
 _PLACE = itemgetter(0, 1)
 _HERE = str(Path(__file__).parents[1])  # the simulator
-_STORIES = str(Path(__file__).parents[1] / "scenarios")
 _NOT_THEIRS = (_HERE, sysconfig.get_path("stdlib"), "<frozen", "<string>")
 KEPT_MAX = 2_000_000  # lines kept when asked to keep them; older ones go first
 
@@ -84,7 +85,7 @@ def _origin() -> str:
     frame: FrameType | None = sys._getframe(2)
     while frame is not None and len(frames) < ORIGIN_FRAMES:
         code = frame.f_code
-        if not code.co_filename.startswith(_NOT_THEIRS) or code.co_filename.startswith(_STORIES):
+        if not code.co_filename.startswith(_NOT_THEIRS) or is_shipped_scenario(code.co_filename):
             frames.append(f"{Path(code.co_filename).name}:{frame.f_lineno} in {code.co_name}")
         frame = frame.f_back
     return " < ".join(frames) or "the world itself"

@@ -15,6 +15,7 @@ from crdt import Document
 from mesh.core.runtime import Runtime
 from mesh.transport.base import MILLISECOND, SECOND
 from sim.base.trace import mark
+from sim.extensions.tasks.taps import tap_locks, tap_tasks
 from sim.machine.env import SimEnv
 from sim.machine.machine import Machine, Process
 from sim.machine.network import Network
@@ -25,7 +26,6 @@ from sim.tools.message_text import Describer, Said
 from sim.tools.taps.output import tap_output
 from sim.tools.taps.timeline import Timeline, machine_of
 from sim.tools.taps.traffic import Traffic, preview
-from sim.tools.taps.work import tap_locks, tap_tasks
 from sim.tools.taps.writes import Writes, is_internal
 
 if TYPE_CHECKING:

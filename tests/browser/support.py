@@ -15,7 +15,7 @@ from tempfile import mkdtemp
 
 import pytest
 
-from tests.mesh.web.browser import CHROMIUM, Tab, attached, chromium
+from tests.mesh.extensions.observe.web.browser import CHROMIUM, Tab, attached, chromium
 
 EDITORS = os.environ.get("GOSSAMER_EDITORS", "")
 PACKAGES = Path(EDITORS, "node_modules").absolute()

@@ -15,7 +15,7 @@ from aiohttp.test_utils import TestServer
 from mesh.control.connection import Client
 from tests.browser.support import MARKS, browser_at, bundle
 from tests.mesh.cli.nodes import Nodes
-from tests.mesh.web.browser import Tab
+from tests.mesh.extensions.observe.web.browser import Tab
 
 pytestmark = MARKS
 

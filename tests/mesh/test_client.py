@@ -21,14 +21,13 @@ from mesh.base import error_values
 from mesh.control import client_server
 from mesh.control.client.failover import Failover, Memory, locate_by_address
 from mesh.control.extension import ClientsExtension
-from mesh.storage.records.records import Records
-from mesh.storage.records.wire import Place
+from mesh.extensions.records.records import Records
+from mesh.extensions.records.wire import Place
+from mesh.extensions.tasks import client_requests
 from mesh.transport.system_env import SystemEnv
-from mesh.work.tasks import client_requests
 from tests import inside
-from tests.mesh.cli.conftest import nodes  # noqa: F401
 from tests.mesh.cli.nodes import Nodes, read_until, until
-from tests.mesh.tasks.support import SECRET, start
+from tests.mesh.extensions.tasks.support import SECRET, start
 
 NEVER_SENT = MeshUnreachable, gossamer.NoEndpoint, gossamer.NotAMessage, gossamer.NotSupported
 
@@ -387,7 +386,7 @@ def program(tmp_path: Path) -> str:
 
 @pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="forks a process with threads")
-def test_one_client_serves_forks_threads_and_loops(nodes: Nodes, program: str) -> None:  # noqa: F811
+def test_one_client_serves_forks_threads_and_loops(nodes: Nodes, program: str) -> None:
     nodes.start("ann", program=program)
     command = [sys.executable, "-W", "error::ResourceWarning", "-c", FORKS]
     done = subprocess.run(command, env=nodes.home, text=True, capture_output=True, timeout=300, check=False)
@@ -396,7 +395,7 @@ def test_one_client_serves_forks_threads_and_loops(nodes: Nodes, program: str) -
 
 
 @pytest.mark.slow
-def test_a_wait_and_the_commands_outlive_their_member(nodes: Nodes, program: str, tmp_path: Path) -> None:  # noqa: F811
+def test_a_wait_and_the_commands_outlive_their_member(nodes: Nodes, program: str, tmp_path: Path) -> None:
     first = nodes.start("ann", program=None)
     for name in ("ben", "cal"):
         nodes.start(name, program=program)

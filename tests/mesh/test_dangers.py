@@ -8,19 +8,19 @@ from typing import Any
 import pytest
 
 from gossamer import ConsensusRefused, Node
-from mesh.audit.extension import AuditExtension
-from mesh.audit.flood import OF_SOURCE_MAX
 from mesh.base import own_names
 from mesh.base.dangers import Removal
-from mesh.consensus.choices import Choices
-from mesh.consensus.extension import ConsensusExtension
 from mesh.control import requests
 from mesh.control.session import pack
 from mesh.core.control_request import ControlQuery, DangerousRequest
 from mesh.core.extension import Extension
+from mesh.extensions.audit.extension import AuditExtension
+from mesh.extensions.audit.flood import OF_SOURCE_MAX
+from mesh.extensions.consensus.choices import Choices
+from mesh.extensions.consensus.extension import ConsensusExtension
 from sim import SimNode, World
-from tests.mesh.audit.support import logged
-from tests.mesh.audit.test_rights import clerk
+from tests.mesh.extensions.audit.support import logged
+from tests.mesh.extensions.audit.test_rights import clerk
 
 # A new request that is no query must be a ``DangerousRequest`` with a case in ``CASES``, or be entered here.
 ORDINARY = """audit.read audit.heads consensus.etcd consensus.transact voters.list send request publish subscribe tap

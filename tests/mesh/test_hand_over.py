@@ -8,7 +8,7 @@ import pytest
 
 from mesh import Agent, Node
 from sim import SimNode, World
-from tests.mesh.tasks.support import SECRET, Shop, result_of, submit, waiting_order
+from tests.mesh.extensions.tasks.support import SECRET, Shop, result_of, submit, waiting_order
 
 
 def program(name: str, **options: Any) -> Node:

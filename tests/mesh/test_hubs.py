@@ -4,8 +4,8 @@ import pytest
 
 from mesh.protocol import hyparview
 from sim import World
-from sim.scenarios.size import living
-from tests.sim.test_size import SPARSE
+from sim.extensions.tasks.scenarios.size import living
+from tests.sim.extensions.test_size import SPARSE
 
 SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 10))]
 

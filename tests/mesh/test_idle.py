@@ -7,7 +7,7 @@ from mesh.base.state_config import StateConfig
 from mesh.core.config import NodeConfig
 from mesh.protocol.facts import LinkLost
 from sim import World
-from sim.scenarios.size import idle_cost
+from sim.extensions.tasks.scenarios.size import idle_cost
 from tests.mesh.test_hubs import behind_hub
 
 SEEDS = [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 20))]

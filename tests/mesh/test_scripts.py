@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from mesh import Agent, Node, NotConfirmed
+from mesh.extensions.quotas.quota import Quota
 from mesh.protocol.joining import DISCOVERY_S, JOIN_S
-from mesh.work.quotas.quota import Quota
 from sim import World
 from sim.node import SimNode
 from sim.world import DATA

@@ -16,7 +16,7 @@ from gossamer import Agent, AuditConfig, Client, LockTimeout, Node, NodeConfig, 
 from mesh.transport.upkeep import Upkeep
 from sim import World
 from sim.base.errors import Deadlock
-from sim.endurance import survives
+from sim.extensions.tasks.endurance import survives
 from sim.running import NotReached
 
 MINUTE, HOUR, DAY = 60, 3600, 86_400

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from sim.base.plan import load
+from sim.extensions.tasks.scenarios import site
 from sim.scenario import find, scenario, shipped
-from sim.scenarios import site
 from sim.scenarios.chaos import told
 from sim.world import World
 

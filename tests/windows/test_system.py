@@ -11,15 +11,15 @@ from pathlib import Path
 import pytest
 
 from mesh.control.data_directories import folder_name
-from mesh.integrations.archive.sqlite_file import connect
-from mesh.storage.blobs.temporary import OutputFile
+from mesh.extensions.agents.time_zones import zone_of
+from mesh.extensions.archive.sqlite_file import connect
+from mesh.extensions.blobs.temporary import OutputFile
 from mesh.transport.errors import KeyFileUnsafe
 from mesh.transport.keyfile import load_or_create_seed
 from mesh.transport.system import files, local_socket, win32
 from mesh.transport.system.local_server import serve_locally
 from mesh.transport.system.network import keep_accepting
 from mesh.transport.system.private_files import create_private, how_to_hide
-from mesh.work.agents.time_zones import zone_of
 
 
 def share(path: Path) -> None:

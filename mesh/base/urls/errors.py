@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from gossamer.root import MeshError, UsageError
+from crdt.root_errors import MeshError, UsageError
 
 __all__ = ["AdapterError", "InvalidUrl", "MissingExtra"]
 

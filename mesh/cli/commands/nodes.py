@@ -9,12 +9,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from mesh.cli.commands.admin import role_cells
-from mesh.cli.commands.consensus import consensus_option
 from mesh.cli.commands.dangers import ask_dangerous, dry_run_option
-from mesh.cli.commands.gateways import gateway_options
-from mesh.cli.commands.voters import consensus_of
-from mesh.cli.commands.web import web_options
-from mesh.cli.commands.yjs import yjs_options
 from mesh.cli.config.command import MemberCommand, config_options
 from mesh.cli.input.options import (
     GRACE_S,
@@ -28,6 +23,11 @@ from mesh.cli.input.options import (
     node_options,
 )
 from mesh.cli.output.printer import Output
+from mesh.extensions.consensus.cli.use import consensus_option
+from mesh.extensions.consensus.cli.voters import consensus_of
+from mesh.extensions.gateway.cli.commands import gateway_options
+from mesh.extensions.observe.cli.web import web_options
+from mesh.extensions.yjs.cli.plugin import yjs_options
 from mesh.transport.system.console import protect_stdout
 
 if TYPE_CHECKING:
@@ -128,11 +128,11 @@ def up(
     fetch_ahead()
     from mesh.cli.config.settings import DEFAULTS
     from mesh.cli.output.logs import show_logs
-    from mesh.cli.process.crew_settings import NodeSettings
-    from mesh.cli.process.gateways import Gateways
     from mesh.cli.process.up import UpOptions, main
-    from mesh.cli.process.web import WebOptions
-    from mesh.cli.process.yjs import YjsOptions
+    from mesh.extensions.agents.cli.crew_settings import NodeSettings
+    from mesh.extensions.gateway.cli.endpoints import Gateways
+    from mesh.extensions.observe.cli.page import WebOptions
+    from mesh.extensions.yjs.cli.rooms import YjsOptions
 
     show_logs(log_level, log_format)
     yjs = YjsOptions.take(gateways)
@@ -145,7 +145,7 @@ def up(
         settings=settings or DEFAULTS,
     )  # fmt: skip
     if options.crew is not None and name in options.crew.leaving:
-        from mesh.cli.process.crew_hand_over import run as hand_over
+        from mesh.extensions.agents.cli.crew_hand_over import run as hand_over
 
         main(options, hand_over)
     else:

@@ -6,18 +6,23 @@ import os
 
 import click
 
-from mesh.cli.commands import agents, backups, blobs, exports, messages, nodes, overviews, state, tasks
+from mesh.cli.commands import exports, messages, nodes, state
 from mesh.cli.commands.admin import admin, invite, revoke
-from mesh.cli.commands.audit import audit
-from mesh.cli.commands.consensus import consensus
-from mesh.cli.commands.history import history
-from mesh.cli.commands.kv import kv
-from mesh.cli.commands.locks import leader, lock
-from mesh.cli.commands.traces import trace
-from mesh.cli.commands.voters import voters
 from mesh.cli.input.group import Group, Lazy
 from mesh.cli.input.options import ANY_MEMBER, SELECT_NODE, join_options
 from mesh.cli.output.printer import Output
+from mesh.extensions.agents.cli import commands as agents
+from mesh.extensions.archive.cli.history import history
+from mesh.extensions.audit.cli.commands import audit
+from mesh.extensions.backup.cli import commands as backups
+from mesh.extensions.blobs.cli import commands as blobs
+from mesh.extensions.consensus.cli.kv import kv
+from mesh.extensions.consensus.cli.locks import leader, lock
+from mesh.extensions.consensus.cli.use import consensus
+from mesh.extensions.consensus.cli.voters import voters
+from mesh.extensions.observe.cli.traces import trace
+from mesh.extensions.tasks.cli import commands as tasks
+from mesh.extensions.tasks.cli import schedules as overviews
 
 
 def _prepare() -> None:
@@ -35,17 +40,17 @@ gossamer = Group(
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110},
     no_args_is_help=True,
     lazy={
-        "demo": Lazy("mesh.cli.demo.command", "demo", "Three real nodes here: cut, healed, killed, recovered."),
-        "web": Lazy("mesh.cli.commands.web", "web", "Serve a live page of the mesh, beside a running node."),
-        "top": Lazy("mesh.cli.commands.top", "top", "Show nodes, agents and tasks, live."),
+        "demo": Lazy("mesh.extensions.demo.command", "demo", "Three real nodes here: cut, healed, killed, recovered."),
+        "web": Lazy("mesh.extensions.observe.cli.web", "web", "Serve a live page of the mesh, beside a running node."),
+        "top": Lazy("mesh.extensions.observe.cli.top", "top", "Show nodes, agents and tasks, live."),
         "bench": Lazy("gossamer.bench.cli", "command", "Measure this machine: each figure beside its reference."),
         "gateway": Lazy(
-            "mesh.cli.commands.gateways", "gateway", "Offer all agents to A2A and MCP clients, beside a running node."
+            "mesh.extensions.gateway.cli.commands", "gateway", "Offer all agents to A2A and MCP clients, beside a running node."
         ),
-        "bridge": Lazy("mesh.cli.commands.bridge", "bridge", "Forward messages between a broker and the mesh."),
-        "mcp": Lazy("mesh.cli.commands.gateways", "mcp", "Offer all agents as tools to an editor or assistant."),
+        "bridge": Lazy("mesh.extensions.brokers.cli.commands", "bridge", "Forward messages between a broker and the mesh."),
+        "mcp": Lazy("mesh.extensions.gateway.cli.commands", "mcp", "Offer all agents as tools to an editor or assistant."),
         "grant": Lazy("mesh.cli.commands.grants", "grant", "Give, list and withdraw rights beyond a role."),
-        "namespace": Lazy("mesh.cli.commands.namespaces", "namespace", "Make namespaces private, and list them."),
+        "namespace": Lazy("mesh.extensions.namespaces.cli.commands", "namespace", "Make namespaces private, and list them."),
         "sim": Lazy("sim.tools.cli", "group", "Run the same nodes in a simulated world that obeys a seed."),
     },
     sections={

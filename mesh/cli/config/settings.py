@@ -6,12 +6,12 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, fields, is_dataclass, replace
 from typing import Any
 
-from mesh.base.http.limits import REQUEST_BYTES_MAX, Limits
 from mesh.cli.config.sources import Entry
 from mesh.cli.config.values import setting_value
 from mesh.control.errors import Misused
 from mesh.core.config import NodeConfig
-from mesh.integrations.yjs.limits import RoomLimits
+from mesh.extensions.http.limits import REQUEST_BYTES_MAX, Limits
+from mesh.extensions.yjs.limits import RoomLimits
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

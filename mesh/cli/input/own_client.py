@@ -18,14 +18,14 @@ from mesh.cli.output.printer import complain
 from mesh.client import Client
 from mesh.control import connection, requests
 from mesh.control.client.background import Background
-from mesh.control.client.blobs import RemoteBlobs
 from mesh.control.client.errors import MeshUnreachable
-from mesh.control.client.tasks import RemoteTasks
 from mesh.control.connection import ANSWER_WAIT_S, END, connect
 from mesh.control.errors import ConnectionLost, ControlError, Misused, NoNode, Refused, Unanswered
 from mesh.control.session import Lost, pack
 from mesh.core.control_request import NotSo
-from mesh.work.tasks.control import TaskChange
+from mesh.extensions.blobs.client import RemoteBlobs
+from mesh.extensions.tasks.client import RemoteTasks
+from mesh.extensions.tasks.control import TaskChange
 
 CAUSE_S = 2.0  # how long a command that has lost its member tries to learn why
 REVOKED = "the member has ended the connection, since this client's invitation was revoked"

@@ -7,13 +7,13 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 from mesh import Node
-from mesh.audit.events import AuditLogAltered
 from mesh.base.escaping import escape
 from mesh.cli.output.printer import EventLines
 from mesh.control.node_requests import Process, diagnosis
 from mesh.core.diagnosis import IS_COPY, NEW_ISSUER, OUTCOMES, host_of, whom
 from mesh.core.restore_extension import RestoreExtension
-from mesh.integrations.brokers.events import (
+from mesh.extensions.audit.events import AuditLogAltered
+from mesh.extensions.brokers.events import (
     RouteEnded,
     RouteLost,
     RouteNotDurable,
@@ -21,7 +21,7 @@ from mesh.integrations.brokers.events import (
     RouteResumed,
     RouteWaiting,
 )
-from mesh.integrations.connections.events import AdapterDown, AdapterUp
+from mesh.extensions.connections.events import AdapterDown, AdapterUp
 from mesh.protocol.facts import (
     CertificateExpiring,
     ClockAhead,

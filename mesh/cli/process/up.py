@@ -26,20 +26,20 @@ from mesh.cli.config.settings import DEFAULTS, Settings
 from mesh.cli.output.event_lines import EventPrinter
 from mesh.cli.output.printer import EventLines, complain
 from mesh.cli.output.values import show
-from mesh.cli.process.crew_data import is_running
-from mesh.cli.process.crew_joining import turn_to_start
-from mesh.cli.process.crew_settings import NodeSettings
-from mesh.cli.process.gateways import Gateways, prepare
 from mesh.cli.process.service import report_ready, report_stopping
 from mesh.cli.process.stopping import LINGER_S, exit_soon, handle_signals
-from mesh.cli.process.web import WebOptions, open_page
-from mesh.cli.process.yjs import YjsOptions, prepare_rooms
 from mesh.control import data_directories
 from mesh.control.errors import ControlError, Misused
 from mesh.control.server import ControlServer
 from mesh.core.config import DEFAULT, NodeConfig, Profile
 from mesh.core.node import HAND_OVER_S
-from mesh.observe.web.own_node import OwnNode
+from mesh.extensions.agents.cli.crew_data import is_running
+from mesh.extensions.agents.cli.crew_joining import turn_to_start
+from mesh.extensions.agents.cli.crew_settings import NodeSettings
+from mesh.extensions.gateway.cli.endpoints import Gateways, prepare
+from mesh.extensions.observe.cli.page import WebOptions, open_page
+from mesh.extensions.observe.web.own_node import OwnNode
+from mesh.extensions.yjs.cli.rooms import YjsOptions, prepare_rooms
 from mesh.transport.base import StorageFault, StorageInUse
 from mesh.transport.errors import KeyFileUnsafe, TransportError
 from mesh.transport.keyfile import KEY_FILE

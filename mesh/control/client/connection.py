@@ -13,11 +13,11 @@ from mesh.control import legacy
 from mesh.control.client.errors import MeshUnreachable
 from mesh.control.client.failover import Failover
 from mesh.control.session import Channel, Lost
-from mesh.storage.errors import UnknownRecord
-from mesh.work.tasks.journal.errors import UnknownTask
+from mesh.extensions.storage.errors import UnknownRecord
+from mesh.extensions.tasks.journal.errors import UnknownTask
 
 if TYPE_CHECKING:
-    from mesh.consensus.recipes.service import Service
+    from mesh.extensions.consensus.recipes.service import Service
 
 TRIES_MAX = 8  # of one request, whose members keep failing
 

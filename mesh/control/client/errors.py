@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from gossamer.root import MayHaveHappened
+from crdt.root_errors import MayHaveHappened
 
 __all__ = ["MeshUnreachable"]
 

@@ -20,6 +20,8 @@ from mesh.control.link_session import LinkSession
 from mesh.control.session import Lost
 from mesh.core.membership import Member
 from mesh.core.node import system_env
+from mesh.extensions.agents.client_requests import Changes, MemberRights, WatchMesh, from_plain
+from mesh.extensions.agents.records import AgentRecord
 from mesh.transport.address import read_join
 from mesh.transport.backoff import Backoff
 from mesh.transport.base import Env, Link
@@ -31,11 +33,9 @@ from mesh.transport.system_env import SystemEnv
 from mesh.transport.tasks import start_later
 from mesh.transport.upkeep import Upkeep
 from mesh.trust.invite import Invite
-from mesh.work.agents.client_requests import Changes, MemberRights, WatchMesh, from_plain
-from mesh.work.agents.records import AgentRecord
 
 if TYPE_CHECKING:
-    from mesh.integrations.registries.source import Source
+    from mesh.extensions.registries.source import Source
 
 TIMEOUT_S = 10.0  # how long a request waits for a member, by default
 SILENT_S = 5.0  # a member that sends nothing for this long has failed
@@ -58,7 +58,7 @@ def locate_by_address(
     addresses, registries = read_join(join)
     given: tuple[str | Source, ...] = addresses
     if registries:
-        from mesh.integrations.registries.source import Source
+        from mesh.extensions.registries.source import Source
 
         given += tuple(Source.all_of(registries))
     if not given:

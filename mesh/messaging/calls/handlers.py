@@ -17,7 +17,7 @@ from mesh.base.dispatch import Handled
 from mesh.base.errors import AccessDenied, Closed, MeshError
 from mesh.base.messages import Abandon, Reply, Send, StreamOpen
 from mesh.base.messages import Request as RequestMessage
-from mesh.base.voter_names import REQUESTS as VOTER_REQUESTS
+from mesh.extensions.consensus.base.names import REQUESTS as VOTER_REQUESTS
 from mesh.messaging.calls.answers import Answers
 from mesh.messaging.calls.idempotency import Slot
 from mesh.messaging.calls.registry import Registry

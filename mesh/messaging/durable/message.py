@@ -16,7 +16,7 @@ from typing import Any
 
 import msgspec
 
-from gossamer.moved import Renamed
+from crdt.compat import Renamed
 from mesh.transport.base import Cut
 from mesh.transport.codec import decode_value
 from mesh.transport.errors import ValueRefused

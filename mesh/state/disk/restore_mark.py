@@ -11,7 +11,7 @@ from pathlib import Path
 
 from msgspec import Struct, msgpack
 
-from mesh.base import voter_names
+from mesh.extensions.consensus.base import names as voter_names
 from mesh.transport.base import MILLISECOND, Env, Put, Records, Storage
 
 TABLE = "restored"

@@ -8,10 +8,10 @@ from typing import Any
 
 from crdt.core.event import Event
 from crdt.engine.change import Change
-from mesh.consensus.base.backend import Delete, Outcome, Put
-from mesh.consensus.recipes.keys import KeyValues
-from mesh.consensus.recipes.values import decode_value
 from mesh.core.handles import OWN_SPACES
+from mesh.extensions.consensus.base.backend import Delete, Outcome, Put
+from mesh.extensions.consensus.recipes.keys import KeyValues
+from mesh.extensions.consensus.recipes.values import decode_value
 from mesh.state.replica.replica import Replica
 from mesh.state.store import Store
 from sim.tools.taps.timeline import EVENTS_MAX, Timeline, brief, machine_of

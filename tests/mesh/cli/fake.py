@@ -16,10 +16,10 @@ from mesh.base.errors import HandlerFailed, UnknownMember
 from mesh.control.node_requests import Process
 from mesh.control.server import ControlServer
 from mesh.core.metrics import Metrics
+from mesh.extensions.agents.extension import AgentsExtension
+from mesh.extensions.blobs.extension import BlobsExtension
 from mesh.loaders import TasksLoader
-from mesh.storage.blobs.extension import BlobsExtension
 from mesh.transport.identity import NodeId
-from mesh.work.agents.extension import AgentsExtension
 
 ME, OTHER = NodeId(bytes(range(32))), NodeId(bytes(range(1, 33)))
 EXTENSIONS = AgentsExtension, TasksLoader, BlobsExtension  # their requests are read, and not answered

@@ -15,12 +15,12 @@ import pytest
 from click.testing import CliRunner
 
 from mesh.cli.commands import admin as admin_commands
-from mesh.cli.commands import audit as audit_commands
 from mesh.cli.commands.grants import grant
 from mesh.cli.input.key_files import write_key
 from mesh.cli.input.times import now_ms
 from mesh.control.errors import ControlError
 from mesh.core.diagnosis import _first_remedy
+from mesh.extensions.audit.cli import commands as audit_commands
 from mesh.state.disk.memory import open_storage
 from mesh.transport.identity import Identity
 from mesh.trust.invite import Invite
@@ -81,7 +81,7 @@ def test_grants_that_do_not_mean_what_they_seem_to(trust: Trust) -> None:
 def test_a_misspelled_event_does_not_look_like_a_clean_log(monkeypatch: pytest.MonkeyPatch) -> None:
     entry = SimpleNamespace(seq=1, at_ms=0, event="access.denied", fields={})
     monkeypatch.setattr(audit_commands, "_open", lambda *_, **__: (None, [""]))
-    monkeypatch.setattr("mesh.audit.chain.read_entry", lambda _: entry)
+    monkeypatch.setattr("mesh.extensions.audit.chain.read_entry", lambda _: entry)
     assert "events are: access.denied" in run(audit_commands.show, "--event denyed")
     assert "no event" not in run(audit_commands.show, "--event denied --since 1d")
 

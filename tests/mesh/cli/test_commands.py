@@ -301,7 +301,7 @@ def test_help_is_quick_and_light() -> None:
     # Every command prepares its output for the system's console.
     besides -= {"mesh.transport", "mesh.transport.system", "mesh.transport.system.console", "resource", "select"}
     packages = {"gossamer", "mesh", "mesh.base", "mesh.control"}
-    small = {"gossamer.moved", "gossamer.old_paths", "mesh.base.escaping", "mesh.control.errors", "mesh.base.sizes"}
+    small = {"crdt.compat", "mesh.compat.old_paths", "mesh.base.escaping", "mesh.control.errors", "mesh.base.sizes"}
     assert besides - packages == small
 
 

@@ -19,8 +19,8 @@ from mesh.cli.__main__ import run
 from mesh.control.server import ControlServer
 from mesh.trust.statements import Privacy
 from tests.lan.lan import NEVER_S
-from tests.mesh.audit.test_callers import Hall
 from tests.mesh.cli.test_commands import ROOT, gossamer
+from tests.mesh.extensions.audit.test_callers import Hall
 
 Capture = pytest.CaptureFixture[str]
 LOCAL: dict[str, Any] = {"listen": "127.0.0.1:0", "discovery": False}

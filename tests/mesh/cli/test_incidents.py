@@ -24,14 +24,14 @@ from mesh.control.responder import authorized
 from mesh.control.session import pack, unpack
 from mesh.core.control_request import NotSo
 from mesh.core.extension import Extension
-from mesh.observe.web.extension import WebExtension
-from tests.mesh.adapters.test_routes import bridge, shop
-from tests.mesh.metrics.samples import Scrape
-from tests.mesh.restored.shop import Shop
-from tests.mesh.restored.test_cases import lose_all
-from tests.mesh.tasks.support import start
+from mesh.extensions.observe.web.extension import WebExtension
+from tests.mesh.extensions.backup.restored.shop import Shop
+from tests.mesh.extensions.backup.restored.test_cases import lose_all
+from tests.mesh.extensions.brokers.test_routes import bridge, shop
+from tests.mesh.extensions.namespaces.test_private import HR, Team
+from tests.mesh.extensions.observe.metrics.samples import Scrape
+from tests.mesh.extensions.tasks.support import start
 from tests.mesh.test_client import connect
-from tests.mesh.trust.test_private import HR, Team
 
 
 def ask(world: World, member: SimNode, do: str, caller: str = "", wait: float = 0, **fields: Any) -> Any:
@@ -309,7 +309,7 @@ def test_a_stopped_route_is_shown_until_it_runs_or_is_dismissed(world: World, ty
 def test_a_command_for_many_searches_all_arguments_and_refuses_an_empty_filter(
     world: World, typed: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("mesh.work.tasks.control.SEARCHED_MAX", 2)
+    monkeypatch.setattr("mesh.extensions.tasks.control.SEARCHED_MAX", 2)
     (first,) = start(world, 1, lambda agent: None)
     oldest = world.run(first.node.submit("order", {"customer": "acme"}))
     for _ in range(3):

@@ -15,8 +15,8 @@ from mesh.control import legacy, requests
 from mesh.control.connection import Client
 from mesh.control.data_directories import SOCKET
 from mesh.control.errors import Refused, UnknownRequest
-from mesh.work.agents.control import Call, CallStream
-from mesh.work.tasks.control import TaskSubmit
+from mesh.extensions.agents.control import Call, CallStream
+from mesh.extensions.tasks.control import TaskSubmit
 from tests.mesh.cli.fake import served
 
 SELECTED = {"version": "2", "tags": ["gpu"], "namespace": "hr", "agent": None}

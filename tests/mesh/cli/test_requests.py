@@ -13,7 +13,7 @@ from mesh.control.requests import CORE, requests_in
 from mesh.control.session import Channel, Lost
 from mesh.core.control_request import ControlRequest
 from mesh.core.extension import Extension
-from tests.mesh.tasks.support import start
+from tests.mesh.extensions.tasks.support import start
 from tests.mesh.test_client import connect
 
 # By what a client needs. A star marks those that may be repeated. A new request must be entered here.

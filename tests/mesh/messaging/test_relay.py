@@ -11,14 +11,14 @@ from mesh.base.errors import NotReached, UnknownMember
 from mesh.base.messages import Relayed, Send
 from mesh.base.wire import encode
 from mesh.core.config import NodeConfig
+from mesh.extensions.observe.tracing.control import ListTraces
+from mesh.extensions.tasks.control import TaskList
 from mesh.messaging.routing import relay
-from mesh.observe.tracing.control import ListTraces
 from mesh.protocol.hyparview import HyParViewConfig
 from mesh.protocol.stack import StackConfig
 from mesh.transport.base import Lane
 from mesh.transport.codec import encode_value
 from mesh.transport.identity import ED25519, Identity, NodeId
-from mesh.work.tasks.control import TaskList
 from sim.world import SimNode, World
 from tests import inside
 from tests.mesh.messaging.conftest import Start

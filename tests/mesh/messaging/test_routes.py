@@ -16,8 +16,8 @@ from mesh.protocol.hyparview import HyParViewConfig
 from mesh.protocol.stack import StackConfig
 from mesh.protocol.swim import SwimConfig
 from mesh.transport.config import DialerConfig
+from sim.extensions.tasks.scenarios.size import is_one_mesh
 from sim.node import SimNode
-from sim.scenarios.size import is_one_mesh
 from sim.world import World
 
 FEW_LINKS = StackConfig(

@@ -19,14 +19,14 @@ from hypothesis import strategies as st
 
 from gossamer import Agent, MeshError, NodeConfig, StateConfig, StorageFault, TaskContext, create_backup
 from mesh.core.diagnosis import diagnose
+from mesh.extensions.records import retention
+from mesh.extensions.records.extension import RecordsExtension
 from mesh.state.disk.journal import Entry, merged, nothing
 from mesh.state.disk.memory import MemoryStorage
 from mesh.state.disk.sqlite import SqliteStorage
-from mesh.storage.records import retention
-from mesh.storage.records.extension import RecordsExtension
 from tests.lan.lan import NEVER_S
 from tests.lan.test_kills import small_disk as small_disk
-from tests.mesh.backup.test_files import node_in
+from tests.mesh.extensions.backup.test_files import node_in
 
 CONFIG = NodeConfig(state=StateConfig(retry_min_s=0.01, retry_max_s=0.02))
 

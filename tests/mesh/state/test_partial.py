@@ -19,15 +19,15 @@ from mesh.base.wire import decode
 from mesh.control.state_requests import Get
 from mesh.core.config import NodeConfig
 from mesh.core.holders_extension import HoldersExtension
-from mesh.observe.web.control import Spaces
+from mesh.extensions.observe.web.control import Spaces
 from mesh.state.holders.exchange import Exchange
 from mesh.transport.frame import is_signed_frame
 from mesh.transport.link import EstablishedLink
 from mesh.trust.statements import Privacy
 from sim import World
+from sim.extensions.namespaces.scenarios.private import NAMESPACE, grant, sign, withdraw
 from sim.node import SimNode
 from sim.scenarios.partial_spaces import CONFIG, holders, stores
-from sim.scenarios.private import NAMESPACE, grant, sign, withdraw
 from sim.scenarios.split import everybody_sees_everybody
 from tests import inside
 from tests.inside import replicas

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from gossamer import NoQuorum, NotAdmitted
-from mesh.observe.web.control import Readiness
+from mesh.extensions.observe.web.control import Readiness
 from mesh.transport.identity import Identity
 from mesh.trust import gate
 from mesh.trust.statements import Witness, sign

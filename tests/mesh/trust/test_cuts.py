@@ -16,7 +16,7 @@ from mesh.transport.identity import Origin
 from mesh.trust import cut
 from mesh.trust.statements import Grant, Privacy, Withdrawal
 from sim import World
-from sim.scenarios.private import sign
+from sim.extensions.namespaces.scenarios.private import sign
 
 REPLICAS = {"main": None, "hr/s": None, "orders": 2}
 

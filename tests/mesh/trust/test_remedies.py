@@ -7,7 +7,7 @@ import pytest
 from gossamer import AccessDenied, MemoryBroker
 from mesh.trust.statements import Grant, Privacy
 from sim import World
-from sim.scenarios.private import grant, sign
+from sim.extensions.namespaces.scenarios.private import grant, sign
 from sim.scenarios.rights import invited, publish
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from gossamer import AccessDenied, InvitationReused, Node, NotAdmitted
 from mesh.core.diagnosis import _trust
-from mesh.integrations.registries.memory import MemoryRegistry
+from mesh.extensions.registries.memory import MemoryRegistry
 from mesh.protocol import record
 from mesh.trust import gate
 from sim import World

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterator
 import pytest
 
 from gossamer import AccessDenied, Agent, ConsensusRefused, NoQuorum, NotAdmitted, TaskContext
-from mesh.audit.extension import AuditExtension
+from mesh.extensions.audit.extension import AuditExtension
 from sim import World
 
 

@@ -16,19 +16,19 @@ from typing import Any
 from unittest.mock import AsyncMock, patch
 
 from mesh.core.extension import Context
-from mesh.storage.records import writer
-from mesh.storage.records.members import Members
-from mesh.storage.records.records import Records
-from mesh.storage.records.repair import Repair
-from mesh.storage.records.store import RecordStore
-from mesh.work.tasks.engine import Engine
-from mesh.work.tasks.execution.attempt import Attempt
-from mesh.work.tasks.journal import values
-from mesh.work.tasks.journal.entries import Answered, StepFailed, TimedOut
-from mesh.work.tasks.journal.status import Status
-from tests.mesh.tasks.promises.generator import case_of
-from tests.mesh.tasks.promises.laws import violations
-from tests.mesh.tasks.promises.simulation import simulate
+from mesh.extensions.records import writer
+from mesh.extensions.records.members import Members
+from mesh.extensions.records.records import Records
+from mesh.extensions.records.repair import Repair
+from mesh.extensions.records.store import RecordStore
+from mesh.extensions.tasks.engine import Engine
+from mesh.extensions.tasks.execution.attempt import Attempt
+from mesh.extensions.tasks.journal import values
+from mesh.extensions.tasks.journal.entries import Answered, StepFailed, TimedOut
+from mesh.extensions.tasks.journal.status import Status
+from tests.mesh.extensions.tasks.promises.generator import case_of
+from tests.mesh.extensions.tasks.promises.laws import violations
+from tests.mesh.extensions.tasks.promises.simulation import simulate
 from tests.sim.mutants.mutant import Breakage
 
 SEEDS_MAX = 2000

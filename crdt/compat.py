@@ -1,0 +1,177 @@
+"""Old names of modules, methods and settings. They still work, with a ``DeprecationWarning``.
+
+This is the part of ``mesh/compat`` that ``crdt`` needs too, since it imports nothing of ``mesh``. Modules are listed in
+``OLD_PATHS``. For the rest there are ``Renamed`` and ``with_old_settings``. ``docs/renamed.md`` lists the names.
+"""
+
+from __future__ import annotations
+
+import inspect
+import sys
+import warnings
+from collections.abc import Callable, Sequence
+from functools import partial
+from importlib import import_module
+from importlib.machinery import ModuleSpec
+from importlib.util import find_spec
+from types import ModuleType
+from typing import TYPE_CHECKING, Any, TypeVar
+
+if TYPE_CHECKING:
+    from importlib.abc import Loader
+else:
+    Loader = object  # on Python 3.11 ``importlib.abc`` loads twenty modules, for each command
+
+T = TypeVar("T")
+
+INSIDE = frozenset({"gossamer", "mesh", "crdt", "sim", "dataclasses"})  # where no program is warned
+
+# ``mesh/compat/old_paths.py`` adds the rows of the other packages.
+OLD_PATHS = {
+    "crdt.actors": "crdt.core.actors",
+    "crdt.author": "crdt.sequence.author",
+    "crdt.bounded": "crdt.types.bounded",
+    "crdt.buffer": "crdt.engine.buffer",
+    "crdt.causal": "crdt.core.causal",
+    "crdt.cells": "crdt.types.set_elements",
+    "crdt.change": "crdt.engine.change",
+    "crdt.clock": "crdt.core.clock",
+    "crdt.columns": "crdt.sequence.columns",
+    "crdt.counter": "crdt.types.counter",
+    "crdt.cursor": "crdt.types.cursor",
+    "crdt.difference": "crdt.sequence.difference",
+    "crdt.digest": "crdt.engine.digest",
+    "crdt.edits": "crdt.sequence.edits",
+    "crdt.entries": "crdt.sequence.entries",
+    "crdt.errors": "crdt.core.errors",
+    "crdt.events": "crdt.engine.events",
+    "crdt.flag": "crdt.types.flag",
+    "crdt.fugue": "crdt.sequence.fugue",
+    "crdt.garbage": "crdt.engine.garbage",
+    "crdt.handle": "crdt.types.handle",
+    "crdt.history": "crdt.engine.history",
+    "crdt.hlc": "crdt.core.hlc",
+    "crdt.intake": "crdt.engine.intake",
+    "crdt.list": "crdt.types.list",
+    "crdt.map": "crdt.types.map",
+    "crdt.moves": "crdt.sequence.moves",
+    "crdt.nested": "crdt.sequence.nested",
+    "crdt.objects": "crdt.types.objects",
+    "crdt.packing": "crdt.engine.packing",
+    "crdt.path": "crdt.core.path",
+    "crdt.plain": "crdt.engine.json_values",
+    "crdt.purge": "crdt.sequence.purge",
+    "crdt.register": "crdt.types.register",
+    "crdt.removal": "crdt.core.removal",
+    "crdt.retirement": "crdt.engine.retirement",
+    "crdt.rows": "crdt.types.counter_rows",
+    "crdt.sets": "crdt.types.add_wins_set",
+    "crdt.slots": "crdt.core.slots",
+    "crdt.snapshot": "crdt.engine.snapshot",
+    "crdt.spans": "crdt.sequence.spans",
+    "crdt.strict": "crdt.types.remove_wins_set",
+    "crdt.text": "crdt.types.text",
+    "crdt.transaction": "crdt.engine.transaction",
+    "crdt.union": "crdt.sequence.union",
+    "crdt.value": "crdt.core.value",
+    "crdt.writer": "crdt.engine.writer",
+}
+
+
+def present_path(module: str) -> str:
+    """Where a module of an earlier release is now. Any other name is returned as it is."""
+    prefix = module
+    while prefix and prefix not in OLD_PATHS:
+        prefix = prefix.rpartition(".")[0]
+    return OLD_PATHS[prefix] + module.removeprefix(prefix) if prefix else module
+
+
+class _Alias(Loader):
+    """Loads an old path as the very module of the new one, so that both have the same classes."""
+
+    def __init__(self, new: str, *, warns: bool) -> None:
+        self._new = new
+        self._warns = warns
+
+    def create_module(self, spec: ModuleSpec) -> None:
+        return None
+
+    def exec_module(self, module: ModuleType) -> None:
+        new = import_module(self._new)
+        if hasattr(module, "__path__"):
+            # A package keeps its empty path. With that of the new package, Python would load each module again.
+            vars(module).update(__getattr__=partial(getattr, new), __all__=new.__all__)
+            return
+        if self._warns:
+            warnings.warn(f"{module.__name__} is now {self._new}", DeprecationWarning, stacklevel=2)
+        sys.modules[module.__name__] = new
+
+
+def alias_spec(old: str, new: str, *, warns: bool) -> ModuleSpec | None:
+    """What makes the import of ``old`` give the module ``new``. None if there is no such module."""
+    try:
+        found = find_spec(new)
+    except ModuleNotFoundError:  # of a package above it
+        return None
+    if found is None:
+        return None
+    is_package = found.submodule_search_locations is not None
+    return ModuleSpec(old, _Alias(new, warns=warns), origin=found.origin, is_package=is_package)
+
+
+class _Finder:
+    """It comes last, so Python asks it only for modules that no other finder knows."""
+
+    def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
+        new = present_path(name)
+        return None if new == name else alias_spec(name, new, warns=True)
+
+
+sys.meta_path.append(_Finder())
+
+
+def warn_renamed(old: str, new: str) -> None:
+    """Warn at the line of the program that uses the old name."""
+    frame, depth = sys._getframe(1), 2
+    while frame.f_back is not None and frame.f_globals.get("__name__", "").partition(".")[0] in INSIDE:
+        frame, depth = frame.f_back, depth + 1
+    warnings.warn(f"{old} is now {new}", DeprecationWarning, stacklevel=depth)
+
+
+class Renamed:
+    """The old name of an attribute or method: ``lost = Renamed("rejected_writes")`` in the class."""
+
+    def __init__(self, new: str, old: str = "") -> None:
+        self._new, self._old = new, old
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._old = name
+
+    def __get__(self, thing: Any, owner: type) -> Any:
+        warn_renamed(f"{owner.__name__}.{self._old}", self._new)
+        return getattr(owner if thing is None else thing, self._new)
+
+
+def with_old_settings(**names: str) -> Callable[[type[T]], type[T]]:
+    """Let a dataclass of settings accept and have them under old names too: ``old="new"``."""
+
+    def decorate(cls: type[T]) -> type[T]:
+        create: Any = cls.__init__
+
+        def __init__(self: T, **settings: Any) -> None:
+            for old in names.keys() & settings.keys():
+                warn_renamed(f"{cls.__name__}({old}=…)", names[old])
+                settings[names[old]] = settings.pop(old)
+            create(self, **settings)
+
+        signature = inspect.signature(create)
+        others = inspect.Parameter("old_names", inspect.Parameter.VAR_KEYWORD)
+        __init__.__signature__ = signature.replace(  # type: ignore[attr-defined]
+            parameters=[*signature.parameters.values(), others]
+        )
+        cls.__init__ = __init__  # type: ignore[method-assign, assignment]
+        for old, new in names.items():
+            setattr(cls, old, Renamed(new, old))
+        return cls
+
+    return decorate

@@ -1,0 +1,56 @@
+"""The roots of all errors. They are in the lowest package, so that one ``except`` catches what any package raises.
+
+Programs import them from ``gossamer``.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+__all__ = ["MayHaveHappened", "MeshError", "NotPermitted", "TryAgain", "UsageError", "ValueRefused"]
+
+
+class MeshError(Exception):
+    """Root of all that a node raises. State is unchanged unless a subclass says otherwise."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Copy and pickle it without ``__init__``, which takes the fields, whereas ``args`` has the text."""
+        state = {"args": self.args, **vars(self)}
+        if isinstance(self, OSError):
+            names = "errno", "strerror", "filename", "filename2"
+            state |= {name: value for name in names if (value := getattr(self, name)) is not None}
+        return _blank, (type(self),), state
+
+
+def _blank(cls: type[MeshError]) -> MeshError:
+    return cls.__new__(cls)
+
+
+class TryAgain(MeshError):
+    """Nothing has happened, and the cause is temporary, such as a busy member. Repeat the call after a pause."""
+
+
+class MayHaveHappened(MeshError):
+    """The outcome may be unknown. Check the effect before you repeat the call, unless it is idempotent.
+
+    ``may_take_effect`` is false if this call is known to have changed nothing.
+    """
+
+    may_take_effect: bool = True
+
+
+class NotPermitted(MeshError):
+    """A right or a credential is missing. Repeating does not help until an administrator has given it."""
+
+
+class UsageError(MeshError):
+    """The call is wrong as it is written. Repeating does not help: change the program or its configuration."""
+
+
+class ValueRefused(UsageError, ValueError):
+    """A value that can be neither sent nor held in a space: wrong type, too large, too deep, NaN, over 64 bits.
+
+    Nothing was sent or written. ``rule`` says which limit or type it was.
+    """
+
+    rule: str

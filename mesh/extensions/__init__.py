@@ -1,0 +1,3 @@
+"""The optional features of a node, one in each folder. A node runs without any of them."""
+
+__all__: list[str] = []

@@ -1,0 +1,109 @@
+"""Push targets: the URLs at which clients receive the events of a task. All gateways share them."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+from a2a.server.tasks.push_notification_config_store import normalize_push_notification_config
+from a2a.types import ListTaskPushNotificationConfigsResponse, TaskPushNotificationConfig
+from a2a.utils.errors import InvalidParamsError, TaskNotFoundError
+
+from mesh.core.node import CoreNode
+from mesh.extensions.a2a.task_origins import SPACE
+
+TARGETS_MAX = 10  # of one task
+TOTAL_MAX = 10_000  # of all tasks
+BYTES_MAX = 8 << 10  # of one, its token included
+KEY = "push/"
+AFTER = "after-"  # a page token is this, and the id of the last target of the page before
+
+
+class Target(msgspec.Struct, frozen=True):
+    """One stored target. ``sent`` is the number of the last event that was sent to it.
+
+    ``is_legacy``: a client of A2A 0.3 has registered it, and expects the whole task in that form.
+    """
+
+    config: bytes
+    sent: int = 0
+    is_legacy: bool = False
+
+
+class PushTargets:
+    """The push targets of all tasks. Its methods raise A2A errors."""
+
+    def __init__(self, node: CoreNode) -> None:
+        self._space = node.space(SPACE)
+
+    def check(self, task_id: str, config: Any) -> None:
+        """Raise ``InvalidParamsError`` if ``config`` is beyond a limit. ``task_id`` is "" for a task to be created."""
+        if config.ByteSize() > BYTES_MAX:
+            raise InvalidParamsError(f"a push target has at most {BYTES_MAX} bytes")
+        if (config.id or task_id) in (names := self.names(task_id)):
+            return
+        if len(names) >= TARGETS_MAX:
+            raise InvalidParamsError(f"a task has at most {TARGETS_MAX} push targets")
+        if len(self.tasks()) >= TOTAL_MAX:
+            raise InvalidParamsError(f"there are {TOTAL_MAX} tasks with push targets, as many as may be")
+
+    def put(self, task_id: str, config: Any, sent: int, *, is_legacy: bool = False) -> Any:
+        """Register a checked ``config`` for the events of a task after number ``sent``. A repeat changes nothing."""
+        made = normalize_push_notification_config(task_id, config)
+        if self.of(task_id).get(made.id, (None,))[0] != made:
+            target = Target(made.SerializeToString(), sent, is_legacy)
+            self._space.map(KEY + task_id)[made.id] = msgspec.to_builtins(target, builtin_types=(bytes,))
+        return made
+
+    def is_legacy(self, task_id: str, id: str) -> bool:
+        """See ``Target``."""
+        return bool((self._space.get(KEY + task_id) or {}).get(id, {}).get("is_legacy"))
+
+    def names(self, task_id: str) -> list[str]:
+        """The ids of a task's targets."""
+        return [*(self._space.get(KEY + task_id) or {})]
+
+    def of(self, task_id: str) -> dict[str, tuple[Any, int]]:
+        """Return each target of a task, with the number of the last event that was sent to it."""
+        found = {}
+        for id, value in (self._space.get(KEY + task_id) or {}).items():
+            target = msgspec.convert(value, Target)
+            found[id] = TaskPushNotificationConfig.FromString(target.config), target.sent
+        return found
+
+    def page(self, task_id: str, size: int, token: str) -> Any:
+        """Return one page of a task's targets, in the order of their ids. A ``size`` of 0 means all."""
+        if size < 0:
+            raise InvalidParamsError("a page size cannot be negative")
+        if token and not token.startswith(AFTER):
+            raise InvalidParamsError("this page token is none that a gateway gave")
+        targets = self.of(task_id)
+        rest = sorted(id for id in targets if AFTER + id > token)
+        return ListTaskPushNotificationConfigsResponse(
+            configs=[targets[id][0] for id in rest[: size or None]],
+            next_page_token=AFTER + rest[size - 1] if 0 < size < len(rest) else "",
+        )
+
+    def get(self, task_id: str, id: str) -> Any:
+        """Return one target. Raises ``TaskNotFoundError``."""
+        found = self.of(task_id).get(id)
+        if found is None:
+            raise TaskNotFoundError(f"the task {task_id} has no push target {id!r}")
+        return found[0]
+
+    def sent(self, task_id: str, id: str, seq: int) -> None:
+        """Record that the events up to ``seq`` were sent, so that another gateway can continue from there."""
+        held = self._space.map(KEY + task_id)
+        if id in held:
+            held[id] = {**held[id], "sent": seq}
+
+    def remove(self, task_id: str, id: str | None = None) -> None:
+        """Remove one target of a task, or all of them."""
+        if id is None:
+            self._space.delete(KEY + task_id)
+        elif id in (held := self._space.map(KEY + task_id)):
+            del held[id]
+
+    def tasks(self) -> list[str]:
+        """Return the ids of the tasks that have targets."""
+        return [each.removeprefix(KEY) for each in self._space.live_keys() if each.startswith(KEY)]

@@ -1,0 +1,22 @@
+"""The question of a task that an A2A client sees, and that its next message answers."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from mesh.extensions.a2a.task_view import View
+from mesh.extensions.gateway.base.shown_questions import note_question
+
+if TYPE_CHECKING:
+    from mesh.extensions.tasks.api.handle import TaskHandle
+
+
+def is_open(task: TaskHandle, view: View) -> bool:
+    """Whether the task still waits for an answer to the question that ``view`` shows."""
+    return view.takes_answer and any(each.name == view.question for each in task.known.open_questions)
+
+
+async def note_shown(task: TaskHandle, view: View) -> None:
+    """Call this before ``view`` is sent to the caller. If it fails, the caller has to read the task again."""
+    if is_open(task, view) and not view.has_executor_event:
+        await note_question(task, view.question)

@@ -1,0 +1,171 @@
+"""The task that stands for the stream of a capability. It lasts as long as its connection, and is on no disk.
+
+The node of that connection holds it, and its id names this node. So any gateway can get it and cancel it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from contextlib import aclosing, suppress
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+from a2a.helpers import new_text_message
+from a2a.types import Artifact, Task, TaskArtifactUpdateEvent, TaskState, TaskStatusUpdateEvent
+from a2a.utils.errors import TaskNotCancelableError, TaskNotFoundError
+
+from crdt.typed.schema_reader import Schema, is_untyped, options_of
+from mesh.base.errors import MeshError, NoHandler, UnknownMember
+from mesh.core.extension import Context, Extension
+from mesh.extensions.a2a.parts import to_a2a
+from mesh.extensions.a2a.task_view import ENDED, OMITTED, OUTPUT, SHAPE, apply_event, status
+from mesh.extensions.a2a.tasks import a2a_errors
+from mesh.extensions.agents.results import Marked
+from mesh.extensions.gateway.base.schemas import is_part
+from mesh.extensions.gateway.base.task_owners import Origin, Scope
+from mesh.extensions.gateway.base.values import to_reply, with_parts
+from mesh.messaging.content.received import Request
+
+PREFIX, REQUEST = "stream-", "mesh/a2a-stream"
+NODE_CHARS = 16  # of the node's id, in that of a task
+ASK_S = 10.0  # for an answer of that node
+ENDED_MAX = 100  # ended streams that a node remembers; the oldest is forgotten
+OUTPUT_BYTES_MAX = 128 << 10  # longer output is only streamed, and the task has a remark in its metadata
+
+
+class Wanted(msgspec.Struct, frozen=True):
+    """A request for a stream's task, which is canceled first with ``cancel``."""
+
+    id: str
+    scope: Scope
+    cancel: bool
+
+
+class Found(msgspec.Struct, frozen=True):
+    """The task as protobuf, and whether it had ended before the request."""
+
+    task: bytes
+    was_over: bool
+
+
+@dataclass(slots=True)
+class _Stream:
+    origin: Origin
+    task: Any
+    output_bytes: int = 0
+    waiting: asyncio.Timeout | None = None  # for the next item
+
+    @property
+    def is_over(self) -> bool:
+        return self.task.status.state in ENDED
+
+    def add(self, item: Any) -> Any:
+        """Return the update for an item."""
+        artifact = Artifact(artifact_id=OUTPUT, parts=[to_a2a(each) for each in to_reply(item)])
+        update = TaskArtifactUpdateEvent(
+            task_id=self.task.id, context_id=self.task.context_id, artifact=artifact, append=self.output_bytes > 0
+        )
+        self.output_bytes += artifact.ByteSize()
+        if self.output_bytes <= OUTPUT_BYTES_MAX:
+            apply_event(self.task, update)
+        else:
+            self.task.ClearField("artifacts")
+            self.task.metadata[OMITTED] = f"output above {OUTPUT_BYTES_MAX} bytes is only streamed"
+        return update
+
+    def end(self, state: Any, text: str = "") -> None:
+        """The first end counts."""
+        if not self.is_over:
+            ids = {"task_id": self.task.id, "context_id": self.task.context_id}
+            self.task.status.CopyFrom(status(state, new_text_message(text[:10_000], **ids) if text else None))
+            if self.waiting is not None:
+                self.waiting.reschedule(0)
+
+
+class StreamsExtension(Extension):
+    """The streams of all A2A gateways of one node. Its methods raise A2A errors."""
+
+    def open(self, context: Context) -> None:
+        super().open(context)
+        self._rng = context.rng("a2a streams")
+        self._running: dict[str, _Stream] = {}  # bounded by the open requests of the gateways
+        self._ended: dict[str, _Stream] = {}
+        context.serve(REQUEST, self._on_request)
+
+    async def run(
+        self, scope: Scope, context_id: str, items: AsyncGenerator[Marked, None], schema: Schema
+    ) -> AsyncGenerator[Any, None]:
+        """Yield a new task, each item as a part of its artifact, and its end. ``schema`` is that of an item."""
+        id = f"{PREFIX}{str(self.context.id)[:NODE_CHARS]}-{self._rng.getrandbits(80):020x}"
+        task = Task(id=id, context_id=context_id, status=status(TaskState.TASK_STATE_WORKING))
+        task.metadata[SHAPE] = _shape(schema)
+        origin = Origin(
+            scope.caller or "", scope.namespace, context_id, agent=scope.agent, is_anonymous=not scope.is_known
+        )
+        stream = self._running[id] = _Stream(origin, task)
+        try:
+            async with aclosing(items):
+                yield Task(id=id, context_id=context_id, status=task.status, metadata=task.metadata)
+                while not stream.is_over:
+                    try:
+                        item = await _next(stream, items)
+                    except StopAsyncIteration:
+                        stream.end(TaskState.TASK_STATE_COMPLETED)
+                    except (MeshError, TimeoutError) as failed:  # a cancel is a timeout, and has ended it already
+                        stream.end(TaskState.TASK_STATE_FAILED, str(failed))
+                    else:
+                        yield stream.add(with_parts(*item, schema))
+            yield TaskStatusUpdateEvent(task_id=id, context_id=context_id, status=task.status)
+        finally:
+            stream.end(TaskState.TASK_STATE_CANCELED, "its connection was closed")
+            self._ended[id] = self._running.pop(id, stream)
+            if len(self._ended) > ENDED_MAX:
+                del self._ended[next(iter(self._ended))]
+
+    async def task(self, scope: Scope, id: str, *, cancel: bool = False) -> Any:
+        """Return the task of a stream, from the node that holds it."""
+        wanted, found = Wanted(id, scope, cancel), None
+        holder = next((each for each in self.context.peers if id.startswith(PREFIX + str(each)[:NODE_CHARS])), None)
+        if holder == self.context.id:
+            found = self._find(wanted)
+        elif holder is not None:
+            with a2a_errors(), suppress(NoHandler, UnknownMember):
+                answer = await self.context.request(holder, REQUEST, msgspec.to_builtins(wanted), timeout=ASK_S)
+                found = msgspec.convert(answer, Found | None)
+        if found is None:
+            raise TaskNotFoundError(f"there is no task {id!r:.80}")
+        if cancel and found.was_over:
+            raise TaskNotCancelableError(f"the task {id} has ended")
+        return Task.FromString(found.task)
+
+    async def _on_request(self, request: Request[Wanted]) -> Any:
+        if not self.context.may_see(request.body.scope.namespace, request.sender):
+            return None
+        return msgspec.to_builtins(self._find(request.body), builtin_types=(bytes,))
+
+    def _find(self, wanted: Wanted) -> Found | None:
+        stream = self._running.get(wanted.id) or self._ended.get(wanted.id)
+        if stream is None or not wanted.scope.may_see(stream.origin.namespace, None, stream.origin):
+            return None
+        was_over = stream.is_over
+        if wanted.cancel:
+            stream.end(TaskState.TASK_STATE_CANCELED)
+        return Found(stream.task.SerializeToString(), was_over)
+
+
+def _shape(item: Schema) -> str:
+    """What the items of a stream are together. Dates and the like are texts in JSON, but no chunks of one text."""
+    options = options_of(item, item)
+    if all(each.get("type") == "string" and each.keys().isdisjoint(("format", "contentEncoding")) for each in options):
+        return "text"
+    return "items" if any(is_untyped(each) or is_part(each) for each in options) else "list"
+
+
+async def _next(stream: _Stream, items: AsyncGenerator[Marked, None]) -> Marked:
+    try:
+        async with asyncio.timeout(None) as stream.waiting:
+            return await anext(items)
+    finally:
+        stream.waiting = None

@@ -1,0 +1,297 @@
+"""``Agent``: the functions, loops and limits that a program defines. It runs once it is added to a node."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import timedelta, tzinfo
+from typing import Any, Protocol, TypeVar
+from weakref import WeakSet
+
+from msgspec.structs import replace
+
+from mesh.base.durations import to_seconds
+from mesh.core.blocking import live_object
+from mesh.core.function_threads import HERE
+from mesh.extensions.agents.parameters import Parameters
+from mesh.extensions.agents.records import Capability, Entry, check_listable, check_word
+from mesh.extensions.agents.task_function import RETRIES, TaskFunction, declare
+
+F = TypeVar("F", bound=Callable[..., Any])
+Work = Callable[[], Awaitable[None] | None]
+
+TIMEOUT_S = 300.0  # default time limit of a function (a guess: the same as for handlers)
+
+
+@dataclass(frozen=True, slots=True)
+class Function:
+    """One function that other nodes call. ``offer`` is its entry in the directory, or None for a plain handler."""
+
+    name: str
+    call: Callable[..., Any]
+    parameters: Parameters
+    timeout: float
+    limit: int | None
+    offer: Capability | None
+
+    @property
+    def is_stream(self) -> bool:
+        return inspect.isasyncgenfunction(self.call)
+
+
+@dataclass(frozen=True, slots=True)
+class Loop:
+    """Work that is repeated while the agent runs."""
+
+    every_s: float
+    work: Work
+
+
+class Home(Protocol):
+    """A node that an agent was added to. ``added`` has all its agents."""
+
+    added: list[Agent]
+
+    def refresh(self, agent: Agent) -> None:
+        """Serve and publish the functions that ``agent`` has now. Any thread may call this."""
+
+
+class Agent:
+    """A named group of functions that every node of a mesh can call.
+
+    Start it with ``node.add(agent)``, or run its file with ``gossamer run FILE.py``.
+
+    - ``namespace``: only calls in this namespace reach it.
+    - ``private``: a node refuses to run it, with ``NotPrivate``, unless it knows that its namespace is private.
+    - ``type``, ``tags``: labels by which callers can select agents.
+    - ``max_concurrency``: the limit of concurrent calls of all its functions. Further calls go to another provider.
+    - ``callers``: the names of the agents whose nodes may call it. Nodes without any agent may always call it. None
+      allows all nodes.
+
+    Every duration of its decorators is a number of seconds or a ``timedelta``.
+
+    Internal: ``functions``, ``tasks``, ``loops``, ``starts``, ``warmups``, ``checks``, ``problem``, ``entry``,
+    ``added_to``.
+    """
+
+    _is_value = True  # not bound to a node's loop: the blocking form returns it without a proxy
+
+    def __init__(
+        self, name: str, *, namespace: str = "default", type: str = "", tags: Sequence[str] = (),
+        max_concurrency: int | None = None, callers: Sequence[str] | None = None, private: bool = False,
+    ) -> None:  # fmt: skip
+        self.private = private
+        self.config: Mapping[str, Any] = {}  # its settings from a crew's file
+        self.callers = None if callers is None else tuple(callers)
+        self.name, self.namespace = check_word("agent", name), check_word("namespace", namespace)
+        self.type, self.tags = type, tuple(tags)
+        self.max_concurrency = _limit(max_concurrency)
+        self.functions: dict[str, Function] = {}
+        self.tasks: list[TaskFunction] = []
+        self.loops: list[Loop] = []
+        self.starts: list[Work] = []
+        self.warmups: list[Work] = []
+        self.checks: list[Callable[[], Any]] = []
+        self.problem = ""  # why the server that it stands for cannot be used now
+        self.added_to = WeakSet[Home]()
+
+    def __getstate__(self) -> dict[str, Any]:
+        """A copy belongs to no node."""
+        return {**vars(self), "added_to": None}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        vars(self).update(state, added_to=WeakSet[Home]())
+
+    @property
+    def node(self) -> Any:
+        """The node that runs the current function of this agent. Raises ``RuntimeError`` outside of its functions."""
+        try:
+            node = HERE.get()
+        except LookupError:
+            raise RuntimeError("agent.node is known inside the agent's own functions, while they run") from None
+        # In 0.2 a plain function passed `agent.node.request(…)` to the loop; since 0.3 the same expression blocks and
+        # gives the result. Both kinds of program work in 0.3, and only the calling code shows which one is meant.
+        return live_object(node) if "run_coroutine_threadsafe" in sys._getframe(1).f_code.co_names else node
+
+    def on(self, name: str, *, timeout: float | timedelta = TIMEOUT_S) -> Callable[[F], F]:
+        """Decorator: register a function that is called by agent name: ``node.call("ping", agent="translator")``."""
+        return self._register(name, timeout, None, None)
+
+    def capability(
+        self, name: str, *, version: str = "1", tags: Sequence[str] = (), timeout: float | timedelta = TIMEOUT_S,
+        idempotent: bool = False, max_concurrency: int | None = None,
+    ) -> Callable[[F], F]:  # fmt: skip
+        """Decorator: offer a function under ``name``, so that any node can call it: ``node.call("translate", …)``.
+
+        An async generator streams its result. A plain ``def`` runs in a thread.
+
+        - ``version``, ``tags``: labels by which callers can select providers.
+        - ``timeout``: the time limit of one call, in seconds.
+        - ``idempotent``: running the function twice is harmless. A call whose answer was lost is then repeated at
+          another provider.
+        - ``max_concurrency``: the limit of concurrent calls of this function.
+
+        An exception or ``sys.exit`` ends only that call. But ``sys.exit`` in an asyncio task that the function starts,
+        as with ``gather``, ends the program. A plain function counts towards ``max_concurrency`` until it returns, even
+        if its caller has given up.
+        """
+        offer = Capability(name, version=str(version), tags=tuple(tags), idempotent=idempotent)
+        return self._register(name, timeout, _limit(max_concurrency), offer)
+
+    def task(
+        self, name: str, *, version: str | int | None = None, timeout: float | timedelta | None = None,
+        stalled: float | timedelta | None = None, cron: str | None = None, timezone: str | tzinfo = "UTC",
+        arguments: Any = None, retries: int = RETRIES,
+        max_concurrency: int | None = None, exclusive: bool = False, keep: float | timedelta | None = None,
+        internal: bool = False,
+    ) -> Callable[[F], F]:  # fmt: skip
+        """Decorator: register a durable task, which continues on another node if its node fails.
+
+        Submit it with ``await node.submit(name, arguments)``. A parameter annotated ``TaskContext`` receives the
+        context.
+
+        - ``version``: a running task keeps the version that it started with. Keep the old function beside the new one
+          until its tasks have ended.
+        - ``timeout``: the time limit of one attempt, in seconds. Time spent waiting does not count.
+        - ``stalled``: the longest time without progress, in seconds. Time spent waiting does not count.
+        - ``cron``: submit the task on this schedule: "0 2 * * *". One that could never run raises ``ValueError``.
+        - ``timezone``: the time zone of ``cron``: "Europe/Berlin".
+        - ``arguments``: the arguments of each scheduled run, as for ``submit``.
+        - ``retries``: the number of attempts after the first one.
+        - ``max_concurrency``: the limit of concurrent runs of this task on one node.
+        - ``exclusive``: during a network partition, only the side with a majority of the task's keepers runs it.
+          ``ctx.epoch`` is then a fencing token. In a mesh with consensus, its keys are registered there.
+        - ``keep``: how long an ended task and its key are kept. The default is 7 days.
+        - ``internal``: A2A and MCP gateways neither list nor accept it. Members, clients and commands still do.
+        """
+        if callable(name):
+            raise TypeError(f'a task has a name: write @agent.task("NAME") above {name!r}')
+        limit = _limit(max_concurrency)
+
+        def register(function: F) -> F:
+            made = declare(
+                check_word("task", name),
+                function,
+                version=version,
+                timeout=timeout,
+                stalled=stalled,
+                retries=retries,
+                limit=limit,
+                cron=cron,
+                timezone=timezone,
+                arguments=arguments,
+                exclusive=exclusive,
+                keep=keep,
+                internal=internal,
+            )
+            if any((each.name, each.version) == (made.name, made.version) for each in self.tasks):
+                raise ValueError(f"the agent {self.name!r} has a task {name!r} already: give this one another version")
+            self._check_late(name, tasks=(made.offer,))
+            self.tasks.append(made)
+            self._refresh()
+            with suppress(AttributeError):  # for tests, which are given the function
+                function.task = self, made  # type: ignore[attr-defined]
+            return function
+
+        return register
+
+    def every(self, seconds: float | timedelta) -> Callable[[F], F]:
+        """Decorator: run a function repeatedly, with a pause of ``seconds`` after each run.
+
+        An exception is logged, and the function runs again after an increasing delay.
+        """
+        if not (every_s := to_seconds(seconds)) > 0:
+            raise ValueError(f"every() takes a number of seconds above 0, not {seconds!r}")
+
+        def register(work: F) -> F:
+            self.loops.append(Loop(every_s, work))
+            return work
+
+        return register
+
+    def on_start(self, work: F) -> F:
+        """Decorator: run a function once, when a node has started the agent.
+
+        Use ``on_start``, ``warmup``, ``every`` and ``ready`` before ``node.add``. A plain function runs in a thread, so
+        write ``async def`` if it needs the event loop. The first calls wait up to 5 s for a plain ``on_start``.
+        """
+        self.starts.append(work)
+        return work
+
+    def warmup(self, work: F) -> F:
+        """Decorator: run a function before the agent accepts its first call."""
+        self.warmups.append(work)
+        return work
+
+    def ready(self, check: F) -> F:
+        """Decorator: register a readiness check, which runs every few seconds.
+
+        While it returns False or raises an exception, the agent stays listed but receives no calls.
+        """
+        self.checks.append(check)
+        return check
+
+    def entry(self) -> Entry:
+        """Return its entry for the directory, without the state that it has on a node."""
+        return Entry(
+            self.name,
+            self.namespace,
+            self.type,
+            self.tags,
+            limit=self.max_concurrency,
+            callers=self.callers,
+            capabilities=tuple(each.offer for each in self.functions.values() if each.offer is not None),
+            tasks=tuple(each.offer for each in self.tasks),
+            problem=self.problem,
+        )
+
+    def _register(
+        self, name: str, timeout: float | timedelta, limit: int | None, offer: Capability | None
+    ) -> Callable[[F], F]:
+        check_word("function", name)
+        if not (timeout_s := to_seconds(timeout)) > 0:
+            raise ValueError(f"a timeout is a number of seconds above 0, not {timeout!r}")
+
+        def register(function: F) -> F:
+            if name in self.functions:
+                raise ValueError(f"the agent {self.name!r} has a function {name!r} already: give this one another name")
+            if inspect.isgeneratorfunction(function):
+                raise TypeError(f"{function!r} is a generator; one that streams is async: write `async def`")
+            parameters = Parameters(function)
+            listed = offer and offer.described(function, parameters, takes_call=parameters.takes_call)
+            if listed is not None:
+                self._check_late(name, capabilities=(listed,))
+            # A new dict, since a node in another thread may be reading the old one.
+            self.functions = {**self.functions, name: Function(name, function, parameters, timeout_s, limit, listed)}
+            self._refresh()
+            return function
+
+        return register
+
+    def _check_late(
+        self, name: str, capabilities: tuple[Capability, ...] = (), tasks: tuple[Capability, ...] = ()
+    ) -> None:
+        """Repeat the check of ``node.add`` for a function that is decorated after it. Raises ``ValueError``."""
+        for home in self.added_to:
+            entry = self.entry()
+            check_listable(
+                replace(entry, capabilities=entry.capabilities + capabilities, tasks=entry.tasks + tasks),
+                [each.entry() for each in home.added if each is not self],
+                f"{name!r} was not added to the agent {self.name!r}",
+            )
+
+    def _refresh(self) -> None:
+        for home in self.added_to:
+            home.refresh(self)
+
+    def __repr__(self) -> str:
+        return f"Agent({self.name!r}, namespace={self.namespace!r})"
+
+
+def _limit(given: int | None) -> int | None:
+    if given is not None and (not isinstance(given, int) or given < 1):
+        raise ValueError(f"max_concurrency is a number of calls from 1, or None, not {given!r}")
+    return given

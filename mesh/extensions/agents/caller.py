@@ -1,0 +1,491 @@
+"""Calls by capability: chooses a provider, sends the request, and tries the next provider if that is safe."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Coroutine, Generator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from heapq import nlargest
+from typing import Any
+
+import msgspec
+
+from crdt.typed.plain import plain
+from mesh.base.errors import (
+    AnswerLost,
+    BodyInvalid,
+    Busy,
+    HandlerFailed,
+    MeshError,
+    NoHandler,
+    NotReached,
+    RequestTimeout,
+    UnknownMember,
+)
+from mesh.core.extension import CATCH_UP_S, JOIN_S, Context, wait_while
+from mesh.extensions.agents.conversation import Conversation
+from mesh.extensions.agents.directory import Directory, Offer
+from mesh.extensions.agents.errors import NoProvider, ProvidersBusy
+from mesh.extensions.agents.extension import SPACE
+from mesh.extensions.agents.large_values import Transfer, Transfers, as_message, pack
+from mesh.extensions.agents.metrics import AgentMetrics
+from mesh.extensions.agents.provider_choice import LIMIT_USUAL, SECOND, Provider, Scheduler
+from mesh.extensions.agents.records import Entry, may_call
+from mesh.extensions.agents.results import Marked, as_type
+from mesh.extensions.agents.wire import FULL, INVALID, SENT, Answer, Ask, as_body, handler_name
+from mesh.messaging.content.part import is_parts
+from mesh.messaging.content.received import Encoded
+from mesh.transport.backoff import pause_after
+from mesh.transport.identity import NodeId, fingerprint
+from mesh.trust.policy import Need
+
+ASKED_MAX = 8  # providers that one call asks, refusals included
+SUBSET_ABOVE = 64  # of more providers, a node prefers a subset of its own
+COMPARED_MAX = 16  # providers whose scores one call compares, so that it costs the same however many there are
+WAIT_S, WAIT_MAX_S = 0.05, 1.0  # before providers that were full are retried; doubled each time
+RETRIES = 2  # of a call whose answer was lost, when running it twice does no harm
+SAFE = (NotReached, Busy, NoHandler, UnknownMember)  # the function did not run
+
+Key = tuple[NodeId, str]  # a provider: its node, and the agent there
+
+
+class Selector(msgspec.Struct, frozen=True, kw_only=True):
+    """Selects providers. ``version``, ``namespace`` and ``agent`` must match; ``tags`` as far as possible."""
+
+    capability: str
+    agent: str | None = None
+    namespace: str = "default"
+    version: str | None = None
+    tags: Sequence[str] = ()
+    conversation: Conversation | None = None
+    is_external: bool = False  # for a client or a command, which may call all agents
+    acting_for: str = ""  # see ``Ask``
+
+    def match(self, offer: Offer) -> float | None:
+        """Return how well ``offer`` matches, from 0 to 1, or None if it is ruled out."""
+        _, entry, capability = offer
+        if self.version is not None and capability.version != str(self.version):
+            return None
+        if not self.tags:
+            return 1.0
+        return len({*self.tags} & {*entry.tags, *capability.tags}) / len({*self.tags})
+
+
+@dataclass(slots=True)
+class _Attempts:
+    """The attempts of one call so far."""
+
+    asked: set[Key] = field(default_factory=set)
+    full: set[Key] = field(default_factory=set)  # those of them that refused
+    refusals: list[str] = field(default_factory=list)
+    failed: MeshError | None = None
+    repeated: int = 0
+
+
+class Caller:
+    """Sends the calls of one node. ``provider_choice`` scores the providers by the results of these calls."""
+
+    def __init__(self, context: Context, directory: Directory, metrics: AgentMetrics) -> None:
+        self._metrics = metrics
+        self._context, self._node, self._directory = context, context.node, directory
+        self._rng, self._clock = context.rng("agents"), context.clock
+        self.scheduler = Scheduler[Key](context.config.score_weights)
+        self._transfers, self._spans = Transfers(context), context.spans
+
+    def call(
+        self, selector: Selector, arguments: Any, *, timeout: float | None, retries: int | None, key: str = "",
+        returns: Any = None,
+    ) -> Coroutine[Any, Any, Any]:  # fmt: skip
+        """Return the answer of one provider.
+
+        Raises ``NoProvider``, ``ProvidersBusy``, ``BodyInvalid``, and the errors of ``request``.
+        """
+        self._metrics.calls_made.add()
+        call = self._call_in_span if self._spans.wants_call() else self._call
+        selector = self._attributed(selector)
+        if key and selector.acting_for:  # one caller must not get the stored answer of another
+            key = fingerprint(selector.acting_for.encode(), str(key).encode()).hex()
+        return call(selector, arguments, timeout, retries, key, returns)
+
+    def _attributed(self, selector: Selector) -> Selector:
+        if (guard := self._context.guard) is None:
+            return selector
+        name = caller.name if (caller := guard.caller) and caller.via else ""
+        return selector if name == selector.acting_for else msgspec.structs.replace(selector, acting_for=name)
+
+    async def _call_in_span(self, selector: Selector, *others: Any) -> Any:
+        with self._spans.span("call", selector.capability):
+            return await self._call(selector, *others)
+
+    async def _call(
+        self, selector: Selector, arguments: Any, timeout: float | None, retries: int | None, key: str, returns: Any
+    ) -> Any:
+        deadline = None if timeout is None else self._clock() + timeout
+        tries = _Attempts()
+        failures = 0
+        if self._is_new:
+            await self._wait_for_directory(selector, timeout)
+        while True:
+            try:
+                offer = self._next(selector, tries)
+            except MeshError:
+                failures += 1
+                wait = self.pause_after(failures)
+                is_late = deadline is not None and self._clock() + wait >= deadline
+                if is_late or not tries.repeated or not tries.full:
+                    raise
+                await asyncio.sleep(wait)  # its first provider failed, and the others will have free slots again
+                tries.asked -= tries.full
+                tries.full.clear()
+                continue
+            node, entry, capability = offer
+            left = None if deadline is None else max(0.001, deadline - self._clock())
+            started_ns, transfer = self._record_start(offer), self._transfers.open()
+            try:
+                name = handler_name(entry.namespace, entry.name, capability.name)
+                body = self._body(selector, arguments, transfer)
+                answer = msgspec.convert(await self._node.request(node, name, body, timeout=left, key=key), Answer)
+                if answer.code == SENT:
+                    answer = msgspec.structs.replace(answer, value=_received(transfer, offer))
+            except (MeshError, msgspec.ValidationError) as failed:
+                self._record_end(offer, started_ns, failed)
+                self._check_retry(offer, tries, failed, retries)
+            except BaseException:
+                self._record_end(offer, started_ns, None)
+                if selector.conversation is not None:
+                    selector.conversation.interrupted = True
+                raise
+            else:
+                self._record_end(offer, started_ns, answer)
+                if answer.code == FULL:
+                    tries.full.add(_key(offer))
+                    tries.refusals.append(str(answer.value))
+                    continue
+                return _result(self._value(offer, selector, answer), answer.is_parts, returns, selector)
+            finally:
+                self._transfers.close(transfer)
+
+    async def _wait_for_directory(self, selector: Selector, timeout: float | None) -> None:
+        """A node that has just started may not have met the others, or not have their agents yet."""
+
+        def is_offered() -> bool:
+            return bool(self._directory.offers(selector.namespace, selector.capability, selector.agent))
+
+        await wait_while(lambda: not is_offered() and self._is_new, timeout)
+
+    @property
+    def _is_new(self) -> bool:
+        return self._context.joining.may_appear(SPACE) or self._context.joining.insists()
+
+    def stream(self, selector: Selector, arguments: Any, returns: Any = None) -> Answers:
+        """Return the items that one provider yields."""
+        self._metrics.calls_made.add()
+        return Answers(self, self._attributed(selector), arguments, returns)
+
+    def explain(self, selector: Selector) -> list[dict[str, Any]]:
+        """List each provider with the parts of its score, the best one first."""
+        offers = {
+            _key(each): each for each in self._directory.offers(selector.namespace, selector.capability, selector.agent)
+        }
+        usable = {_key(each): each for each in self._usable(selector)}
+        scores = self.scheduler.scores(self._providers(usable, selector), self._now())
+        rows = [
+            {"agent": each.provider.key[1], "node": str(each.provider.key[0]), "score": round(each.total, 3),
+             "performance": round(each.performance, 3), "match": round(each.match, 3), "free": round(each.free, 3),
+             "reason": ""}
+            for each in scores
+        ]  # fmt: skip
+        for key, offer in offers.items():
+            if key not in usable:
+                rows.append({
+                    "agent": key[1], "node": str(key[0]), "score": 0.0, "performance": 0.0, "match": 0.0, "free": 0.0,
+                    "reason": self._reason_unusable(selector, offer),
+                })  # fmt: skip
+        return rows
+
+    def capacity(self, selector: Selector) -> int:
+        """Return how many concurrent calls the providers accept, at least one."""
+        return max(1, sum(entry.limit or LIMIT_USUAL for _, entry, _ in self._usable(selector)))
+
+    # -- choosing ----------------------------------------------------------------------------------------------------
+
+    def _next(self, selector: Selector, tries: _Attempts) -> Offer:
+        """Choose the next provider. Raises an error if none is left."""
+        usable = (not tries.asked and self._subset(selector)) or self._usable(selector)
+        left = {key: each for each in usable if (key := _key(each)) not in tries.asked}
+        if len(left) > 1:
+            left = {key: each for key, each in left.items() if not self._is_stopping(key[0])} or left
+        if not left or len(tries.asked) >= ASKED_MAX:
+            self._context.require(Need("capability", selector.capability, selector.namespace))
+            if tries.failed is not None:
+                raise tries.failed
+            offers = self._directory.offers(selector.namespace, selector.capability, selector.agent)
+            if not offers:
+                self._metrics.no_provider += 1
+                raise self._context.joining.explained(
+                    NoProvider(selector.capability, selector.namespace, selector.agent)
+                )
+            reasons = tries.refusals or [self._reason_unusable(selector, each) for each in offers]
+            self._metrics.providers_busy += 1
+            raise ProvidersBusy(selector.capability, reasons)
+        if selector.conversation is not None and selector.conversation.provider in left:
+            key = selector.conversation.provider
+        elif len(left) == 1:
+            (key,) = left
+        else:
+            providers = self._providers(left, selector)
+            if len(providers) > COMPARED_MAX:  # the best matches; ties are broken at random
+                providers = nlargest(COMPARED_MAX, providers, key=lambda each: (each.match, self._rng.random()))
+            key = self.scheduler.order(providers, self._now(), self._rng)[0].provider.key
+        tries.asked.add(key)
+        return left[key]
+
+    def _is_stopping(self, node: NodeId) -> bool:
+        return (peer := self._context.peers.get(node)) is not None and peer.status == "stopping"
+
+    def _subset(self, selector: Selector) -> list[Offer]:
+        """Of very many equal providers, the first few in this node's own order that it is not calling now; else none.
+
+        So a call does not look at all, and its link is mostly open already. Concurrent calls reach further.
+        """
+        offers = self._directory.offers(selector.namespace, selector.capability, selector.agent)
+        if len(offers) <= SUBSET_ABOVE or selector.tags or selector.conversation is not None:
+            return []
+        peers, found = self._context.peers, list[Offer]()
+        for each in offers:
+            peer = peers.get(each[0])
+            if peer and peer.state == "alive" and not peer.status and not self.scheduler.is_in_use(_key(each)):
+                found += self._usable(selector, [each])
+                if len(found) == COMPARED_MAX:
+                    return found
+        return []
+
+    def _usable(self, selector: Selector, among: list[Offer] | None = None) -> list[Offer]:
+        """Return the matching offers of agents that accept calls: on live nodes, or else on suspected ones."""
+        offers: dict[str, list[Offer]] = {"alive": [], "suspect": []}
+        for each in among or self._directory.offers(selector.namespace, selector.capability, selector.agent):
+            node, entry, _ = each
+            member = self._directory.member(node)
+            is_open = entry.is_ready and entry.state == "active" and may_call(self._own(selector), entry)
+            if is_open and member is not None and member.state in offers and selector.match(each) is not None:
+                offers[member.state].append(each)
+        return offers["alive"] or offers["suspect"]
+
+    def _own(self, selector: Selector) -> list[Entry]:
+        """Return the agents of this node, on whose behalf it calls."""
+        return [] if selector.is_external else self._directory.on_node(self._node.id)
+
+    def _reason_unusable(self, selector: Selector, offer: Offer) -> str:
+        node, entry, capability = offer
+        member = self._directory.member(node)
+        if member is None or member.state not in ("alive", "suspect"):
+            return f"the node of {entry.name!r} does not answer"
+        if entry.state != "active":
+            return f"the agent {entry.name!r} is in {entry.state}"
+        if not may_call(self._own(selector), entry):
+            return f"the agent {entry.name!r} may be called by {', '.join(entry.callers or ())} only"
+        if entry.problem:
+            return f"the agent {entry.name!r} is disconnected: {entry.problem}"
+        if not entry.is_ready:
+            return f"the agent {entry.name!r} is not ready"
+        if selector.match(offer) is None:
+            return f"the agent {entry.name!r} offers version {capability.version}"
+        return "a node that is suspected to be down is asked last"
+
+    def _providers(self, offers: dict[Key, Offer], selector: Selector) -> list[Provider[Key]]:
+        return [Provider(key, selector.match(each) or 0.0, each[1].limit) for key, each in offers.items()]
+
+    # -- asking ------------------------------------------------------------------------------------------------------
+
+    def _body(self, selector: Selector, arguments: Any, transfer: Transfer) -> list[Any] | Encoded:
+        """Large arguments go into ``transfer``."""
+        replace = msgspec.structs.replace
+        ask = Ask(
+            plain(arguments),
+            is_external=selector.is_external,
+            acting_for=selector.acting_for,
+            transfer=transfer.id,
+            is_parts=None if selector.is_external else is_parts(arguments),  # a client's are plain values already
+        )
+        if (conversation := selector.conversation) is not None:
+            conversation.id = conversation.id or f"{self._rng.getrandbits(128):032x}"
+            conversation.sent = len(conversation.observed)
+            ask = replace(
+                ask,
+                conversation=conversation.id,
+                saved=conversation.saved,
+                observed=plain(conversation.observed),
+                interrupted=conversation.interrupted,
+            )
+        if (message := as_message(as_body(ask))) is not None:
+            return message
+        transfer.arguments = pack(ask.arguments, "the arguments")
+        return as_body(replace(ask, arguments=None, is_large=True))
+
+    def _value(self, offer: Offer, selector: Selector, answer: Answer) -> Any:
+        """Return the function's result. Raises ``BodyInvalid``."""
+        if answer.code == INVALID:
+            raise BodyInvalid(offer[0], offer[2].name, str(answer.value))
+        if (conversation := selector.conversation) is not None:
+            conversation.provider = _key(offer)
+            conversation.answered()
+            if answer.saved:
+                conversation.saved = answer.saved[0]
+        return answer.value
+
+    def _check_retry(self, offer: Offer, tries: _Attempts, failed: Exception, retries: int | None) -> None:
+        """Return if another provider may be asked after ``failed``; else raise it."""
+        if isinstance(failed, msgspec.ValidationError):
+            raise HandlerFailed(offer[0], offer[2].name, f"its answer cannot be read: {failed}") from None
+        assert isinstance(failed, MeshError)
+        tries.failed = failed
+        if isinstance(failed, SAFE):
+            return
+        may = retries if retries is not None else RETRIES if offer[2].idempotent else 0
+        if isinstance(failed, HandlerFailed) and retries is None:
+            raise failed  # it would most likely fail elsewhere too
+        if isinstance(failed, AnswerLost | HandlerFailed) and tries.repeated < may:
+            tries.repeated += 1
+            return
+        raise failed
+
+    def _record_start(self, offer: Offer) -> int:
+        self.scheduler.began(_key(offer))
+        return self._now()
+
+    def _record_end(self, offer: Offer, started_ns: int, outcome: Answer | Exception | None) -> None:
+        """Record the outcome for the provider: an ``Answer``, an error, or None if the caller gave up."""
+        now, running = self._now(), outcome.running if isinstance(outcome, Answer) else None
+        has_run = isinstance(outcome, AnswerLost | RequestTimeout | HandlerFailed) or (
+            isinstance(outcome, Answer) and outcome.code != FULL
+        )
+        self.scheduler.ended(
+            _key(offer), now, took_ns=now - started_ns if has_run else None, succeeded=isinstance(outcome, Answer),
+            running=running,
+        )  # fmt: skip
+
+    def pause_after(self, failures: int) -> float:
+        """How long a call waits that has found all providers full that many times."""
+        return pause_after(failures, WAIT_S, WAIT_MAX_S, self._context.rng("backoff"))
+
+    def _now(self) -> int:
+        return int(self._clock() * SECOND)
+
+
+class Answers:
+    """The items of a streamed call: ``async for item in node.call(…, stream=True)``.
+
+    The call moves to another provider only before the first item. A cancelled read, for example after a timeout, loses
+    no item. Awaiting this object returns the object itself.
+    """
+
+    def __init__(self, caller: Caller, selector: Selector, arguments: Any, returns: Any = None) -> None:
+        self._returns = returns
+        self._caller, self._selector, self._arguments = caller, selector, arguments
+        self._tries = _Attempts()
+        self._items: AsyncGenerator[Any, None] | None = None  # of the current provider
+        self._answer: Answer | None = None  # its first item, which confirms that it accepted the call
+        self._transfer: Transfer | None = None
+        self._is_over = False
+
+    def __aiter__(self) -> Answers:
+        return self
+
+    def __await__(self) -> Generator[Any, None, Answers]:
+        yield from ()
+        return self
+
+    async def __anext__(self) -> Any:
+        value, is_parts = await self._next()
+        return _result(value, is_parts, self._returns, self._selector)
+
+    async def _next(self) -> tuple[Any, bool | None]:
+        if self._is_over:
+            raise StopAsyncIteration
+        try:
+            while self._answer is None or self._items is None:
+                await self._ask()
+            item = await anext(self._items)
+            if (conversation := self._selector.conversation) is None and not self._answer.value:
+                return item, None
+            match item:
+                case [code, item, bool(is_parts)] if self._transfer is not None:
+                    return _received(self._transfer, self._offer) if code == SENT else item, is_parts
+                case [item]:
+                    return item, None
+                case [None, saved] if conversation is not None:
+                    conversation.saved = saved
+                case _:
+                    raise HandlerFailed(self._offer[0], self._offer[2].name, "an item of its answer cannot be read")
+            return await anext(self._items), None  # there is none
+        except RuntimeError:
+            raise  # another read is in progress, and continues
+        except Exception as ended:
+            self._is_over = True
+            self._release(self._answer if isinstance(ended, StopAsyncIteration) else ended)
+            raise
+
+    async def _ask(self) -> None:
+        """Wait until a provider accepts or refuses the call. Raises an error if no other one may be tried."""
+        caller, tries = self._caller, self._tries
+        if self._items is None:
+            await caller._wait_for_directory(self._selector, JOIN_S + CATCH_UP_S)
+            self._offer = node, entry, capability = caller._next(self._selector, tries)
+            name = handler_name(entry.namespace, entry.name, capability.name)
+            self._transfer = caller._transfers.open()
+            body = caller._body(self._selector, self._arguments, self._transfer)
+            self._items = caller._node.stream(node, name, body)
+            self._started_ns, self._loop = caller._record_start(self._offer), asyncio.get_running_loop()
+        try:
+            answer = msgspec.convert(await anext(self._items, None), Answer)
+        except (*SAFE, AnswerLost, msgspec.ValidationError) as failed:
+            self._release(failed)
+            caller._check_retry(self._offer, tries, failed, None)
+            return
+        if answer.code == FULL:
+            self._release(answer)
+            tries.refusals.append(str(answer.value))
+            return
+        caller._value(self._offer, self._selector, answer)
+        self._answer = answer
+
+    def _release(self, outcome: Answer | Exception | None) -> None:
+        """Record that the call to the current provider has ended, or is no longer read."""
+        if self._transfer is not None:
+            self._caller._transfers.close(self._transfer)
+        if self._items is not None:
+            self._items = None
+            self._caller._record_end(self._offer, self._started_ns, outcome)
+
+    async def aclose(self) -> None:
+        """Stop reading, and cancel the agent's function."""
+        if self._items is not None:
+            await self._items.aclose()
+            if self._selector.conversation is not None:
+                self._selector.conversation.interrupted = True
+        self._is_over = True
+        self._release(self._answer)
+
+    def __del__(self) -> None:
+        if self._items is not None:
+            with suppress(RuntimeError):  # its loop is closed, so there is nothing left to update
+                self._loop.call_soon_threadsafe(self._release, self._answer)
+
+
+def _result(value: Any, is_parts: bool | None, returns: Any, selector: Selector) -> Any:
+    if returns is Marked:
+        return Marked(value, is_parts)
+    return as_type(value, returns, f"the call of {selector.capability!r}")
+
+
+def _received(transfer: Transfer, offer: Offer) -> Any:
+    """Return the large result that the provider has sent ahead of its answer."""
+    if transfer.results.empty():
+        raise HandlerFailed(offer[0], offer[2].name, "its answer refers to a result that it has not sent")
+    return transfer.results.get_nowait()
+
+
+def _key(offer: Offer) -> Key:
+    """Return the key of a provider: its node, and the agent on it."""
+    return offer[0], f"{offer[1].namespace}/{offer[1].name}"

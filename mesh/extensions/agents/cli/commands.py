@@ -1,0 +1,263 @@
+"""Commands that run agents and call them. Slow imports are deferred, so that help answers at once."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import click
+
+from mesh.cli.commands.dangers import ask_dangerous, dry_run_option
+from mesh.cli.commands.nodes import up
+from mesh.cli.config.command import MemberCommand, current_configuration
+from mesh.cli.input.options import PathName, client_of, command, node_options
+from mesh.cli.output.printer import Output, complain
+from mesh.extensions.agents.cli.files import read_input, value_parameters
+
+_namespace_option = click.option("--namespace", default="default", show_default=True, help="Namespace of the agents.")
+
+
+_reload_option = click.Option(
+    ["--reload", "is_reloaded"], is_flag=True, help="For development: restart when a Python file changes."
+)
+
+
+@command(cls=MemberCommand, params=[click.Argument(["file"], type=PathName()), *up.params, _reload_option])
+def run(file: Path, is_reloaded: bool, **options: Any) -> int:
+    """Run a node with the agents that FILE defines, or all agents of a crew (CREW.toml), until Ctrl-C.
+
+    FILE is a Python file (shop/worker.py) or a module (shop.worker). It takes the options of `gossamer up`. Run the
+    same file on several machines to have several providers: calls are spread over them, and continue when one fails.
+
+    For a crew, --data is the folder that has the data directories of all its nodes. They listen at the port of
+    --listen and the following ones, and the same holds for a port in --advertise. NAME is put before their names,
+    so that several machines can run one crew.
+
+    A file in a package is imported as a module of that package. Modules beside the file and in the current folder can
+    be imported too, but installed ones come first.
+
+    Reloading watches up to 20,000 files in the current folder, or in the file's package if that is elsewhere. After a
+    syntax error or a crash it waits for the next change.
+    """
+    import asyncio
+
+    from mesh.cli.output.logs import show_logs
+
+    show_logs(options["log_level"], options["log_format"])  # also for what the program logs while it is imported
+    if file.suffix == ".toml":
+        if click.get_current_context().get_parameter_source("name") is click.core.ParameterSource.ENVIRONMENT:
+            options["name"] = None  # the crew's file names its nodes
+        for only in ("a2a", "mcp"):
+            if options[only] is not None:
+                raise click.UsageError(f"--{only} is for a single node, and a crew has several: leave it out")
+        if options["invite"]:
+            _check_crew_invitation(options["invite"])
+    if is_reloaded:
+        from mesh.extensions.agents.cli.reload import run as run_again
+
+        names = [str(file)] if options["name"] is None else [str(file), options["name"]]
+        arguments = ["run", *_as_typed(options), "--set=reload=false", "--", *names]
+        return asyncio.run(run_again(file, arguments, options["grace"]))
+    if file.suffix == ".toml":
+        from mesh.extensions.agents.cli.crew import run as run_crew
+
+        grace_s, data, listen = options.pop("grace"), options.pop("data"), options.pop("listen")
+        advertise, folder = options.pop("advertise"), data and data.absolute()
+        asyncio.run(
+            run_crew(file, _as_typed(options), grace_s, options["mesh"], folder, listen, advertise, options["name"])
+        )
+        return 0
+    from mesh.extensions.agents.cli.program import agents_in
+
+    assert up.callback is not None
+    up.callback(agents=agents_in(file), **options)
+    return 0
+
+
+def _check_crew_invitation(given: str) -> None:
+    from mesh.cli.input.key_files import read_invite
+
+    is_folder = os.path.isdir(os.path.expanduser(given))  # noqa: PTH111, PTH112 - any text, any length
+    if not is_folder and not read_invite(given).is_for_replicas:
+        raise click.UsageError(
+            "each node of a crew needs an invitation: give --invite one for replicas, or a folder with NAME.invite"
+        )
+
+
+def _as_typed(options: dict[str, Any]) -> list[str]:
+    """The options of ``up`` that were given, as words for another process. Those from the environment stay there,
+    and the passwords of URLs move there."""
+    from mesh.base.urls.errors import InvalidUrl
+    from mesh.base.urls.url import without_passwords
+    from mesh.control.errors import Misused
+
+    context = click.get_current_context()
+    configuration = current_configuration()
+    typed = configuration.as_arguments() if configuration else []
+    for each in up.params:
+        name = each.name or ""
+        is_given = context.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE
+        if isinstance(each, click.Option) and is_given and name in options:
+            values = options[name] if isinstance(options[name], tuple) else [options[name]]
+            flags = each.secondary_opts if options[name] is False and each.secondary_opts else each.opts
+            typed += [flags[0] if each.is_flag else f"{each.opts[0]}={one}" for one in values]
+    try:
+        return [without_passwords(each, os.environ) for each in typed]
+    except InvalidUrl as wrong:
+        raise Misused(wrong.reason, wrong.remedy) from None
+
+
+@command()
+@click.option("--capability", default=None, help="Only agents that offer this capability.")
+@click.option("--type", "kind", default=None, help="Only agents of this type.")
+@click.option("--tag", default=None, help="Only agents with this tag.")
+@click.option("--namespace", default=None, help="Only agents in this namespace.")
+@node_options
+def agents(
+    capability: str | None, kind: str | None, tag: str | None, namespace: str | None, data: Path | None,
+    mesh: str | None, as_json: bool,
+) -> None:  # fmt: skip
+    """List the agents of all nodes, their capabilities and their tasks."""
+    with client_of(data, mesh) as client:
+        rows = client.ask("agents", capability=capability, type=kind, tag=tag, namespace=namespace)
+    shown = [
+        {**row, "node": row["node"]["name"], "capabilities": ", ".join(row["capabilities"]),
+         "tasks": ", ".join(row["tasks"]),
+         "callers": "all" if row["callers"] is None else ", ".join(row["callers"]),
+         "state": row["state"] if row["ready"] or row["state"] != "active" else "not ready"}
+        for row in rows
+    ]  # fmt: skip
+    problem = ("problem",) if any(row.get("problem") for row in rows) else ()
+    Output(json=as_json).table(
+        shown, ("name", "node", "state", "callers", "capabilities", "tasks", *problem), full=rows
+    )
+
+
+@command()
+@click.argument("action", type=click.Choice(("ls",)), default="ls")
+@click.option("--namespace", "-n", default="default", show_default=True, help="Namespace of the agents.")
+@node_options
+def pool(action: str, namespace: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
+    """List the capabilities of all agents: how many offer each, their running calls and free places."""
+    with client_of(data, mesh) as client:
+        rows = client.ask("pools", namespace=namespace)
+    Output(json=as_json).table(rows, ("capability", "size", "ready", "running", "free"), full=rows)
+
+
+@command()
+@click.argument("capability")
+@value_parameters
+@click.option("--stream", "is_stream", is_flag=True, help="Print each item that the agent yields, as it arrives.")
+@click.option(
+    "--explain", "is_explained", is_flag=True, help="Call nothing. Show which agents would be asked, and why."
+)
+@click.option("--version", default=None, help="Only this version of the capability.")
+@click.option(
+    "--agent", default=None, help="Only agents with this name. CAPABILITY may then be any of their functions."
+)
+@click.option(
+    "--timeout", type=click.FloatRange(min=0.001, max=86_400), default=30.0, show_default=True, help="In seconds."
+)
+@click.option(
+    "--retries", type=click.IntRange(min=0, max=100), default=None,
+    help="Times to retry on another agent when the answer is lost. The call may then run twice.",
+)  # fmt: skip
+@_namespace_option
+@node_options
+def call(
+    capability: str, words: tuple[str, ...], files: tuple[str, ...], is_stream: bool, is_explained: bool,
+    version: str | None, agent: str | None, timeout: float, retries: int | None, namespace: str, data: Path | None,
+    mesh: str | None, as_json: bool,
+) -> None:  # fmt: skip
+    """Call any agent that offers CAPABILITY, and print its answer.
+
+    \b
+    Give the arguments by name, as JSON, in a file, or on standard input:
+      gossamer call translate text=hello to=fr
+      gossamer call translate '{"text": "hello", "to": "fr"}'
+      gossamer call translate --file text=letter.txt to=fr
+      cat arguments.json | gossamer call translate -
+    """
+    from mesh.control.errors import ControlError, Refused
+    from mesh.extensions.agents.cli.offers import Offers
+
+    out, given = Output(json=as_json), read_input(words, files)
+    wanted: dict[str, Any] = {"capability": capability, "version": version, "namespace": namespace, "agent": agent}
+
+    def send(client: Any, arguments: Any) -> None:
+        if is_stream:
+            _print_items(out, client.stream("call-stream", arguments=arguments, **wanted))
+        else:
+            limits = {"wait": timeout + 5, "timeout": timeout, "retries": retries}
+            out.value(client.ask("call", arguments=arguments, **limits, **wanted))
+
+    with client_of(data, mesh) as client:
+        wanted["is_external"] = not _is_chosen(client, data)
+        if is_explained:
+            columns = ("agent", "node", "score", "performance", "match", "free", "reason")
+            out.table(client.ask("explain-call", **wanted), columns)
+            return
+        offers = Offers.ask(client, "capabilities", namespace, agent)
+        arguments = given.as_arguments(offers.expected(capability, version), repr(capability))
+        for warning in arguments.warnings:
+            complain(*warning)
+        try:
+            send(client, arguments.value)
+        except Refused as refused:
+            if refused.kind == "NoHandler" and "node.stream" in refused.text:
+                raise ControlError(
+                    f"{capability!r} yields its answer in parts, and did not run", "add --stream"
+                ) from None
+            if refused.kind == "NoHandler" and "node.request" in refused.text:
+                raise ControlError(
+                    f"{capability!r} returns one answer, and did not run", "leave out --stream"
+                ) from None
+            if refused.kind == "NoProvider":
+                refused.remedy = offers.remedy(capability)
+            if refused.kind != "BodyInvalid" or arguments.or_text is None:
+                raise
+            # A function of `agent.on` lists no schema. It has not run, and may take the word as a text.
+            send(client, arguments.or_text)
+
+
+def _is_chosen(client: Any, data: Path | None) -> bool:
+    """Whether ``--data`` has named this very node. A crew's folder, which has no key, stands for any of its nodes."""
+    if data is None or client.data is None:
+        return False
+    from mesh.transport.keyfile import KEY_FILE
+
+    return bool((client.data / KEY_FILE).exists())
+
+
+def _print_items(out: Output, items: Iterator[Any]) -> None:
+    with suppress(KeyboardInterrupt):
+        for item in items:
+            if isinstance(item, str) and not out.json:
+                out.piece(item)
+            else:
+                out.value(item)
+
+
+@command()
+@click.argument("member", required=False)
+@click.option("--end", is_flag=True, help="Accept calls and tasks again.")
+@click.option(
+    "--timeout", type=click.FloatRange(min=0.001, max=86_400), default=300.0, show_default=True,
+    help="Seconds to wait for running calls and steps.",
+)  # fmt: skip
+@dry_run_option
+@node_options
+def drain(
+    member: str | None, end: bool, timeout: float, data: Path | None, mesh: str | None, as_json: bool
+) -> None:  # fmt: skip
+    """Empty MEMBER (default: this node) of calls and tasks.
+
+    Its agents accept nothing new, and its tasks move to other nodes at their next step. The command returns when the
+    running calls and steps have ended. The node stays a member; its agents are listed as in maintenance.
+    """
+    with client_of(data, mesh, is_any=member is not None) as client:
+        ask_dangerous(client, "drain", wait=timeout + 5, member=member, end=end, timeout=timeout)
+    Output(json=as_json).value(True, "accepts calls again" if end else "drained: no call is running")

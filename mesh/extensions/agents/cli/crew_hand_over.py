@@ -1,0 +1,101 @@
+"""Runs a node that a lower ``count`` has removed from its crew, until the crew has its data."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import logging
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+
+from mesh import Node
+from mesh.base.errors import NotConfirmed, WritesUndone
+from mesh.base.escaping import escape
+from mesh.cli.output.printer import EventLines
+from mesh.cli.process.stopping import handle_signals
+from mesh.cli.process.up import UpOptions, start_node, stop_node, surface
+from mesh.control.errors import ControlError
+from mesh.core.extension import Context
+from mesh.extensions.agents.cli.crew_data import HANDED_OVER
+from mesh.extensions.agents.cli.crew_joining import addresses_of
+from mesh.extensions.agents.cli.crew_settings import NodeSettings
+from mesh.extensions.records.extension import RecordsExtension
+
+CREW_S = 600.0  # for the first node of the crew, whose program may load a large model
+MEMBERS_S = 60.0  # for each further stage
+POLL_S = 0.05
+_REMEDY = "its data is unchanged, and it tries again when the crew starts again"
+
+
+async def run(options: UpOptions, lines: EventLines) -> None:
+    """Join the crew without agents, and leave it gracefully. Raises ``ControlError`` if something stays behind."""
+    crew = options.crew
+    assert crew is not None
+    asyncio.get_running_loop().set_exception_handler(surface)
+    logging.getLogger("gossamer.facts").setLevel(logging.CRITICAL)
+    if not await _until(lambda: addresses_of(crew), CREW_S):
+        raise ControlError("no node of the crew runs that could take this node's data", _REMEDY)
+    over = asyncio.Event()
+    handle_signals(over.set)
+    node, data = await start_node(replace(options, join=(*options.join, *addresses_of(crew))))
+    gc.enable()
+    extension = RecordsExtension.of(node)
+    records = extension.records
+    context = extension.context
+    staying = [_member_name(context, crew, name) for name in crew.staying]
+    leaving = [_member_name(context, crew, name) for name in crew.leaving]
+    try:
+        lines.say("this node is no longer part of the crew, and hands over its tasks, blobs and state")
+        # A task moves only with a majority of its keepers, which may all be leaving.
+        await _until(lambda: over.is_set() or _met(node) >= {*staying, *leaving}, MEMBERS_S)
+        await records.keeper.loaded.wait()
+        await _until(lambda: over.is_set() or not (records.keeper.unverified or records.keeper.doubted), MEMBERS_S)
+        is_whole = not over.is_set() and await _is_state_copied(node, staying)
+    finally:
+        await stop_node(node, options, lines)
+    kept = [row for row in records.keeper.store.open.values() if records.members.me in row.header.config.members]
+    if not is_whole or kept or context.left_behind or over.is_set():
+        raise ControlError(f"not all that is in {data} was handed over", _REMEDY)
+    (data / HANDED_OVER).touch()
+    lines.say(f"handed over; private records and unsent messages stay in {escape(str(data))}")
+
+
+def _member_name(context: Context, crew: NodeSettings, name: str) -> str:
+    """Return how the mesh lists a node of this crew."""
+    trust = context.trust
+    if trust is None:
+        return crew.full_name(name)
+    if trust.standings[context.id].is_replica:
+        return trust.invitation_of(context.id).node_name(crew.full_name(name))
+    return name  # that of its own invitation
+
+
+def _met(node: Node) -> set[str]:
+    return {each.name for each in node.members() if each.state in ("alive", "left")}
+
+
+async def _is_state_copied(node: Node, staying: list[str]) -> bool:
+    """Wait until a node that stays has this node's writes on disk."""
+    for space in node.spaces():
+        for _ in range(round(MEMBERS_S)):
+            try:
+                await node.space(space).confirm("all", timeout=1.0)
+                break
+            except WritesUndone:
+                continue  # the remaining writes still have to be copied
+            except NotConfirmed as some:
+                if {each.id for each in node.members() if each.name in staying}.intersection(some.having):
+                    break
+        else:
+            return False
+    return any(each.state == "alive" and each.name in staying for each in node.members())
+
+
+async def _until(holds: Callable[[], object], timeout_s: float) -> bool:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            while not holds():  # noqa: ASYNC110 - other processes and several parts of the node change it
+                await asyncio.sleep(POLL_S)
+            return True
+    return False

@@ -1,0 +1,53 @@
+"""Lets the nodes of a crew find each other without discovery: each one joins those that already run."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import ExitStack, asynccontextmanager, suppress
+from pathlib import Path
+
+from mesh.cli.output.printer import complain
+from mesh.control.connection import Client
+from mesh.control.data_directories import folder_name
+from mesh.control.errors import ControlError
+from mesh.extensions.agents.cli.crew_settings import NodeSettings
+from mesh.transport.system.files import folder_lock
+
+JOINED_MAX = 3  # they introduce the other members
+STATUS_S = 5.0  # for the answer of a busy node
+TURN_S = 120.0  # for all nodes before this one: 256 of them, at 0.4 s each
+POLL_S = 0.02
+
+
+def addresses_of(crew: NodeSettings) -> tuple[str, ...]:
+    """The addresses of some nodes of the crew that run now."""
+    found: list[str] = []
+    for name in crew.staying:
+        with suppress(ControlError), Client(Path(crew.folder, folder_name(name))) as client:
+            found += client.ask("status", wait=STATUS_S)["addresses"][:1]
+        if len(found) >= JOINED_MAX:
+            break
+    return tuple(found)
+
+
+@asynccontextmanager
+async def turn_to_start(crew: NodeSettings) -> AsyncIterator[tuple[str, ...]]:
+    """Wait until no other node of the crew starts, and yield the addresses to join.
+
+    Leave the block when this node answers commands. Two nodes that started at once would not see each other.
+    """
+    with ExitStack() as held:
+        try:
+            async with asyncio.timeout(TURN_S):
+                while True:
+                    with suppress(BlockingIOError):
+                        held.enter_context(folder_lock(Path(crew.folder)))
+                        break
+                    await asyncio.sleep(POLL_S)
+        except OSError as failed:
+            complain(
+                f"{crew.folder} cannot be locked ({failed.strerror or f'it was not free within {TURN_S:g} s'})",
+                "this node starts anyway; if it stays alone, allow discovery or use --join",
+            )
+        yield addresses_of(crew)

@@ -1,0 +1,164 @@
+"""Calls of agents by a client. Its member chooses the provider."""
+
+from __future__ import annotations
+
+import asyncio
+import builtins
+from collections.abc import AsyncGenerator, Callable
+from contextlib import suppress
+from typing import Any
+
+from mesh.base.errors import AnswerLost
+from mesh.control.client.connection import Attempt, Connection
+from mesh.control.session import Lost
+from mesh.extensions.agents.caller import RETRIES, Answers
+from mesh.extensions.agents.control import Call, CallStream, Turn
+from mesh.extensions.agents.conversation import Conversation
+from mesh.extensions.agents.extension import matching
+from mesh.extensions.agents.parameters import plain
+from mesh.extensions.agents.records import AgentRecord
+from mesh.extensions.agents.results import as_type
+from mesh.messaging.content.spans import parent_text
+from mesh.transport.identity import NodeId
+
+_END = object()
+
+
+class RemoteAgents:
+    """As ``AgentsExtension``."""
+
+    def __init__(self, connection: Callable[[], Connection]) -> None:
+        self._connection = connection
+
+    def list(self, capability: str | None, **filters: Any) -> builtins.list[AgentRecord]:
+        agents = self._connection().known("client.agents()").agents
+        found = sorted(agents.values(), key=lambda each: (each.namespace, each.name, each.node.id))
+        return matching(found, capability, **filters)
+
+    def call(
+        self, capability: str, arguments: Any, *, timeout: float | None, retries: int | None, stream: bool, key: str,
+        returns: Any, conversation: Conversation | None, **selected: Any,
+    ) -> Any:  # fmt: skip
+        if stream:
+            return RemoteAnswers(_stream(self._connection, capability, arguments, selected, conversation, returns))
+        return _call(
+            self._connection, capability, arguments, selected, conversation, returns, timeout=timeout, retries=retries,
+            key=key,
+        )  # fmt: skip
+
+
+class RemoteAnswers(Answers):
+    """``Answers`` through a member."""
+
+    def __init__(self, items: AsyncGenerator[Any, None]) -> None:
+        self._items = None
+        self._source = items
+        self._coming: asyncio.Future[Any] | None = None  # it outlives a read that is cancelled
+
+    async def __anext__(self) -> Any:
+        coming = self._coming = self._coming or asyncio.ensure_future(anext(self._source, _END))
+        await asyncio.wait([coming])
+        self._coming = None
+        if coming.cancelled() or (item := coming.result()) is _END:
+            raise StopAsyncIteration
+        return item
+
+    async def aclose(self) -> None:
+        if (coming := self._coming) is not None:
+            coming.cancel()
+            await asyncio.gather(coming, return_exceptions=True)
+        await self._source.aclose()
+
+    def __del__(self) -> None:
+        if self._coming is not None:
+            with suppress(RuntimeError):  # its loop is closed
+                self._coming.get_loop().call_soon_threadsafe(self._coming.cancel)
+
+
+async def _call(
+    connect: Callable[[], Connection], capability: str, arguments: Any, selected: dict[str, Any],
+    conversation: Conversation | None, returns: Any, *, timeout: float | None, retries: int | None, key: str,
+) -> Any:  # fmt: skip
+    """See ``Node.call``. A call whose member fails counts as one whose answer was lost."""
+    connection = connect()
+    clock, arguments, repeated = asyncio.get_running_loop().time, plain(arguments), 0
+    deadline = None if timeout is None else clock() + timeout
+    attempt = Attempt()
+    while True:
+        with attempt:
+            member = (await connection.session()).link.peer
+            left = None if deadline is None else max(0.001, deadline - clock())
+            fields = selected | _begin(connection, conversation)
+            try:
+                request = Call(capability, arguments, timeout=left, retries=retries, key=key, **fields)
+                async with connection.open(request) as it:
+                    value, outcome = await it.answer()
+            except Lost as lost:
+                repeated += lost.was_sent
+                if repeated > (_default_retries(connection, capability, selected) if retries is None else retries):
+                    raise AnswerLost(member, capability) from None
+                raise
+            except asyncio.CancelledError:
+                _interrupt(conversation)
+                raise
+            _end(conversation, outcome)
+            return as_type(value, returns, f"the call of {capability!r}")
+
+
+async def _stream(
+    connect: Callable[[], Connection], capability: str, arguments: Any, selected: dict[str, Any],
+    conversation: Conversation | None, returns: Any,
+) -> AsyncGenerator[Any, None]:  # fmt: skip
+    """See ``Node.call``. Raises ``AnswerLost`` if the member fails."""
+    connection = connect()
+    attempt = Attempt()
+    while True:
+        with attempt:
+            member = (await connection.session()).link.peer
+            request = CallStream(capability, plain(arguments), **selected, **_begin(connection, conversation))
+            async with connection.open(request) as channel:
+                try:
+                    async for item in channel:
+                        if len(item) == 1:
+                            yield as_type(item[0], returns, f"the call of {capability!r}")
+                        else:
+                            _end(conversation, item[1])
+                    return
+                except Lost as lost:
+                    if lost.was_sent:
+                        raise AnswerLost(member, capability) from None
+                    raise
+                except (asyncio.CancelledError, GeneratorExit):
+                    _interrupt(conversation)
+                    raise
+
+
+def _default_retries(connection: Connection, capability: str, selected: dict[str, Any]) -> int:
+    agents = (each for each in connection.agents.values() if each.namespace == selected["namespace"])
+    offers = [each.capabilities[capability] for each in agents if capability in each.capabilities]
+    return RETRIES if offers and all(each.idempotent for each in offers) else 0
+
+
+def _begin(connection: Connection, conversation: Conversation | None) -> dict[str, Any]:
+    """The fields that all calls of a client have."""
+    turn = None if conversation is None else _turn(connection, conversation)
+    return {"form": "turn", "turn": turn, "is_external": True, "trace": parent_text()}
+
+
+def _turn(connection: Connection, conversation: Conversation) -> Turn:
+    conversation.id = conversation.id or connection.env.entropy(16).hex()
+    conversation.sent = len(conversation.observed)
+    provider = conversation.provider and (bytes(conversation.provider[0]), conversation.provider[1])
+    return Turn(conversation.id, conversation.saved, plain(conversation.observed), conversation.interrupted, provider)
+
+
+def _end(conversation: Conversation | None, outcome: Any) -> None:
+    if conversation is not None:
+        conversation.saved, (node, agent) = outcome
+        conversation.provider = NodeId(node), agent
+        conversation.answered()
+
+
+def _interrupt(conversation: Conversation | None) -> None:
+    if conversation is not None:
+        conversation.interrupted = True

@@ -1,0 +1,112 @@
+"""The requests by which a client follows the members and agents, and chooses its member."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from dataclasses import replace
+from typing import Any
+
+import msgspec
+
+from mesh.core.control_request import ControlQuery, ControlStream
+from mesh.core.extension import Context
+from mesh.core.membership import Member
+from mesh.core.node import CoreNode
+from mesh.extensions.agents.extension import AgentsExtension
+from mesh.extensions.agents.records import AgentRecord
+from mesh.transport.identity import NodeId
+from mesh.trust.policy import Need
+
+GATHER_S = 0.05  # changes within this time are one message
+
+
+class Changes(msgspec.Struct):
+    """The members and agents that are new or different, by a key; None for those that are no longer listed.
+
+    ``stronger``: the keys of all members at which the client could use more of its rights than at this one.
+    ``is_outside``: this member is not in one of the client's private namespaces, and so knows none of its tasks.
+    ``is_revoked``: this member is, so that its data is out of date.
+    ``is_legacy``: this member runs 0.3, which does not send the field.
+    """
+
+    members: dict[str, Member | None]
+    agents: dict[str, AgentRecord | None]
+    stronger: list[str] = []
+    is_outside: bool = False
+    is_revoked: bool = False
+    is_legacy: bool = True
+
+
+def to_plain(value: Any) -> Any:
+    """A structure of these requests as plain values."""
+    return msgspec.to_builtins(value, builtin_types=(bytes,), enc_hook=bytes)
+
+
+def from_plain(value: Any, kind: Any) -> Any:
+    """The reverse of ``to_plain``. Raises ``ValueError``."""
+    return msgspec.convert(value, kind, dec_hook=lambda _, id: NodeId(id))
+
+
+class WatchMesh(ControlQuery, ControlStream, frozen=True, tag="watch-mesh"):
+    """All members and agents, and then what changes: a stream of ``Changes``."""
+
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+        extension, changed = AgentsExtension.of(node), asyncio.Event()
+        directory, known = extension.host.directory, Changes({}, {})
+        ends = [extension.context.on_members(changed.set), directory.watchers.add(changed.set)]
+        if (guard := extension.context.guard) is not None:
+            ends += guard.on_change.add(lambda *_: changed.set()), guard.on_shut_out.add(changed.set)
+        try:
+            while True:
+                changed.clear()
+                agents = {f"{each.namespace}/{each.name}/{each.node.id}": each for each in extension.list()}
+                now = Changes({str(each.id): each for each in node.members()}, {**agents})
+                changes = _changes(known.members, now.members), _changes(known.agents, now.agents)
+                yield to_plain(_with_rights(extension.context, *changes))
+                known = now
+                await changed.wait()
+                await asyncio.sleep(GATHER_S)
+        finally:
+            for end in ends:
+                end()
+
+
+class MemberRights(ControlQuery, frozen=True, tag="member-rights"):
+    """``Changes`` without members and agents. A client that was refused asks, since its stream may lag."""
+
+    async def answer(self, node: CoreNode) -> Any:
+        return to_plain(_with_rights(AgentsExtension.of(node).context, {}, {}))
+
+
+def _with_rights(context: Context, members: dict[str, Any], agents: dict[str, Any]) -> Changes:
+    is_revoked = context.guard is not None and context.guard.is_out
+    return Changes(members, agents, _stronger(context), context.sees_less_than_caller(), is_revoked, is_legacy=False)
+
+
+def _stronger(context: Context) -> list[str]:
+    """See ``Changes``. A reader as client needs a writer too, which passes on its name and what its grants allow."""
+    guard, trust = context.guard, context.trust
+    if guard is None or trust is None or guard.actor == context.id:
+        return []
+    special = [Need(None, "serve clients", role="admin")]
+    for name in trust.private:
+        special += Need("namespace", name), Need("namespace", name, access="read")
+    needs = [Need(None, "serve clients"), *(each for each in special if guard.allows(guard.actor, each))]
+
+    def rights(member: NodeId) -> set[Need]:
+        return {each for each in needs if guard.allows(member, each)}
+
+    if len(own := rights(context.id)) == len(needs):
+        return []
+    return [str(each.id) for each in context.node.members() if rights(each.id) > own]
+
+
+def _changes(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
+    def essence(value: Any) -> Any:
+        """Without the round-trip time, which differs each time."""
+        if isinstance(value, AgentRecord):
+            return replace(value, node=essence(value.node))
+        return value and replace(value, rtt_ms=None)
+
+    return {key: new.get(key) for key in {**old, **new} if essence(old.get(key)) != essence(new.get(key))}

@@ -1,0 +1,25 @@
+"""What the mesh loses while a member is drained."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from mesh.base.dangers import Danger
+from mesh.extensions.agents.records import AgentRecord
+
+
+def danger_of_drain(agents: Iterable[AgentRecord], member: str) -> Danger:
+    """``member`` is a name or an id."""
+    own: set[str] = set()
+    others: set[str] = set()
+    for agent in agents:
+        functions = {
+            f"{agent.namespace}/{name}" for name in (*agent.capabilities, *(task.name for task in agent.tasks))
+        }
+        if member in (agent.node.name, agent.node.id.short, str(agent.node.id)):
+            own |= functions
+        elif agent.state == "active" and not agent.stale:
+            others |= functions
+    lost = ", ".join(sorted(name.removeprefix("default/") for name in own - others))
+    losses = [f"no other member offers these functions, so their calls fail and their tasks wait: {lost}"]
+    return Danger("member.drained", {"name": member}, losses if lost else [])

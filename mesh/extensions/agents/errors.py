@@ -1,0 +1,75 @@
+"""Errors of calls by capability and of quotas."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+
+from crdt.root_errors import TryAgain, UsageError
+from mesh.base.errors import MeshError
+from mesh.transport.identity import NodeId
+
+__all__ = ["NoProvider", "ProvidersBusy", "QuotaExceeded", "UnexpectedResult"]
+
+
+class NoProvider(TryAgain):
+    """No known agent offers ``capability`` in ``namespace``, or none is named ``agent``. Nothing was sent."""
+
+    def __init__(self, capability: str, namespace: str, agent: str | None = None) -> None:
+        lacking = f"no agent offers {capability!r}" if agent is None else f"no agent is named {agent!r}"
+        super().__init__(
+            f"{lacking} in the namespace {namespace!r}; nothing was sent. `node.agents()` lists the known agents"
+        )
+        self.capability, self.namespace = capability, namespace
+
+
+class ProvidersBusy(TryAgain):
+    """Agents offer ``capability``, but none accepts a call now; ``reasons`` has a sentence for each. No handler ran."""
+
+    def __init__(self, capability: str, reasons: Sequence[str]) -> None:
+        super().__init__(
+            f"no agent accepts a call of {capability!r} now: {'; '.join(reasons)}. No handler ran; retrying is safe"
+        )
+        self.capability, self.reasons = capability, tuple(reasons)
+
+
+class UnexpectedResult(UsageError, TypeError):
+    """A call or a task has completed, but its result does not have the type that was asked for.
+
+    ``value`` is the result as plain values.
+    """
+
+    def __init__(self, source: str, wanted: str, why: str, value: object) -> None:
+        super().__init__(
+            f"{source} has completed, but its result does not fit `{wanted}`: {why:.1000}. "
+            "Change `returns=` or the function's annotation; `value` of this error has the result"
+        )
+        self.value = value
+
+
+class QuotaExceeded(TryAgain):
+    """``wanted`` units of the quota ``name`` were requested, but this node has only ``free``. No unit was used.
+
+    ``holders``: the units that other nodes hold, the largest holder first. They were asked, and had no free units or
+    could not be reached.
+    """
+
+    def __init__(
+        self, name: str, wanted: int, free: int, holders: Mapping[NodeId, int],
+        named: Callable[[NodeId], str] = lambda node: node.short,
+    ) -> None:  # fmt: skip
+        rest = ", ".join(f"{named(node)} holds {units}" for node, units in holders.items()) or "no other node holds any"
+        super().__init__(
+            f"quota {name!r}: {wanted} units requested, {free} available on this node; {rest}. No unit was used"
+        )
+        self.name, self.wanted, self.free, self.holders = name, wanted, free, dict(holders)
+
+
+class NotPrivate(MeshError):
+    """``private=True`` was given, and this node does not know ``namespace`` as private. Nothing was sent."""
+
+    def __init__(self, namespace: str) -> None:
+        super().__init__(
+            f"the namespace {namespace!r} is not private as far as this node knows, so it was not used. Run "
+            f"`gossamer namespace private {namespace} --key FILE`, or let this node reach a member that has heard of it"
+        )
+        self.namespace = namespace

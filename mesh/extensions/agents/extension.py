@@ -1,0 +1,156 @@
+"""The extension for agents: those that run on this node, and the calls that it makes."""
+
+from __future__ import annotations
+
+import builtins
+from collections.abc import Callable, Coroutine, Iterable
+from typing import TYPE_CHECKING, Any
+
+from mesh.base.durations import to_seconds
+from mesh.base.errors import MeshError
+from mesh.core.extension import Context, Extension
+from mesh.extensions.agents.metrics import AgentMetrics
+from mesh.transport.upkeep import UpkeepCall
+
+if TYPE_CHECKING:
+    from mesh.extensions.agents.agent import Agent
+    from mesh.extensions.agents.call import Observers
+    from mesh.extensions.agents.caller import Selector
+    from mesh.extensions.agents.host import Host, TaskRunner
+    from mesh.extensions.agents.records import AgentRecord
+    from mesh.transport.base import Timer
+
+CALL_S = 30.0
+LOOK_AFTER_S = 10.0  # after members have changed: by then this node has their directory (a guess)
+SPACE = "mesh.providers"
+FORMER_SPACE = "mesh.agents"  # the directory of 0.2, which 0.3 still reads
+PRIVATE_SPACE = "mesh.agents"  # in a private namespace, whose spaces cannot be dropped
+
+
+def directory_spaces(root: Context) -> list[tuple[Context, str]]:
+    """The spaces in which agents are listed."""
+    return [(root, SPACE), *((inside, PRIVATE_SPACE) for inside in root.private.values())]
+
+
+class AgentsExtension(Extension):
+    """``Node`` describes the methods. The extension for tasks sets ``task_runner``."""
+
+    control = ("mesh.extensions.agents.control", "mesh.extensions.agents.client_requests")
+    task_runner: TaskRunner
+
+    def __init__(self) -> None:
+        self.added: builtins.list[Agent] = []  # they start again with the node
+        self.on_answered: Observers = []  # of the current run
+        self._host: Host | None = None
+        self._looking: Timer | None = None
+        self._unwatch: Callable[[], None] = lambda: None
+
+    def open(self, context: Context) -> None:
+        super().open(context)
+        self._metrics = AgentMetrics(context.metrics, lambda: self._host.runners.values() if self._host else ())
+
+    def start(self) -> None:
+        for each in self.added:
+            self.host.add(each)
+        if self.context.peers[self.context.id].has_disk:
+            self._unwatch = self.context.on_members(self._look_soon)
+            self._look()
+
+    def _look_soon(self) -> None:
+        if self._looking is None:
+            self._looking = self.context.call_later(LOOK_AFTER_S, UpkeepCall(self._look))
+
+    def _look(self) -> None:
+        """A run that was killed has left its agents in the directory. After a restore, only other members know that."""
+        self._looking, me, spaces = None, str(self.context.id), directory_spaces(self.context)
+        if self._host is None and any(each.has_space(name) and each.space(name).get(me) for each, name in spaces):
+            self.host.publish()
+        # A member of 0.3 would prefer a record from before the upgrade to the current one.
+        if self.context.has_space(FORMER_SPACE) and self.context.space(FORMER_SPACE).get(me) is not None:
+            try:
+                self.context.space(FORMER_SPACE).delete(me)
+            except MeshError:  # writing to disk failed
+                self._look_soon()
+
+    def close(self) -> None:
+        self._unwatch()
+        if self._looking is not None:
+            self._looking.cancel()
+            self._looking = None
+        host, self._host, self.on_answered = self._host, None, []
+        if host is not None:
+            host.close()
+        super().close()
+
+    @property
+    def host(self) -> Host:
+        """The running agents and the directory, created at first use."""
+        if self._host is None:
+            from mesh.extensions.agents.host import Host
+
+            self._host = Host(self.context, self.task_runner, self._metrics, self.on_answered)
+        return self._host
+
+    def add(self, agent: Agent) -> Agent:
+        if agent not in self.added:
+            if self._context is not None:
+                self.host.add(agent)
+            else:
+                from mesh.extensions.agents.records import check_listable
+
+                check_listable(agent.entry(), [each.entry() for each in self.added])
+            self.added.append(agent)
+            agent.added_to.add(self)
+        return agent
+
+    def refresh(self, agent: Agent) -> None:
+        if (host := self._host) is not None:
+            host.refresh(agent)
+
+    def list(
+        self, capability: str | None = None, *, type: str | None = None, tag: str | None = None,
+        namespace: str | None = None,
+    ) -> builtins.list[AgentRecord]:  # fmt: skip
+        visible = (each for each in self.host.directory.records() if self.context.may_see(each.namespace))
+        return matching(visible, capability, type=type, tag=tag, namespace=namespace)
+
+    def call(
+        self, capability: str, arguments: Any = None, *, timeout: float | None = CALL_S, retries: int | None = None,
+        stream: bool = False, key: str = "", returns: Any = None, **selected: Any,
+    ) -> Any:  # fmt: skip
+        """``selected``: the fields of a ``Selector``."""
+        caller, selector, timeout = self.host.caller, _selector(capability, **selected), to_seconds(timeout)
+        if stream:
+            return caller.stream(selector, arguments, returns)
+        return caller.call(selector, arguments, timeout=timeout, retries=retries, key=key, returns=returns)
+
+    def call_each(
+        self, capability: str, items: Iterable[Any], *, namespace: str, **options: Any
+    ) -> Coroutine[Any, Any, builtins.list[Any]]:
+        from mesh.extensions.agents.parallel_map import ParallelMap
+
+        return ParallelMap(self.host.caller, _selector(capability, namespace=namespace), [*items], **options).run()
+
+    def explain(self, capability: str, **selected: Any) -> builtins.list[dict[str, Any]]:
+        self.context.within(selected.get("namespace", "default"))
+        return self.host.caller.explain(_selector(capability, **selected))
+
+
+def matching(
+    agents: Iterable[AgentRecord], capability: str | None, *, type: str | None, tag: str | None, namespace: str | None
+) -> builtins.list[AgentRecord]:
+    """Those of ``agents`` that pass all filters."""
+    return [
+        each
+        for each in agents
+        if (capability is None or capability in each.capabilities)
+        and (type is None or each.type == type)
+        and (tag is None or tag in each.tags or any(tag in offer.tags for offer in each.capabilities.values()))
+        and (namespace is None or each.namespace == namespace)
+    ]
+
+
+def _selector(capability: str, **selected: Any) -> Selector:
+    from mesh.extensions.agents.caller import Selector
+
+    return Selector(capability=capability, **selected)

@@ -1,0 +1,136 @@
+"""Chooses the provider for a call, by what this node has measured itself.
+
+A score weighs performance, match and free capacity, each from 0 to 1. Two of the best are drawn at random and
+the better one is taken (Mitzenmacher 2001, "The power of two choices"), so that many callers with the same view do not
+all choose the same provider. Old measurements decay, so a provider that was slow is tried again.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Hashable, Sequence
+from dataclasses import dataclass
+from random import Random
+from typing import Generic, TypeVar
+
+from mesh.extensions.agents.score_weights import ScoreWeights
+
+K = TypeVar("K", bound=Hashable)
+
+SECOND = 1_000_000_000
+HALF_LIFE_NS = 5 * SECOND  # of a measurement's weight: a change shows within ten seconds
+NEAR = 0.1  # scores that differ by less are equally good: measurements vary that much (a guess)
+EQUAL = 0.01  # between two scores that differ by less, the choice is random
+SMOOTHING = 0.3  # the weight of the newest call
+LIMIT_USUAL = 64  # concurrent calls that a provider without a limit is assumed to handle well (a guess)
+SEEN_MAX = 4096  # providers tracked; the least recently used one is dropped first
+
+
+@dataclass(frozen=True, slots=True)
+class Provider(Generic[K]):
+    """A candidate for a call. ``key`` identifies it and breaks ties. ``match`` is how well it fits, from 0 to 1."""
+
+    key: K
+    match: float = 1.0
+    limit: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Score(Generic[K]):
+    """A provider's score, and what it is made of."""
+
+    provider: Provider[K]
+    total: float
+    performance: float
+    match: float
+    free: float
+
+
+@dataclass(slots=True)
+class _Stats:
+    """This node's measurements of one provider."""
+
+    latency_ns: float = 0.0
+    success: float = 1.0
+    called_ns: int = 0  # when a call ended last
+    running: int = 0  # from all callers, as the provider last reported
+    reported_ns: int = 0
+    in_flight: int = 0  # calls from this node in flight
+
+
+class Scheduler(Generic[K]):
+    """Scores of providers, from the calls of one node."""
+
+    def __init__(self, weights: ScoreWeights | None = None) -> None:
+        self.weights = weights or ScoreWeights()
+        self._seen: OrderedDict[K, _Stats] = OrderedDict()
+
+    def began(self, key: K) -> None:
+        """Record that a call to ``key`` has started."""
+        self._of(key).in_flight += 1
+
+    def ended(self, key: K, now: int, *, took_ns: int | None, succeeded: bool, running: int | None = None) -> None:
+        """Record that a call to ``key`` has ended.
+
+        ``took_ns`` is None if the duration does not measure the provider's speed, as after a refusal. ``running`` is
+        the number of calls that the provider reported.
+        """
+        seen = self._of(key)
+        seen.in_flight = max(0, seen.in_flight - 1)
+        if took_ns is not None:
+            fresh = self._freshness(seen.called_ns, now) if seen.called_ns else 0.0
+            old = (1 - SMOOTHING) * fresh
+            seen.latency_ns = old * seen.latency_ns + (1 - old) * took_ns
+            seen.success = old * seen.success + (1 - old) * succeeded
+            seen.called_ns = now
+        if running is not None:
+            seen.running, seen.reported_ns = running, now
+
+    def is_in_use(self, key: K) -> bool:
+        """Whether a call from this node to ``key`` is under way."""
+        return (seen := self._seen.get(key)) is not None and seen.in_flight > 0
+
+    def scores(self, providers: Sequence[Provider[K]], now: int) -> list[Score[K]]:
+        """Each provider's score, the best first; a fixed order decides ties."""
+        known = [seen for each in providers if (seen := self._seen.get(each.key)) and seen.called_ns]
+        best_ns = min([seen.latency_ns for seen in known if seen.latency_ns], default=0.0)
+        last_ns = max([seen.called_ns for seen in known], default=now)
+        half_ns = max(HALF_LIFE_NS, now - last_ns)  # if calls are rare, measurements decay per call, not per second
+        scores = [self._score(each, best_ns, now, half_ns) for each in providers]
+        return sorted(scores, key=lambda each: (-each.total, repr(each.provider.key)))
+
+    def order(self, providers: Sequence[Provider[K]], now: int, rng: Random) -> list[Score[K]]:
+        """Return the providers in the order in which to try them."""
+        scores = self.scores(providers, now)
+        best = [each for each in scores if each.total > scores[0].total - NEAR]
+        if len(best) > 1:
+            one, other = rng.sample(range(len(best)), 2)
+            is_better = best[other].total > best[one].total + EQUAL
+            scores.insert(0, scores.pop(other if is_better else one))
+        return scores
+
+    def _score(self, provider: Provider[K], best_ns: float, now: int, half_ns: int) -> Score[K]:
+        performance = free = 1.0
+        if (seen := self._seen.get(provider.key)) is not None:
+            if seen.called_ns:
+                measured = seen.success * (best_ns / seen.latency_ns if seen.latency_ns else 1.0)
+                performance = 1.0 - self._freshness(seen.called_ns, now, half_ns) * (1.0 - measured)
+            reported = seen.running * self._freshness(seen.reported_ns, now) if seen.reported_ns else 0.0
+            free = 1.0 - min(1.0, max(reported, seen.in_flight) / (provider.limit or LIMIT_USUAL))
+        weights = self.weights
+        whole = weights.performance + weights.match + weights.free
+        total = (weights.performance * performance + weights.match * provider.match + weights.free * free) / whole
+        return Score(provider, total, performance, provider.match, free)
+
+    def _freshness(self, since_ns: int, now: int, half_ns: int = HALF_LIFE_NS) -> float:
+        return float(0.5 ** (max(0, now - since_ns) / half_ns))
+
+    def _of(self, key: K) -> _Stats:
+        seen = self._seen.get(key)
+        if seen is None:
+            seen = self._seen[key] = _Stats()
+            while len(self._seen) > SEEN_MAX and not next(iter(self._seen.values())).in_flight:
+                self._seen.popitem(last=False)
+        else:
+            self._seen.move_to_end(key)
+        return seen

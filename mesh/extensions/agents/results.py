@@ -1,0 +1,37 @@
+"""Gives the result of a call or a task the type that its caller asks for with ``returns=``."""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+from crdt.typed.converter import converter_of
+from crdt.typed.hints import type_name
+from crdt.typed.plain import plain
+from mesh.extensions.agents.errors import UnexpectedResult
+from mesh.messaging.content.part import is_parts
+
+
+class Marked(NamedTuple):
+    """Plain values, and whether they were a ``Part`` or a list of them. None: a node of 0.2 has sent them.
+
+    A call with ``returns=Marked`` returns this.
+    """
+
+    value: Any
+    is_parts: bool | None
+
+
+def marked(value: Any) -> Marked:
+    """What a function has returned or yielded, as it is sent. Raises ``TypeError``."""
+    return Marked(plain(value), is_parts(value))
+
+
+def as_type(value: Any, returns: Any, source: str) -> Any:
+    """``value``, which consists of plain values, as the type ``returns``; unchanged if that is None. Raises
+    ``UnexpectedResult``, which names ``source``."""
+    if returns is None or returns is Any:
+        return value
+    try:
+        return converter_of(returns).convert(value)
+    except Exception as wrong:  # validators of the application raise anything
+        raise UnexpectedResult(source, type_name(returns), str(wrong), value) from wrong

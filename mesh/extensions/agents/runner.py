@@ -1,0 +1,377 @@
+"""Runs one agent on a node: answers its calls, repeats its loops, and reports whether it is ready."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator
+from contextlib import aclosing
+from functools import partial
+from typing import Any, Literal
+
+import msgspec
+
+from crdt.typed.plain import plain
+from mesh.base.errors import MeshError
+from mesh.base.loggers import escaping_logger
+from mesh.core import function_threads as threads
+from mesh.core.extension import Context
+from mesh.core.function_threads import HERE
+from mesh.extensions.agents.agent import Agent, Function, Loop, Work
+from mesh.extensions.agents.call import Answered, Call, NotRun, Observers
+from mesh.extensions.agents.hooks import Hooks, name_of
+from mesh.extensions.agents.large_values import as_message, fetch_arguments, send_result
+from mesh.extensions.agents.metrics import CallMetrics
+from mesh.extensions.agents.open_calls import OpenCalls
+from mesh.extensions.agents.parameters import ArgumentsRefused
+from mesh.extensions.agents.provider_choice import LIMIT_USUAL
+from mesh.extensions.agents.records import Entry, may_call
+from mesh.extensions.agents.results import marked
+from mesh.extensions.agents.waiting import HOLDER
+from mesh.extensions.agents.wire import FULL, INVALID, OK, SENT, Answer, Ask, as_body, handler_name
+from mesh.messaging.content.received import Declined, Encoded, Request
+from mesh.messaging.content.spans import ACTIVE
+from mesh.transport.backoff import Backoff
+from mesh.transport.identity import NodeId
+
+READY_EVERY_S = 5.0  # how often an agent is asked whether it is ready
+LOOP_WAIT_MAX_S = 60.0  # the longest delay before a failing loop runs again
+START_WAIT_S = 5.0  # calls wait at most this long for a plain `on_start` function or first check; a guess
+
+log = escaping_logger("gossamer.agents")
+
+
+class Runner:
+    """Runs one agent on one node.
+
+    ``changed`` is called when its entry in the directory needs an update. ``agents_of`` lists the agents of a caller's
+    node.
+    """
+
+    def __init__(
+        self,
+        context: Context,
+        agent: Agent,
+        changed: Callable[[], None],
+        agents_of: Callable[[NodeId], list[Entry]],
+        calls: OpenCalls,
+        on_answered: Observers,
+    ) -> None:
+        self._node, self._clock, self._calls, self._on_answered = context.node, context.clock, calls, on_answered
+        self.agent, self._changed, self._agents_of = agent, changed, agents_of
+        self._guard, self._require_inside = context.guard, context.require_still_inside
+        self.state: Literal["active", "draining", "maintenance"] = "active"
+        self._is_warm, self._is_healthy = not agent.warmups, True
+        self.running = 0  # calls in progress
+        self._running: Counter[str] = Counter()  # by function
+        self._above_usual: set[str] = set()  # functions whose own limit exceeds the one that the others share
+        self.on_release: Callable[[], object] = lambda: None
+        self._idle = asyncio.Event()
+        self._idle.set()
+        self._started = asyncio.Event()  # the plain `on_start` functions and the first plain checks have run
+        if all(map(threads.is_async, (*agent.starts, *agent.checks))):
+            self._started.set()
+        self._rng = context.rng("backoff")
+        self._hooks = Hooks(agent)
+
+    def entry(self) -> Entry:
+        """Return the agent's entry for the directory."""
+        is_ready = self._is_warm and self._is_healthy and not self.agent.problem
+        return msgspec.structs.replace(self.agent.entry(), state=self.state, is_ready=is_ready)
+
+    @property
+    def is_available(self) -> bool:
+        """Whether it accepts calls and tasks, as far as it has slots."""
+        is_ready = self._is_warm and self._is_healthy and self._started.is_set()
+        return is_ready and self.state == "active" and not self.agent.problem
+
+    # -- slots, which calls and tasks share ----------------------------------------------------------------------------
+
+    def free_slots(self, name: str, limit: int | None, usual: int) -> int:
+        """Return how many tasks ``name`` may start now. ``usual`` is the limit if neither it nor the agent has one."""
+        if not self.is_available:
+            return 0
+        if self.agent.max_concurrency is not None:
+            free = self.agent.max_concurrency - self.running
+        elif limit is not None and limit > usual:
+            self._above_usual.add(name)
+            free = limit
+        else:
+            free = usual - self.running + sum(self._running[other] for other in self._above_usual)
+        return max(0, free if limit is None else min(free, limit - self._running[name]))
+
+    def load(self) -> Iterator[tuple[str, tuple[int, int]]]:
+        """Yield the running calls and the free slots of each function that is offered."""
+        for each in self.agent.functions.values():
+            if each.offer is not None:
+                name = handler_name(self.agent.namespace, self.agent.name, each.name)
+                yield name, (self._running[each.name], self.free_slots(each.name, each.limit, LIMIT_USUAL))
+
+    def occupy(self, name: str) -> None:
+        """Take a slot for a call or task."""
+        self.running += 1
+        self._running[name] += 1
+        self._idle.clear()
+
+    def release(self, name: str) -> None:
+        """Free the slot of a call or task."""
+        self.running -= 1
+        self._running[name] -= 1
+        if not self.running:
+            self._idle.set()
+        self.on_release()
+
+    # -- calls -------------------------------------------------------------------------------------------------------
+
+    def handler(self, function: Function, metrics: CallMetrics) -> Callable[[Request[Any]], Any]:
+        """Return the request handler for ``function``."""
+        return partial(self._stream if function.is_stream else self._answer, function, metrics)
+
+    async def _refusal(self, function: Function, request: Request[Any]) -> str | None:
+        """Return the reason to refuse a call now, or None."""
+        if self._is_warm and not self._started.is_set():
+            await self._started.wait()
+        is_restricted = self.agent.callers is not None and not _is_external(request)
+        if is_restricted and not may_call(self._agents_of(request.sender), self.entry()):
+            return f"the agent {self.agent.name!r} may be called by {', '.join(self.agent.callers or ())} only"
+        if self.state != "active":
+            return f"the agent {self.agent.name!r} is in {self.state}"
+        if self._calls.refuses(request.sender):
+            return f"the node of the agent {self.agent.name!r} is stopping"
+        if self.agent.problem:
+            return f"the agent {self.agent.name!r} is disconnected: {self.agent.problem}"
+        if not (self._is_warm and self._is_healthy):
+            return f"the agent {self.agent.name!r} is not ready"
+        if self.agent.max_concurrency is not None and self.running >= self.agent.max_concurrency:
+            return f"the agent {self.agent.name!r} has as many calls as it takes"
+        if function.limit is not None and self._running[function.name] >= function.limit:
+            return f"{function.name!r} has as many calls as it takes"
+        return None
+
+    def _invalid(self, wrong: ArgumentsRefused) -> list[Any]:
+        """The answer to wrong arguments. The handler's span fails with them."""
+        if (span := ACTIVE.get()) is not None:
+            span.fail(wrong)
+        return as_body(Answer(INVALID, str(wrong), self.running))
+
+    async def _answer(
+        self, function: Function, metrics: CallMetrics, request: Request[Any]
+    ) -> list[Any] | Encoded | Declined:
+        if (refusal := await self._refusal(function, request)) is not None:
+            metrics.refusals += 1
+            return Declined(as_body(Answer(FULL, refusal, self.running)))
+        self._begin(function, request.sender)
+        began, has_failed = self._clock(), True
+        thread_ends: list[asyncio.Future[None]] = []
+        ask: Ask | None = None
+        error: BaseException | None = None
+        value = None
+        try:
+            try:
+                ask, call, given = await self._read(function, request)
+            except ArgumentsRefused as wrong:
+                error = wrong
+                return Declined(self._invalid(wrong))
+            value, is_parts = marked(await threads.call(function.call, (), given, thread_ends.append))
+            if self._guard is not None:
+                self._require_inside(self.agent.namespace, request.sender)
+            saved = [plain(call.saved)] if call.is_new else None
+            answer = as_body(Answer(OK, value, self.running, saved, is_parts))
+            # The answer under a key is stored for repeats, so it has to contain the result.
+            if (message := as_message(answer)) is None and ask.transfer and not request.key:
+                await send_result(self._node, request.sender, ask.transfer, value)
+                answer = as_body(Answer(SENT, None, self.running, saved, is_parts))
+            has_failed = False
+            return message or answer
+        except NotRun as refused:
+            error = refused
+            return Declined(as_body(Answer(FULL, str(refused), self.running)))
+        except BaseException as raised:
+            error = raised
+            raise
+        finally:
+            metrics.record(self._clock() - began, has_failed)
+            if self._on_answered:
+                self._report(function, request, began, ask, value, error)
+            del error  # its traceback refers to this frame
+            if thread_ends and not thread_ends[0].done():  # the caller gave up, and the thread still uses the slot
+                thread_ends[0].add_done_callback(lambda _: self._end(function))
+            else:
+                self._end(function)
+
+    async def _stream(
+        self, function: Function, metrics: CallMetrics, request: Request[Any]
+    ) -> AsyncGenerator[Any, None]:
+        if (refusal := await self._refusal(function, request)) is not None:
+            metrics.refusals += 1
+            yield as_body(Answer(FULL, refusal, self.running))
+            return
+        self._begin(function, request.sender)
+        began, has_failed = self._clock(), True
+        ask: Ask | None = None
+        error: BaseException | None = None
+        try:
+            try:
+                ask, call, given = await self._read(function, request)
+            except ArgumentsRefused as wrong:
+                error = wrong
+                yield self._invalid(wrong)
+                return
+            except NotRun as failed:
+                error = failed
+                yield as_body(Answer(FULL, str(failed), self.running))
+                return
+            has_failed = False  # a reader may stop at any item
+            yield as_body(Answer(OK, bool(ask.transfer) or None, self.running))
+            async with aclosing(function.call(**given)) as items:
+                async for item in items:
+                    self._require_inside(self.agent.namespace, request.sender)
+                    value, is_parts = marked(item)
+                    if not ask.transfer:
+                        yield [value] if call.conversation else value
+                    elif (message := as_message([OK, value, is_parts])) is not None:
+                        yield message
+                    else:
+                        await send_result(self._node, request.sender, ask.transfer, value)
+                        yield [SENT, None, is_parts]
+            if call.conversation and call.is_new:
+                yield [None, plain(call.saved)]
+        except SystemExit as raised:
+            has_failed, error = True, raised
+            raise threads.as_runtime_error(raised) from raised
+        except Exception as raised:
+            has_failed, error = True, raised
+            raise
+        finally:
+            metrics.record(self._clock() - began, has_failed)
+            if self._on_answered:
+                self._report(function, request, began, ask, None, error)
+            del error
+            self._end(function)
+
+    def _report(
+        self, function: Function, request: Request[Any], began: float, ask: Ask | None, result: Any,
+        error: BaseException | None,
+    ) -> None:  # fmt: skip
+        names, arguments = (self.agent.namespace, self.agent.name, function.name), ask and ask.arguments
+        for observer in self._on_answered:
+            observer(Answered(*names, request.sender, self._clock() - began, arguments, result, error))
+
+    async def _read(self, function: Function, request: Request[Any]) -> tuple[Ask, Call, dict[str, Any]]:
+        """The body, the call, and the arguments for ``function``. Raises ``ArgumentsRefused``, ``NotRun``."""
+        try:
+            ask = msgspec.convert(request.body, Ask)
+        except msgspec.ValidationError as wrong:
+            raise ArgumentsRefused(f"this is no call of an agent: {wrong}") from None
+        if ask.is_large:
+            try:
+                arguments = await fetch_arguments(self._node, request.sender, ask.transfer)
+                ask = msgspec.structs.replace(ask, arguments=arguments)
+            except MeshError as failed:
+                raise NotRun(f"the agent {self.agent.name!r} could not fetch the arguments: {failed}") from None
+        call = Call(request.sender, request.deadline, ask.conversation, ask.saved, ask.observed, ask.interrupted)
+        if self._guard is not None:
+            call.caller = self._guard.principal(request.sender, ask.acting_for)
+        call.is_parts = ask.is_parts
+        return ask, call, function.parameters.read(ask.arguments, call)
+
+    def _begin(self, function: Function, sender: NodeId) -> None:
+        self._calls.add(sender)
+        HERE.set(self._node)
+        HOLDER.set(None)  # a task on this node may be the caller
+        self.occupy(function.name)
+
+    def _end(self, function: Function) -> None:
+        self.release(function.name)
+
+    # -- life cycle ----------------------------------------------------------------------------------------------------
+
+    async def run(self) -> None:
+        """Warm up, start, then repeat the loops until this is cancelled."""
+        HERE.set(self._node)
+        async with asyncio.TaskGroup() as group:
+            for work in self.agent.warmups:
+                await self._retry(work)
+            if not self._is_warm:
+                self._is_warm = True
+                self._changed()
+            for work in self.agent.starts:
+                started = group.create_task(self._once(work))
+                if not threads.is_async(work):
+                    await asyncio.wait([started], timeout=START_WAIT_S)
+            for loop in self.agent.loops:
+                group.create_task(self._repeat(loop))
+            if self.agent.checks:
+                checked = group.create_task(self._check())
+                group.create_task(self._keep_checking(checked))
+                if not all(map(threads.is_async, self.agent.checks)):
+                    await asyncio.wait([checked], timeout=START_WAIT_S)
+            if not self._started.is_set():
+                self._started.set()
+                self.on_release()
+
+    async def drain(self) -> None:
+        """Refuse new calls, and return when the running ones have ended."""
+        if self.state == "active":
+            self.state = "draining"
+            self._changed()
+        await self._idle.wait()
+        if self.state == "draining":
+            self.state = "maintenance"
+            self._changed()
+
+    def resume(self) -> None:
+        """Accept calls again."""
+        if self.state != "active":
+            self.state = "active"
+            self._changed()
+
+    async def _once(self, work: Work) -> bool:
+        """Run ``work``, and return whether it succeeded. An exception is logged."""
+        try:
+            await self._hooks.call(work)
+        except Exception:
+            log.exception("%s of the agent %r failed", name_of(work), self.agent.name)
+            return False
+        return True
+
+    async def _retry(self, work: Work) -> None:
+        """Run ``work`` until it succeeds."""
+        backoff = Backoff(1.0, LOOP_WAIT_MAX_S, self._rng)
+        while not await self._once(work):  # noqa: ASYNC110 - it retries, and waits for no event
+            await asyncio.sleep(backoff.next_s())
+
+    async def _repeat(self, loop: Loop) -> None:
+        backoff = Backoff(2 * max(loop.every_s, 0.1), LOOP_WAIT_MAX_S, self._rng)
+        while True:
+            if await self._once(loop.work):
+                backoff.reset()
+                await asyncio.sleep(loop.every_s)
+            else:
+                await asyncio.sleep(max(backoff.next_s(), loop.every_s))
+
+    async def _check(self) -> None:
+        """Run the agent's readiness checks."""
+        was, self._is_healthy = self._is_healthy, all([await self._is_ready(each) for each in self.agent.checks])
+        if was != self._is_healthy:
+            self._changed()
+
+    async def _keep_checking(self, first: Awaitable[None]) -> None:
+        await first
+        while True:
+            await asyncio.sleep(READY_EVERY_S)
+            await self._check()
+
+    async def _is_ready(self, check: Callable[[], Any]) -> bool:
+        try:
+            return await self._hooks.call(check) is not False
+        except Exception:
+            log.exception("%s of the agent %r failed: it gets no calls", name_of(check), self.agent.name)
+            return False
+
+
+def _is_external(request: Request[Any]) -> bool:
+    try:
+        return msgspec.convert(request.body, Ask).is_external
+    except msgspec.ValidationError:
+        return False

@@ -1,0 +1,153 @@
+"""The settings of a function that is declared with ``@agent.task``."""
+
+from __future__ import annotations
+
+import inspect
+import re
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from datetime import timedelta, tzinfo
+from pathlib import PurePath
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from crdt.typed.differences import differences
+from crdt.typed.plain import plain
+from mesh.base.callbacks import log
+from mesh.base.durations import to_seconds
+from mesh.extensions.agents.digests import code_fingerprint
+from mesh.extensions.agents.parameters import Parameters
+from mesh.extensions.agents.records import TITLE_CHARS_MAX, Capability
+
+if TYPE_CHECKING:
+    from mesh.extensions.agents.cron import Cron
+
+RETRIES = 2  # attempts after the first one, by default
+KEEP_MAX_S = 1e11  # 3,000 years; longer times are capped
+
+
+class BaseTaskContext:
+    """Marks the parameter that receives the context of a task."""
+
+
+@dataclass(frozen=True, slots=True)
+class TaskFunction:
+    """A function that runs as a task. ``limit`` caps concurrent runs on one node; ``offer`` is its directory entry.
+    ``arguments`` are those of its scheduled runs, as plain values. ``code`` is the fingerprint of its code."""
+
+    name: str
+    call: Callable[..., Any]
+    parameters: Parameters
+    offer: Capability
+    version: str | None = None
+    timeout: float | None = None
+    stalled: float | None = None
+    retries: int = RETRIES
+    limit: int | None = None
+    cron: Cron | None = None
+    exclusive: bool = False
+    arguments: Any = None
+    code: bytes = b""
+
+
+def declare(
+    name: str,
+    function: Callable[..., Any],
+    *,
+    version: str | int | None,
+    timeout: float | timedelta | None,
+    stalled: float | timedelta | None,
+    retries: int,
+    limit: int | None,
+    cron: str | None,
+    timezone: str | tzinfo,
+    arguments: Any,
+    exclusive: bool,
+    keep: float | timedelta | None,
+    internal: bool = False,
+) -> TaskFunction:
+    """Declare ``function`` as a task. Raises ``ValueError`` or ``TypeError`` if it or its settings are invalid."""
+    timeout, stalled, keep_s = to_seconds(timeout), to_seconds(stalled), to_seconds(keep)
+    for what, seconds in (("timeout", timeout), ("stalled", stalled), ("keep", keep_s)):
+        if seconds is not None and not (isinstance(seconds, int | float) and seconds > 0):
+            raise ValueError(f"{what} is a number of seconds above 0, a timedelta or None, not {seconds!r}")
+    if not isinstance(retries, int) or retries < 0:
+        raise ValueError(f"retries is a number of attempts from 0, not {retries!r}")
+    if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
+        raise TypeError(f"{function!r} is a generator: a task returns its result, and sends parts of it by `ctx.emit`")
+    parameters, text = Parameters(function, BaseTaskContext), None if version is None else str(version) or None
+    if parameters.lacks_context:
+        log.warning(
+            "`ctx` of the task %r is an ordinary argument: annotate it as `TaskContext` to get the context", name
+        )
+    if cron is None and (arguments is not None or timezone != "UTC"):
+        raise ValueError(f"timezone= and arguments= belong to a schedule: give the task {name!r} cron= too")
+    keep_ms = 0 if keep_s is None else max(1, round(min(keep_s, KEEP_MAX_S) * 1000))
+    schedule = None if cron is None else _schedule(name, cron, timezone)
+    offer = Capability(
+        name,
+        version=text or "",
+        keep_ms=keep_ms,
+        exclusive=bool(exclusive),
+        internal=bool(internal),
+        function=_code_name(function),
+        cron="" if schedule is None else schedule.text,
+        timezone="" if schedule is None else str(schedule.zone),
+    )
+    return TaskFunction(
+        name=name,
+        call=function,
+        parameters=parameters,
+        offer=offer.described(function, parameters),
+        code=code_fingerprint(function),
+        version=text,
+        timeout=timeout,
+        stalled=stalled,
+        retries=retries,
+        limit=limit,
+        cron=schedule,
+        exclusive=bool(exclusive),
+        arguments=None if cron is None else _scheduled_arguments(name, parameters, arguments),
+    )
+
+
+def _code_name(function: Callable[..., Any]) -> str:
+    """Return the file and the name of ``function``, or "". Its module would be "__main__" in one process only."""
+    code = getattr(inspect.unwrap(function), "__code__", None)
+    return "" if code is None else f"{PurePath(code.co_filename).name}:{code.co_qualname}"[:TITLE_CHARS_MAX]
+
+
+def _schedule(name: str, cron: str, timezone: str | tzinfo) -> Cron:
+    from mesh.extensions.agents.cron import Cron
+    from mesh.extensions.agents.time_zones import zone_of
+
+    return Cron(cron, zone_of(timezone), name)
+
+
+def _scheduled_arguments(name: str, parameters: Parameters, arguments: Any) -> Any:
+    """A copy of ``arguments`` as a run receives them. Raises ``ValueError`` if the function would not take them all."""
+    try:
+        stored = msgspec.msgpack.decode(msgspec.msgpack.encode(plain(arguments)))
+        for each in differences(stored, parameters.build(stored)):
+            if each.dropped:
+                raise ValueError(f"`{each.cls.__name__}` has no field `{each.dropped[0]}`")
+    except (ValueError, TypeError, OverflowError, RecursionError) as wrong:
+        remedy = "correct arguments="
+        if arguments is None:
+            remedy = "pass arguments={…}, give the parameter a default, or annotate it as TaskContext"
+        raise ValueError(f"the scheduled task {name!r} could never run: {wrong}; {remedy}") from None
+    return stored
+
+
+def choose(functions: Sequence[TaskFunction], version: str | None, *, has_started: bool) -> TaskFunction | None:
+    """The function that runs a task. One that has started stays with its version, also with none. A new one without a
+    version gets the highest: "10" is above "9", and any is above none."""
+    if version is not None or has_started:
+        return next((each for each in functions if each.version == version), None)
+    return functions[0] if len(functions) == 1 else max(functions, key=_order, default=None)
+
+
+def _order(function: TaskFunction) -> list[tuple[int, str]]:
+    parts = re.findall(r"[0-9]+|[^0-9]+", function.version or "")
+    return [(int(each), "") if each.isascii() and each.isdecimal() else (-1, each) for each in parts]

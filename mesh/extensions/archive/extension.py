@@ -1,0 +1,205 @@
+"""The extension for the archive. It loads its parts when there is something to archive, or a query."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Iterable
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from mesh.core.extension import Context, Extension
+from mesh.core.handles import OWN_SPACES
+from mesh.core.metrics import EMPTY, Fill
+from mesh.extensions.agents.extension import AgentsExtension
+from mesh.extensions.archive.wire import FETCH, FILE, FIND, KNOWN, OFFER, OPERATIONS, STAYS, chunks
+from mesh.extensions.records.extension import RecordsExtension
+from mesh.messaging.content.received import Request
+
+if TYPE_CHECKING:
+    from mesh.extensions.archive.archiver import Archiver
+    from mesh.extensions.archive.drivers import Target
+    from mesh.extensions.archive.history import ArchiveList, Question, Reply
+
+OFF = "off"
+
+
+class ArchiveExtension(Extension):
+    """``Node`` describes the arguments of ``configure`` and ``history``."""
+
+    control = ("mesh.extensions.archive.control",)
+
+    def __init__(self) -> None:
+        self._wanted: bool | None = None  # None: if the node has a real disk
+        self._target: Target | None = None
+        self._data: str | None = None
+        self._mirrors: tuple[str, ...] = ()
+        self._calls: bool | str = False
+        self._archiver: Archiver | None = None
+        self._is_on = self._is_stopping = False
+
+    def configure(
+        self,
+        archive: object,
+        *,
+        data: str | None,
+        mirror: str | Iterable[str] = (),
+        calls: bool | str = False,
+    ) -> None:
+        """Raises ``ValueError``, ``TypeError`` and ``MissingExtra``."""
+        if calls not in (False, True, "bodies"):
+            raise ValueError(f'archive_calls is True, False or "bodies", not {calls!r:.80}')
+        mirrors = (mirror,) if isinstance(mirror, str) else tuple(dict.fromkeys(mirror))
+        for each in mirrors:
+            if not isinstance(each, str) or not each or each.startswith(OWN_SPACES):
+                raise ValueError(f"{each!r:.80} cannot be mirrored: give the name of one of your spaces")
+        if isinstance(archive, bool | None) or archive == OFF:
+            self._wanted = None if archive is None else archive is True
+        else:
+            from mesh.extensions.archive.drivers import Target
+
+            self._wanted, self._target = True, Target.of(archive)
+        if (mirrors or calls) and self._wanted is False:
+            raise ValueError("the archive is off, so it cannot take mirrors or calls: turn it on, or leave those out")
+        if self._target is None and data is None and (mirrors or (calls and not self._wanted)):
+            raise ValueError("mirrors and calls need an archive: give the node a data directory or an archive's URL")
+        self._data, self._mirrors, self._calls = data, mirrors, calls
+
+    def open(self, context: Context) -> None:
+        super().open(context)
+        is_default = self._data is not None and not context.is_simulated
+        self._is_on = (is_default or bool(self._calls)) if self._wanted is None else self._wanted
+        self._is_stopping = False
+        context.serve(FIND, self._on_find)
+        context.serve(KNOWN, self._on_known)
+        context.serve(STAYS, self._on_stays)
+        context.serve(OFFER, self._on_offer)
+        context.serve(FETCH, self._on_fetch)
+        context.serve(OPERATIONS, self._on_operations)
+        if self._is_on:
+            RecordsExtension.of(context.node).on_keeper = lambda keeper: self.archiver.collector.watch(keeper)
+        self._declare_metrics(context)
+
+    def _declare_metrics(self, context: Context) -> None:
+        def read(figure: Callable[[Archiver], float]) -> Callable[[], float]:
+            return lambda: 0 if self._archiver is None else figure(self._archiver)
+
+        def count(name: str, description: str, figure: Callable[[Archiver], float]) -> None:
+            metrics.computed("counter", name, description, (), lambda: {(): read(figure)()})
+
+        metrics = context.metrics
+        metrics.gauge("archive_bytes", "Disk that this node's own archive uses.", read(lambda it: it.local.size))
+        metrics.gauge(
+            "archive_unsent",
+            "Tasks and calls that this node has not sent to its database yet.",
+            read(lambda it: it.forwarder.unsent if it.forwarder else 0),
+        )
+        count(
+            "archive_rows_sent_total",
+            "Rows that this node has written to its database.",
+            lambda it: it.database.sent if it.database else 0,
+        )
+        count("archive_rows_lost_total", "Rows that this node could not archive.", lambda it: it.losses.total)
+        metrics.queue(
+            "archive",
+            "bytes",
+            "Tasks and calls that wait for this node's own archive. At the limit further ones are counted as lost.",
+            self._fill,
+        )
+
+    def _fill(self) -> Fill:
+        return EMPTY if self._archiver is None else self._archiver.collector.fill()
+
+    def start(self) -> None:
+        if self._is_on and (self._target or self._mirrors or self._calls):
+            collector = self.archiver.collector
+            if self._calls:
+                from mesh.extensions.archive.calls import Calls
+
+                calls = Calls(self.context, collector, with_bodies=self._calls == "bodies")
+                AgentsExtension.of(self.context.node).on_answered.append(calls.record)
+
+    @property
+    def archiver(self) -> Archiver:
+        """Of a node whose archive is on. Raises ``Closed``."""
+        if self._archiver is None:
+            from mesh.extensions.archive.archiver import Archiver
+
+            context, target = self.context, self._target
+            folder = None if self._data is None or context.is_simulated else Path(self._data).absolute()
+            if target is not None and context.is_simulated:
+                from mesh.extensions.archive.drivers import BUILT_IN
+
+                target = None if target.url.scheme in BUILT_IN else target  # nothing may reach the real world
+            self._archiver = Archiver(context, folder, target, self._mirrors)
+        return self._archiver
+
+    async def history(self, **fields: Any) -> ArchiveList:
+        """``fields``: those of an ``ArchiveQuery``, and ``since``. Raises ``ValueError``."""
+        from mesh.extensions.archive.history import Search, checked_query
+
+        query = checked_query(self.context.now_ms(), **fields)
+        return await Search(self.context, self._reply, self.archiver.shared_database if self._is_on else "").run(query)
+
+    @property
+    def is_idle(self) -> bool:
+        return not self._is_on
+
+    async def drain(self, grace_s: float) -> None:
+        self._is_stopping = True
+
+    async def hand_over(self, deadline: float) -> None:
+        if self._archiver is not None or self._has_file():
+            await self.archiver.hand_over(deadline)
+
+    def _has_file(self) -> bool:
+        """A node that has never kept a task may still have inherited an archive."""
+        return self._data is not None and not self.context.is_simulated and (Path(self._data) / FILE).exists()
+
+    def close(self) -> None:
+        archiver, self._archiver = self._archiver, None
+        if archiver is not None:
+            archiver.close()
+        super().close()
+
+    # -- requests of members -----------------------------------------------------------------------------------------
+
+    async def _reply(self, question: Question, hidden: frozenset[str] = frozenset()) -> Reply:
+        from mesh.extensions.archive.history import Reply
+
+        return await self.archiver.answer(question, hidden) if self._is_on else Reply(has_archive=False)
+
+    async def _on_find(self, request: Request[bytes]) -> AsyncIterator[bytes]:
+        from msgspec import msgpack
+
+        from mesh.extensions.archive.history import Question
+        from mesh.extensions.archive.visibility import hidden_from
+
+        question = msgpack.decode(request.body, type=Question)
+        reply = await self._reply(question, hidden_from(self.context, request.sender))
+        for chunk in chunks(msgpack.encode(reply)):
+            yield chunk
+
+    async def _on_known(self, request: Request[list[str]]) -> dict[str, list[int]]:
+        known = await self.archiver.local.known(request.body) if self._is_on else {}
+        return {row_id: [*each] for row_id, each in known.items()}
+
+    async def _on_stays(self, _: Request[None]) -> bool:
+        return self._stays
+
+    @property
+    def _stays(self) -> bool:
+        return self._is_on and not self._is_stopping and not self.context.peers[self.context.id].status
+
+    async def _on_offer(self, request: Request[bytes]) -> bool:
+        if self._stays:
+            await self.archiver.transfer.take(request.sender, request.body)
+        return self._stays  # if this node began to stop meanwhile, its own hand-over may have missed them
+
+    async def _on_fetch(self, request: Request[list[str]]) -> AsyncIterator[bytes]:
+        if self._is_on:
+            async for chunk in self.archiver.transfer.send(request.sender, request.body):
+                yield chunk
+
+    async def _on_operations(self, request: Request[str]) -> int:
+        from mesh.extensions.archive.mirror import may_know, operations_of
+
+        return operations_of(self.context, request.body) if may_know(self.context, request.sender, request.body) else 0

@@ -1,0 +1,123 @@
+"""Gives a stopping node's archive to members that stay, so that a smaller mesh has the same history.
+
+An item needs no copy if the database has it, or if two of its holders stay: a majority of its keepers had the task, so
+one of those two has it. All other items are offered to two members, which fetch those that they lack.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import aclosing, suppress
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
+
+from mesh.base import placement
+from mesh.base.errors import MeshError
+from mesh.core.extension import Context, Peer
+from mesh.extensions.archive.collector import Collector
+from mesh.extensions.archive.items import HOLDER_BYTES, Item, encode, holders_of, row_of
+from mesh.extensions.archive.local import STATEMENT_IDS, LocalArchive
+from mesh.extensions.archive.visibility import hidden_from, namespace_of
+from mesh.extensions.archive.wire import FETCH, OFFER, STAYS, chunks, messages
+from mesh.transport.identity import NodeId
+
+COPIES = 2
+ASK_S = 3.0
+OFFER_S = 20.0
+
+
+class Offer(Struct, array_like=True, frozen=True):
+    """The version of each item, and the holders that the items get."""
+
+    versions: dict[str, int]
+    holders: bytes
+
+
+class HandOver:
+    """Both sides of it, on one node."""
+
+    def __init__(self, context: Context, local: LocalArchive, collector: Collector) -> None:
+        self._context, self._local, self._collector = context, local, collector
+        self._failed: set[NodeId] = set()  # heirs that did not take a page
+
+    async def give(self) -> bool:
+        """Offer the items to the best heirs. Return whether others should be tried. Raises ``StorageFault``."""
+        staying = await self._staying() if self._local.exists else []
+        if not staying:
+            return False
+        refusing = await self._offer_all(staying)
+        if refusing:
+            self._failed |= refusing
+        else:
+            self._failed.clear()
+        return bool(refusing)
+
+    @property
+    def was_refused(self) -> bool:
+        """Whether items are left although a member stays."""
+        return any(peer.id in self._failed for peer in self._successors())
+
+    def _successors(self) -> list[Peer]:
+        peers = self._context.peers
+        return placement.successors(peers[self._context.id], peers.values(), keeps_original=True)
+
+    async def _staying(self) -> list[NodeId]:
+        """The best heirs come first: those with a disk, and among them those that may see the most."""
+        context = self._context
+
+        async def stays(peer: Peer) -> bool:
+            with suppress(MeshError):
+                return await context.query(peer.id, STAYS, timeout=ASK_S) is True
+            return False
+
+        peers = [peer for peer in self._successors() if peer.id not in self._failed]
+        peers.sort(key=lambda peer: (not peer.has_disk, len(hidden_from(context, peer.id))))
+        return [each.id for each, does in zip(peers, await asyncio.gather(*map(stays, peers)), strict=True) if does]
+
+    async def _offer_all(self, staying: list[NodeId]) -> set[NodeId]:
+        """Returns the heirs that did not take a page."""
+        marks, heirs = {bytes(each)[:HOLDER_BYTES] for each in staying}, staying[:COPIES]
+        unsafe = {
+            each
+            for each in await self._local.holders()
+            if sum(each[at : at + HOLDER_BYTES] in marks for at in range(0, len(each), HOLDER_BYTES)) < COPIES
+        }
+        before_seq = self._local.last_seq + 1
+        while unsafe and (listed := await self._local.listed(before_seq, STATEMENT_IDS)):
+            before_seq = listed[-1][0]
+            if versions := {row_id: version for _, row_id, version, holders in listed if holders in unsafe}:
+                offer = encode(Offer(versions, holders_of(map(bytes, heirs))))
+                taken = await asyncio.gather(*(self._offer(each, offer) for each in heirs))
+                if not all(taken):
+                    return {each for each, has_taken in zip(heirs, taken, strict=True) if not has_taken}
+        return set()
+
+    async def _offer(self, heir: NodeId, offer: bytes) -> bool:
+        with suppress(MeshError):
+            return await self._context.query(heir, OFFER, offer, timeout=OFFER_S) is True
+        return False
+
+    async def take(self, sender: NodeId, body: bytes) -> None:
+        """Answer an ``OFFER``. Raises ``MeshError`` and ``ValueError``."""
+        offer = msgspec.msgpack.decode(body, type=Offer)
+        known = await self._local.known([*offer.versions])
+        lacking = [id for id, version in offer.versions.items() if id not in known or known[id].version < version]
+        if lacking:
+            async with aclosing(messages(self._context.node.stream(sender, FETCH, lacking))) as batches:
+                async for batch in batches:
+                    items = msgspec.msgpack.decode(batch, type=list[Item])
+                    await self._collector.put([replace(each, holders=offer.holders) for each in items])
+
+    async def send(self, asker: NodeId, row_ids: list[str]) -> AsyncIterator[bytes]:
+        """Answer a ``FETCH``, without the items that ``asker`` may not see."""
+        left = dict.fromkeys(row_ids[:STATEMENT_IDS])
+        while left and (items := await self._local.get([*left])):
+            for each in items:
+                del left[each.row_id]
+            if hidden := hidden_from(self._context, asker):
+                items = [item for item in items if namespace_of(row_of(item)) not in hidden]
+            for chunk in chunks(encode(items)):
+                yield chunk

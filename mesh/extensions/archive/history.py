@@ -1,0 +1,202 @@
+"""``node.history()``: asks all members and the database, and joins their answers."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import aclosing, suppress
+from datetime import datetime, timedelta
+from math import inf
+from typing import Any
+
+import msgspec
+from msgspec import Struct
+from msgspec.structs import replace
+
+from mesh.base.durations import seconds
+from mesh.base.errors import AnswerLost, MeshError
+from mesh.core.extension import UNKNOWN_MEMBERS, Context
+from mesh.extensions.archive.interface import TIME_MS_MAX, ArchiveQuery, ArchiveRow, valid_time
+from mesh.extensions.archive.items import encode
+from mesh.extensions.archive.visibility import Find, hidden_from, visible
+from mesh.extensions.archive.wire import FIND, KNOWN, messages
+from mesh.extensions.records.extension import RecordsExtension
+from mesh.transport.identity import NodeId
+
+PAGE = 200  # rows that a member sends at once
+EVENTS_PAGE = 2000  # each page replays a journal, whose size is limited
+MEMBER_S = 10.0  # then a member counts as silent
+RELAYED_S = 3.0  # a relayed request is sent again then, since a loss on its way is not reported
+TIMESTAMP_LEAST_S = 1e9  # the year 2001 as a time, and 31 years as a duration
+
+STATES = {
+    "task": ("completed", "failed", "canceled", "rejected"),
+    "call": ("completed", "failed"),
+    "key": ("present", "deleted"),
+}
+EXPECTED = {
+    "kind": 'kind is "task", "event", "call" or "key"',
+    "id": "id is text, such as task.id",
+    "name": "name is text or None",
+    "states": "state is a text or a list of texts",
+    "limit": "limit is a whole number from 1, or None for all rows",
+}
+
+
+class ArchiveList(list[ArchiveRow]):
+    """A list of ``ArchiveRow``, newest first.
+
+    ``silent`` names the members and databases that did not answer. Rows that only they have are missing.
+    ``has_more`` is true if older rows match too, and were left out because of ``limit``.
+    ``archives`` is the number of members that answered and keep an archive.
+    """
+
+    silent: tuple[str, ...] = ()
+    has_more: bool = False
+    archives: int = 0
+
+
+class Question(Struct, array_like=True, frozen=True):
+    """``asked``: the database that the asker reads itself, or ""."""
+
+    query: ArchiveQuery
+    asked: str
+
+
+class Reply(Struct, array_like=True, frozen=True):
+    """``silent``: the member's database, if that did not answer."""
+
+    has_archive: bool
+    rows: list[ArchiveRow] = []
+    silent: tuple[str, ...] = ()
+
+
+def checked_query(now_ms: int, *, since: float | timedelta | datetime | None = None, **fields: Any) -> ArchiveQuery:
+    """Raises ``ValueError`` and ``TypeError``."""
+    if isinstance(since, datetime):
+        fields["since_ms"] = valid_time(round(since.timestamp() * 1000))
+    elif isinstance(since, int | float) and TIMESTAMP_LEAST_S <= since < inf:
+        if 1000 * since > TIME_MS_MAX:
+            raise ValueError(f"since is in seconds, as from time.time(), and {since!r:.80} is too large for that")
+        fields["since_ms"] = int(1000 * since)
+    elif since is not None:
+        fields["since_ms"] = valid_time(now_ms - round(1000 * seconds("since", since)))
+    for name, given in fields.items():
+        try:
+            _validated({name: given})
+        except (OverflowError, TypeError, ValueError):
+            raise ValueError(f"{EXPECTED.get(name, f'{name} is a time or position')}, not {given!r:.80}") from None
+    query = _validated(fields)
+    if query.kind in STATES and (wrong := [each for each in query.states if each not in STATES[query.kind]]):
+        raise ValueError(f"no archived {query.kind} is {wrong[0]!r:.80}: use one of {', '.join(STATES[query.kind])}")
+    if query.kind == "event" and not query.id:
+        raise ValueError("events are read for one task: give its id")
+    return query
+
+
+def _validated(fields: dict[str, Any]) -> ArchiveQuery:
+    return msgspec.msgpack.decode(encode(ArchiveQuery(**fields)), type=ArchiveQuery)
+
+
+def newest(rows: list[ArchiveRow]) -> list[ArchiveRow]:
+    """Of the copies of each row, the one with the highest version."""
+    return [*{each.row_id: each for each in sorted(rows, key=lambda each: each.version)}.values()]
+
+
+async def read_pages(
+    query: ArchiveQuery,
+    find: Find,
+    current: Callable[[list[ArchiveRow]], Awaitable[list[ArchiveRow]]] | None = None,
+) -> ArchiveList:
+    """The answer to a query with any limit. ``current`` removes outdated or hidden rows from a page."""
+    rows, before, size = list[ArchiveRow](), query.before, EVENTS_PAGE if query.kind == "event" else PAGE
+    while len(rows) <= query.limit:
+        page = await find(asked := replace(query, before=before, limit=min(size, query.limit + 1 - len(rows))))
+        rows += page if current is None else await current(page)
+        if len(page) < asked.limit:
+            break
+        before = page[-1].position
+    found = ArchiveList(rows[: query.limit])
+    found.has_more = len(rows) > query.limit
+    return found
+
+
+class Search:
+    """One query to all members. ``here`` answers for this node, and ``asked`` is the database that it reads."""
+
+    def __init__(self, context: Context, here: Callable[[Question], Awaitable[Reply]], asked: str) -> None:
+        self._context, self._here, self._asked = context, here, asked
+        self._silent: dict[str, None] = {}
+        self._members: list[NodeId] = []  # that have an archive, and have answered so far
+        self._keys: set[str] = set()  # the row ids of the mirrored keys that were listed
+
+    async def run(self, query: ArchiveQuery) -> ArchiveList:
+        context = self._context
+        misses_mesh = not await context.reach_mesh()
+        self._members = [id for id, each in context.peers.items() if each.is_present]
+        found = await read_pages(query, self._find, self._shown)
+        members = RecordsExtension.of(context.node).records.members
+        away = (members.name(each) for each in members.away() if NodeId(each) not in self._members)
+        found.silent, found.archives = tuple(self._silent | dict.fromkeys(away)), len(self._members)
+        if misses_mesh and not found.silent:
+            found.silent = (UNKNOWN_MEMBERS,)
+        return found
+
+    async def _find(self, query: ArchiveQuery) -> list[ArchiveRow]:
+        replies = await asyncio.gather(*(self._ask(each, query) for each in self._members))
+        self._members = [member for member, reply in zip(self._members, replies, strict=True) if reply.has_archive]
+        self._silent |= dict.fromkeys(name for each in replies for name in each.silent)
+        rows = [row for each in replies for row in each.rows]
+        # Copies at different positions stay, so that the page is full. ``_current`` removes the outdated ones.
+        return query.select({each.position: each for each in sorted(rows, key=lambda each: each.version)}.values())
+
+    async def _ask(self, member: NodeId, query: ArchiveQuery) -> Reply:
+        context = self._context
+        name = peer.name if (peer := context.peers.get(member)) else member.short
+        with suppress(MeshError, TimeoutError, ValueError):
+            async with asyncio.timeout(MEMBER_S):
+                if member == context.id:
+                    return await self._here(Question(query, ""))
+                question = encode(Question(query, self._asked))
+                with suppress(AnswerLost, TimeoutError):
+                    async with asyncio.timeout(None if context.is_linked(member) else RELAYED_S):
+                        return await self._read(member, question)
+                return await self._read(member, question)
+        return Reply(has_archive=False, silent=(name,))
+
+    async def _read(self, member: NodeId, question: bytes) -> Reply:
+        async with aclosing(messages(self._context.node.stream(member, FIND, question))) as replies:
+            return msgspec.msgpack.decode(await anext(replies, b""), type=Reply)
+
+    async def _shown(self, page: list[ArchiveRow]) -> list[ArchiveRow]:
+        """Members send what this node may see. A client or a visitor of the page may see less."""
+        hidden = hidden_from(self._context) | hidden_from(self._context, self._context.id)
+        page = await visible(page, hidden, self._find)
+        return await self._current(self._without_repeated_keys(page))
+
+    def _without_repeated_keys(self, page: list[ArchiveRow]) -> list[ArchiveRow]:
+        """Each mirror has its own row for a key, also a mirror that has ended. The newest row comes first."""
+        rows = []
+        for row in page:
+            if row.row_id not in self._keys:
+                rows.append(row)
+            if row.kind == "key":
+                self._keys.add(row.row_id)
+        return rows
+
+    async def _current(self, page: list[ArchiveRow]) -> list[ArchiveRow]:
+        """A failed task and its canceled children can be retried. A former keeper then still has the earlier end."""
+        failed = [row.row_id for row in page if row.kind == "task" and row.state in ("failed", "canceled")]
+        if not failed:
+            return page
+
+        async def known(member: NodeId) -> dict[str, tuple[int, int]]:
+            with suppress(MeshError, ValueError):
+                found = await self._context.query(member, KNOWN, failed, timeout=RELAYED_S)
+                return msgspec.convert(found, dict[str, tuple[int, int]])
+            return {}
+
+        answers = [*await asyncio.gather(*map(known, self._members))]
+        answers.append({each.row_id: (each.version, each.at_ms) for each in newest(page)})
+        latest = {id: max(each[id] for each in answers if id in each) for id in failed}
+        return [each for each in page if each.row_id not in latest or latest[each.row_id][1] == each.at_ms]

@@ -1,0 +1,45 @@
+"""Reads an archive by its URL, without a node."""
+
+from __future__ import annotations
+
+import sqlite3
+from contextlib import aclosing, closing
+
+from mesh.base.urls.errors import AdapterError
+from mesh.base.urls.url import Url
+from mesh.extensions.archive import local
+from mesh.extensions.archive.drivers import DRIVERS
+from mesh.extensions.archive.history import ArchiveList, read_pages
+from mesh.extensions.archive.interface import ArchiveQuery, ArchiveRow
+from mesh.extensions.archive.sqlite import path_of
+from mesh.extensions.archive.sqlite_file import connect, has_table
+from mesh.extensions.connections.supervisor import Supervisor
+
+
+async def read_archive(url: Url, query: ArchiveQuery) -> ArchiveList:
+    """A SQLite file may also be a node's own archive. Reading that one blocks. Raises ``AdapterError``."""
+    if url.scheme == "sqlite" and (found := await _read_own_file(url, query)) is not None:
+        return found
+    async with aclosing(Supervisor("archive", url, DRIVERS.create)) as supervisor:
+
+        async def find(page: ArchiveQuery) -> list[ArchiveRow]:
+            async with supervisor.use() as driver:
+                return await driver.find(page)
+
+        return await read_pages(query, find)
+
+
+async def _read_own_file(url: Url, query: ArchiveQuery) -> ArchiveList | None:
+    async def find(page: ArchiveQuery) -> list[ArchiveRow]:
+        return local.find(db, page)
+
+    path = path_of(url)
+    try:
+        if not path.is_file():
+            raise AdapterError(f"{path} is no file", "Check the path; an absolute one has four slashes after sqlite:")
+        with closing(connect(path)) as db:
+            return await read_pages(query, find) if query.kind != "key" and has_table(db, local.TABLE) else None
+    except (OSError, sqlite3.Error) as failed:
+        raise AdapterError(
+            f"{path} cannot be read: {failed}", "Check that it is an archive that you may read"
+        ) from None

@@ -1,0 +1,43 @@
+"""Keeps the rows of private namespaces from those outside: mirrored keys, and what ended before it became private."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection
+from typing import TypeAlias
+
+from mesh.core.extension import Context
+from mesh.extensions.archive.interface import ArchiveQuery, ArchiveRow
+from mesh.transport.identity import NodeId
+
+Find: TypeAlias = Callable[[ArchiveQuery], Awaitable[list[ArchiveRow]]]
+
+
+def hidden_from(context: Context, asker: NodeId | None = None) -> frozenset[str]:
+    """The namespaces that ``asker`` may not see. The default is the caller for which this node acts."""
+    private = () if context.trust is None else context.trust.private
+    return frozenset(namespace for namespace in private if not context.may_see(namespace, asker))
+
+
+def namespace_of_space(name: str) -> str | None:
+    namespace, slash, _ = name.partition("/")
+    return namespace if slash else None
+
+
+def namespace_of(row: ArchiveRow) -> str | None:
+    """Of a key, a task or a call."""
+    return namespace_of_space(row.name) if row.kind == "key" else row.value.get("namespace")
+
+
+async def visible(rows: list[ArchiveRow], hidden: Collection[str], find: Find) -> list[ArchiveRow]:
+    """The ``rows``, which are of one kind, without those of the ``hidden`` namespaces."""
+    if not hidden or not rows:
+        return rows
+    if rows[0].kind != "event":
+        return [row for row in rows if namespace_of(row) not in hidden]
+    # An event does not name its namespace, so it is shown only if its task is.
+    shown = set()
+    for id in dict.fromkeys(row.id for row in rows):
+        tasks = await find(ArchiveQuery("task", id=id))
+        if tasks and all(namespace_of(task) not in hidden for task in tasks):
+            shown.add(id)
+    return [row for row in rows if row.id in shown]

@@ -1,0 +1,54 @@
+"""The requests of ``gossamer audit``. The command verifies the log itself."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from typing import Any
+
+import msgspec
+
+from mesh.core.control_request import ControlRequest, ControlStream, Name, NotSo
+from mesh.core.node import CoreNode
+from mesh.extensions.audit.extension import AuditExtension
+
+PAGE = 256  # entries
+OFF = "this node keeps no audit log: start it with --audit, or with NodeConfig(audit=AuditConfig(enabled=True))"
+
+
+class ReadLog(ControlStream, frozen=True, tag="audit.read"):
+    """Lists of JSON lines. The first line is the head, and the others are the entries.
+
+    It ends with ``NotSo`` if further entries wait for the disk.
+    """
+
+    for_clients = True
+    right = "admin"
+
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+        if (log := AuditExtension.of(node).log) is None:
+            raise NotSo(OFF)
+        with log.reading():
+            backlog = None if await log.flush() else log.describe_backlog()
+            head = log.head
+            yield [msgspec.json.encode(head)]
+            for first in range(head.first, head.last + 1, PAGE):
+                yield log.lines(first, min(head.last, first + PAGE - 1))
+                await asyncio.sleep(0)
+        if backlog:
+            raise NotSo(backlog)
+
+
+class CollectHeads(ControlRequest, frozen=True, tag="audit.heads"):
+    """What the members hold of the log of the node with the id ``of``, by default of this one."""
+
+    for_clients = True
+    right = "admin"
+
+    of: Name | None = None
+
+    async def answer(self, node: CoreNode) -> Any:
+        if (audit := AuditExtension.of(node)).log is None:
+            raise NotSo(OFF)
+        heads, silent = await audit.sharing.collect(self.of or str(node.id))
+        return {"heads": msgspec.to_builtins(heads), "silent": silent}

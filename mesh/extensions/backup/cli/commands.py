@@ -1,0 +1,170 @@
+"""``gossamer backup`` and ``gossamer restore``. Slow imports are deferred, so that help answers at once."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import click
+
+from mesh.base.escaping import escape
+from mesh.base.sizes import show_size
+from mesh.cli.input.options import PathName, client_of, command, node_options
+from mesh.cli.output.printer import Output, complain
+from mesh.cli.output.progress import ProgressLine
+from mesh.control.errors import ControlError, NoNode, Unanswered
+
+if TYPE_CHECKING:
+    from mesh.extensions.backup.file import Backup
+
+STATUS_WAIT_S = 5.0
+OLDER_RELEASE = (
+    "warning: this backup is of release 0.3 or earlier. If you start such a release there, it holds nothing: open "
+    "tasks continue at once, and can repeat a `once`"
+)
+
+
+@command()
+@click.argument("file", type=PathName(dir_okay=False, readable=False))
+@click.option("--all", "is_all", is_flag=True, help="Every member that has a disk, through a running node.")
+@click.option("--skip", metavar="NAME", multiple=True, help="With --all: leave out this name or id. May be repeated.")
+@click.option("--verify", is_flag=True, help="Only check FILE, and list what it has.")
+@node_options
+def backup(
+    file: Path, is_all: bool, skip: tuple[str, ...], verify: bool, data: Path | None, mesh: str | None, as_json: bool
+) -> None:
+    """Copy a running or stopped node, or all members, to FILE.
+
+    FILE has private keys, so only its owner can read it. It is replaced only by a complete backup. With the folder of
+    a crew, --data means all its nodes. A temporary copy of the data is beside FILE or, with --all, on each member.
+
+    --all fails if a member with a disk is offline or refuses. Retire one that will not return. With invitations,
+    use a node with the role admin.
+
+    The JSON has the keys created, members, skipped, diskless, version and format.
+    """
+    from mesh.extensions.backup.local import back_up_directories, verify_backup
+
+    if verify and is_all:
+        raise click.UsageError("--verify checks an existing file, so it cannot be combined with --all")
+    if skip and not is_all:
+        raise click.UsageError("--skip needs --all")
+    if str(file) == "-":
+        raise click.UsageError("a backup needs a file, and cannot use standard input or output")
+    with _working() as progress:
+        if verify:
+            manifest = verify_backup(file, progress=progress)
+        elif is_all:
+            manifest = _back_up_all(file, skip, data, mesh, progress)
+        else:
+            manifest = back_up_directories(file, _directories(data, mesh), progress)
+    _show(manifest, f"{file} is intact" if verify else f"wrote {file}", Output(json=as_json))
+
+
+@command()
+@click.argument("file", type=PathName(exists=True, dir_okay=False))
+@click.option(
+    "--data",
+    type=PathName(file_okay=False),
+    metavar="DIR",
+    required=True,
+    envvar="GOSSAMER_DATA",
+    help="The data directory to make. It must be new or empty.",
+)
+@click.option("--member", metavar="NAME", help="Name or id of the member, if FILE has several.")
+@click.option("--as-copy", is_flag=True, help="Make a copy to look into, which cannot meet the original mesh.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+def restore(file: Path, data: Path, member: str | None, as_copy: bool, as_json: bool) -> None:
+    """Make a data directory from the backup in FILE.
+
+    A damaged or incomplete file is refused before anything is written. Run this as the user of the node.
+
+    The JSON has the keys name, id, data and copy.
+    """
+    from mesh.core.directory_restore import MARKS_SINCE
+    from mesh.core.stopped_node import predates_format
+    from mesh.extensions.backup.local import restore_backup
+
+    with _working() as progress:
+        restored = restore_backup(file, data, member=member, as_copy=as_copy, progress=progress)
+    out = Output(json=as_json)
+    report = {"name": restored.name, "id": restored.id, "data": str(data), "copy": as_copy}
+    out.value(report, escape(f"restored {'a copy of ' if as_copy else ''}{restored.name} to {data}"))
+    if as_copy:
+        out.note("A node that starts there cannot meet the original mesh.")
+    else:
+        out.note("Start the node there with its former options, and never start the original again.")
+        out.note("To continue the tasks that this version then holds: gossamer task resolve --accept --all")
+        if predates_format(data.expanduser(), MARKS_SINCE):
+            complain(OLDER_RELEASE, "start its nodes without agents first, and cancel the tasks that are done")
+
+
+@contextmanager
+def _working() -> Iterator[ProgressLine]:
+    from mesh.base.errors import MeshError
+
+    # A service manager's timeout must not leave temporary files behind.
+    previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        with closing(ProgressLine()) as progress:
+            yield progress
+    except MeshError as failed:
+        raise ControlError(str(failed)) from None
+    finally:
+        signal.signal(signal.SIGTERM, previous)
+
+
+def _directories(data: Path | None, mesh: str | None) -> dict[str, Path]:
+    """A running node is asked only for its name, so it may be of an earlier release, or hang."""
+    from mesh.control.data_directories import stopped_directory
+    from mesh.core.directory_copy import is_data_directory
+    from mesh.extensions.backup.local import directories_in
+
+    try:
+        with client_of(data, mesh) as client:
+            if not is_data_directory(client.data):  # the folder of a crew leads to its first node
+                return directories_in(client.data)
+            try:
+                return {client.ask("status", wait=STATUS_WAIT_S)["name"]: client.data}
+            except Unanswered:
+                return directories_in(client.data)
+    except NoNode as absent:
+        if data is None:
+            raise NoNode(absent.text, f"{absent.remedy}; --data also reads a stopped node") from None
+        unknown = NoNode(f"{data} is no data directory, and no node has that name", "check --data")
+        return directories_in(stopped_directory(data, mesh, unknown))
+
+
+def _back_up_all(
+    file: Path, skip: tuple[str, ...], data: Path | None, mesh: str | None, progress: ProgressLine
+) -> Backup:
+    import msgspec
+
+    from mesh.extensions.backup.file import Backup, BackupWriter, Stage, explained
+
+    client = client_of(data, mesh, is_any=True)
+    with client, explained(f"make the backup {file}"), closing(BackupWriter(file)) as writer:
+        progress("the members copy their data", 0, 0)
+        items = client.stream("backup", skip=skip)
+        manifest = msgspec.convert(next(items), Backup)
+        writer.begin(manifest)
+        stage = Stage(progress, "writing", manifest.size)
+        for block in items:
+            writer.write(block)
+            stage.advance(len(block))
+        writer.finish()
+    return manifest
+
+
+def _show(manifest: Backup, outcome: str, out: Output) -> None:
+    import msgspec
+
+    out.note(escape(f"{outcome}: {show_size(manifest.size)}, as of {manifest.created:%Y-%m-%d %H:%M:%S} UTC"))
+    rows = [{"name": member.name, "id": member.id[:8], "size": show_size(member.size)} for member in manifest.members]
+    out.table(rows, ("name", "id", "size"), msgspec.json.decode(msgspec.json.encode(manifest)))
+    for why, names in (("skipped", manifest.skipped), ("no disk", manifest.diskless)):
+        if names:
+            out.note(escape(f"not included ({why}): {', '.join(names)}"))

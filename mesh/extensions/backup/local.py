@@ -1,0 +1,123 @@
+"""Backs up, verifies and restores data directories of this machine. No node has to run."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from contextlib import ExitStack, closing
+from pathlib import Path
+from urllib.parse import unquote
+
+from mesh.base.errors import BackupError
+from mesh.core.directory_copy import DirectoryCopy, is_data_directory
+from mesh.core.directory_restore import require_empty, restoring
+from mesh.extensions.backup.file import (
+    BLOCK_BYTES,
+    Backup,
+    BackupMember,
+    BackupReader,
+    BackupWriter,
+    Progress,
+    Stage,
+    explained,
+    now,
+)
+from mesh.transport.system.private_files import create_private
+
+
+def create_backup(
+    file: str | os.PathLike[str], data: str | os.PathLike[str], *, progress: Progress | None = None
+) -> Backup:
+    """Copy the data directory ``data`` to ``file``, and return the manifest. Its node may be running or stopped.
+
+    The backup has all that was flushed before the call. For the folder of a crew it has each node. ``file`` holds
+    private keys, so only its owner can read it. It is replaced only by a complete backup, and its folder needs twice
+    the size of the data meanwhile. ``progress(stage, done, total)`` receives numbers of bytes.
+
+    This blocks. Use ``Node.backup`` on an event loop, and for all members. Raises ``BackupError``, and ``StorageFault``
+    if ``data`` is damaged.
+    """
+    return back_up_directories(file, directories_in(Path(data).expanduser()), progress)
+
+
+def directories_in(data: Path) -> dict[str, Path]:
+    """The data directory ``data``, or those of the crew with that folder, by their names."""
+    with explained(f"read {data}"):
+        found = [data] if is_data_directory(data) else sorted(filter(is_data_directory, data.glob("[!.]*")))
+    if not found:
+        raise BackupError(f"{data} is no data directory that this user can read. Give the folder that has state.db")
+    return {unquote(directory.absolute().name): directory for directory in found}
+
+
+def back_up_directories(
+    file: str | os.PathLike[str], directories: Mapping[str, Path], progress: Progress | None
+) -> Backup:
+    """``create_backup`` for these directories. A key names the node if its directory does not."""
+    with explained(f"make the backup {file}"), ExitStack() as opened:
+        writer = opened.enter_context(closing(BackupWriter(file)))
+        created = now()
+        copies = {name: opened.enter_context(closing(DirectoryCopy(path))) for name, path in directories.items()}
+        for copy in copies.values():
+            copy.begin()
+        members = []
+        for name, copy in copies.items():
+            files = copy.take(writer.scratch, Stage(progress, f"copying {name}", copy.size).advance)
+            members.append(BackupMember(copy.node_name() or name, copy.node_id(), files))
+        if len({member.id for member in members}) < len(members):
+            raise BackupError(f"some of {', '.join(copies)} are copies of one node. Give one data directory")
+        backup = Backup(created, tuple(members))
+        writer.begin(backup)
+        stage = Stage(progress, "writing", backup.size)
+        for copy in copies.values():
+            for block in copy.blocks(BLOCK_BYTES):
+                writer.write(block)
+                stage.advance(len(block))
+        writer.finish()
+    return backup
+
+
+def verify_backup(file: str | os.PathLike[str], *, progress: Progress | None = None) -> Backup:
+    """Check every byte of a backup, and return its manifest. Raises ``BackupError`` if it is damaged or incomplete."""
+    with explained(f"read {file}"), Path(file).expanduser().open("rb") as source:
+        return BackupReader(source, progress).backup
+
+
+def restore_backup(
+    file: str | os.PathLike[str],
+    data: str | os.PathLike[str],
+    *,
+    member: str | None = None,
+    as_copy: bool = False,
+    progress: Progress | None = None,
+) -> BackupMember:
+    """Make the data directory ``data`` from a backup, and return the member that it belongs to.
+
+    ``data`` must be new or empty. ``member`` is a name or an id, and is needed if the backup has several. A node that
+    starts there knows that it was restored, and holds its open tasks. With ``as_copy`` it cannot meet its mesh.
+
+    Release 0.3 and earlier ones know no restores. They continue open tasks at once, which can repeat a ``once``.
+
+    The whole file is verified before anything is written. This blocks. Raises ``BackupError`` and ``StorageFault``.
+    """
+    directory = Path(data).expanduser()
+    with explained(f"restore {file} to {data}"), Path(file).expanduser().open("rb") as source:
+        require_empty(directory)
+        reader = BackupReader(source, progress)
+        chosen = _choose(reader.backup, member)
+        stage = Stage(progress, "restoring", chosen.size)
+        with restoring(directory, as_copy=as_copy) as draft:
+            for name in chosen.files:
+                with create_private(draft / name) as target:
+                    for block in reader.blocks(chosen, name):
+                        target.write(block)
+                        stage.advance(len(block))
+    return chosen
+
+
+def _choose(backup: Backup, wanted: str | None) -> BackupMember:
+    found = [member for member in backup.members if wanted in (None, member.name, member.id, member.id[:8])]
+    if len(found) == 1:
+        return found[0]
+    listed = ", ".join(f"{member.name} ({member.id[:8]})" for member in found or backup.members)
+    problem = "several members" if found else f"no member {wanted!r}"
+    raise BackupError(f"the backup has {problem}. Choose a name or an id with --member (in Python, member=): {listed}")

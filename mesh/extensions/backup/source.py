@@ -1,0 +1,67 @@
+"""Reads the data directory of this running node, on a thread of its own."""
+
+from __future__ import annotations
+
+import shutil
+import tempfile
+from collections.abc import AsyncGenerator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from mesh.base.errors import BackupError
+from mesh.core.directory_copy import DirectoryCopy
+from mesh.extensions.backup.file import BLOCK_BYTES, explained
+from mesh.extensions.connections.worker import Worker
+from mesh.transport.system.private_files import make_private_folder
+
+ITEM_BYTES = 64 << 10  # several fit into the window of a stream
+SPARE_BYTES = 128 << 20  # a copy leaves this much of a volume, so that the node can still write
+
+
+async def read_directory(directory: Path, scratch: Path) -> AsyncGenerator[Any, None]:
+    """The name and size of each file, and then their blocks.
+
+    It makes a copy first, because SQLite's log grows while a snapshot is open, and the reader may be slow.
+    """
+    worker = Worker("backup")
+    copy = DirectoryCopy(directory)
+    is_cancelled = False
+
+    def check_cancelled(_: int) -> None:
+        if is_cancelled:
+            raise BackupError("the backup was cancelled")
+
+    def take() -> list[tuple[str, int]]:
+        copy.begin()
+        return list(copy.take(_folder_for(copy.size, scratch), check_cancelled).items())
+
+    def clean_up() -> None:
+        copy.close()
+        with suppress(OSError):
+            scratch.rmdir()
+
+    try:
+        with explained(f"copy {directory}"):
+            yield await worker.run(take)
+            blocks = copy.blocks(BLOCK_BYTES)
+            while block := await worker.run(lambda: next(blocks, b"")):
+                for start in range(0, len(block), ITEM_BYTES):
+                    yield block[start : start + ITEM_BYTES]
+    finally:
+        is_cancelled = True
+        await worker.close(clean_up)
+
+
+def _folder_for(size: int, scratch: Path) -> Path:
+    """``scratch``, or else the system's temporary folder, which may be in memory."""
+    needed = size + SPARE_BYTES
+    if shutil.disk_usage(scratch.parent).free >= needed:
+        make_private_folder(scratch)
+        return scratch
+    with suppress(OSError):
+        if shutil.disk_usage(tempfile.gettempdir()).free >= needed:
+            return Path(tempfile.gettempdir())
+    raise BackupError(
+        f"it needs {needed >> 20} MiB in its data directory or in TMPDIR: free them, or back it up on its own machine"
+    )

@@ -1,0 +1,266 @@
+"""``node.blobs``: large values, stored by a few members under the hash of their content."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Iterable
+from contextlib import aclosing, closing
+from copy import copy
+from dataclasses import dataclass
+from datetime import timedelta
+from functools import partial
+from itertools import count
+from typing import TypeAlias
+
+from mesh.base.callbacks import log
+from mesh.base.dangers import Danger
+from mesh.base.durations import to_seconds
+from mesh.core.extension import UNREACHED
+from mesh.core.node import CoreNode
+from mesh.core.stale_handles import require_current
+from mesh.extensions.blobs.cache import BlobCache
+from mesh.extensions.blobs.chunks import Fingerprint, is_name
+from mesh.extensions.blobs.download import Download
+from mesh.extensions.blobs.extension import LIST
+from mesh.extensions.blobs.listing import list_all
+from mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, TOMBSTONE_MS, is_tombstone, tombstone
+from mesh.extensions.blobs.lookup import Lookup, locate
+from mesh.extensions.blobs.shard import Shard
+from mesh.extensions.blobs.sources import Bytes, File, Readable, Source, Staged, Work, as_stream, evenly
+from mesh.extensions.blobs.temporary import OutputFile
+from mesh.extensions.blobs.upload import Upload
+from mesh.extensions.blobs.wire import COPIES, DONE, UNOWNED, Extend, Header
+from mesh.extensions.storage.errors import BlobDamaged, BlobNotDeleted, KeepersUnreachable
+from mesh.trust.policy import WRITE_BLOBS
+
+Data: TypeAlias = (
+    "bytes | bytearray | memoryview | str | os.PathLike[str] | Readable | Iterable[bytes] | AsyncIterable[bytes]"
+)
+
+COPIES_MAX = 16
+READER_POLL_S = 0.05  # while a FIFO has no reader
+
+
+@dataclass(frozen=True, slots=True)
+class BlobRef:
+    """A reference to a blob, valid on any node. ``str(ref)`` is its text form.
+
+    ``size`` is in bytes. ``copies`` is the number of members that had the blob on disk when ``put`` returned; it is 0
+    in a listing.
+    """
+
+    name: str
+    size: int
+    copies: int
+
+    def __str__(self) -> str:
+        return self.name
+
+
+class Blobs:
+    """Large values, stored on a few members under the hash of their content.
+
+    Store one with ``ref = await node.blobs.put(data)``, and read it on any node with ``await node.blobs.get(ref)``.
+    ``async for ref in node.blobs`` lists all blobs.
+    """
+
+    def __init__(self, node: CoreNode, shard: Shard) -> None:
+        self._node, self._shard, self._context = node, shard, shard.context
+        self._offload: Work = shard.context.offload
+        self._cache = BlobCache(shard.context.config.state.blob_cache_bytes_max)
+        self._staged = count(1)
+        self._taken_for: str | None = None  # a namespace
+
+    async def _wait_for_mesh(self) -> None:
+        require_current(self._context, self._taken_for)
+        await self._context.reach_mesh()
+        require_current(self._context, self._taken_for)  # the mesh may have brought the news
+
+    # -- putting -----------------------------------------------------------------------------------------------------
+
+    async def put(self, data: Data, copies: int = 2, *, keep: float | timedelta | None = None) -> BlobRef:
+        """Store ``data`` on ``copies`` members, and return its reference when it is on their disks.
+
+        ``data`` is bytes, the path of a file, a binary file object, or a plain or async iterator of bytes. A file
+        object is read from its position on, and stays open. Data that is already stored is not sent
+        again. If too few members have free space, fewer copies are made. ``keep`` is the time after which the blob may
+        be removed, in seconds or as a ``timedelta``; None keeps it until it is deleted.
+
+        A node that has just started waits for the mesh first. Raises ``BlobsFull``, ``KeepersUnreachable``, and
+        ``OSError`` for a file that cannot be read.
+
+        Putting the same data again can extend ``keep``, but never shortens it. File objects and plain iterators are
+        read in threads, so they may block. They are read only once: if the member of a client fails meanwhile, this
+        raises ``MeshUnreachable``.
+        """
+        if not isinstance(copies, int) or not 0 < copies <= COPIES_MAX:
+            raise ValueError(f"copies is a number from 1 to {COPIES_MAX}, not {copies!r}")
+        if (keep := to_seconds(keep)) is not None and not keep > 0:
+            raise ValueError(f"keep is a number of seconds above 0, or None, not {keep!r}")
+        return await self._put(as_stream(data), copies, keep)
+
+    async def _put(self, data: Data, copies: int, keep: float | None) -> BlobRef:
+        self._context.require(WRITE_BLOBS)
+        keep_ms = FOREVER_MS if keep is None else round(min(keep * 1000, FOREVER_MS))
+        if isinstance(data, AsyncIterable):
+            return await self._put_staged(data, copies, keep_ms)
+        source: Source = File(data, self._offload) if isinstance(data, str | os.PathLike) else Bytes(data)
+        name = Fingerprint()
+        async for part in source.parts():
+            name.add(part)
+        return await self._send(source, name, copies, keep_ms)
+
+    async def _put_staged(self, data: AsyncIterable[bytes], copies: int, keep_ms: int) -> BlobRef:
+        """The name is known only at the end, so the data is written to this node's disk first."""
+        staged = Staged(self._context, f"{next(self._staged)}/")
+        name = Fingerprint()
+        try:
+            async for part in evenly(data):
+                name.add(part)
+                await staged.add(part)
+            return await self._send(staged, name, copies, keep_ms)
+        finally:
+            await staged.clear()
+
+    async def _send(self, source: Source, name: Fingerprint, copies: int, keep_ms: int) -> BlobRef:
+        await self._wait_for_mesh()
+        return BlobRef(str(name), name.size, await Upload(self._shard, source, name, copies, keep_ms).run())
+
+    # -- deleting ----------------------------------------------------------------------------------------------------
+
+    async def delete(self, ref: BlobRef | str) -> bool:
+        """Remove a blob from all members, however often it was put. Returns whether there was anything to remove.
+
+        A keeper that is offline removes its copy when it returns. The same data can be put again. Raises
+        ``KeepersUnreachable`` and ``BlobNotDeleted``.
+
+        Until an offline keeper learns of the delete, the nodes that reach it can still read the blob. A put on the
+        other side of a network partition wins over the delete.
+        """
+        id = name_of(ref)
+        self._context.require(WRITE_BLOBS)
+        await self._wait_for_mesh()
+        shard, placement = self._shard, self._shard.placement
+        placement.require_members(id)
+        found = await Lookup.ask(shard, id, placement.here)
+        holders = [*{*found.damaged, *(each for each, it in found.headers.items() if not is_tombstone(it))}]
+        unreached = [*dict.fromkeys(found.silent + placement.away)]
+        # A tombstone in memory may be lost before a member with a copy on its disk has seen it.
+        has_disk = placement.has_disk
+        if any(map(has_disk, unreached)) and not any(map(has_disk, found.answers)):
+            raise KeepersUnreachable(id, unreached)
+        if not holders:
+            if unreached and not found.headers:
+                raise KeepersUnreachable(id, unreached)
+            return False
+        self._context.dangers.begin(self._danger_of_delete(ref))
+        # The epoch comes from the copies and not from a clock, so it is below that of every later put.
+        epoch = max((each.epoch for each in found.headers.values()), default=UNOWNED)[0] + 1, ""
+        now, best = self._context.now_ms(), found.best
+        header = tombstone(Header(BLOB, id, COPIES if best is None else best.copies, epoch), now + TOMBSTONE_MS)
+        members = [*dict.fromkeys(placement.keepers(id, COPIES) + sorted(holders))]
+        needs_disk = any(map(has_disk, [*found.answers, *members]))
+        first = [each for each in members if has_disk(each) or not needs_disk]
+        question = Extend(header, 0, b"", [FIRST], now)
+        answers = await shard.questions.ask_all(first, question)
+        if not any(each.code == DONE for each in answers.values()):
+            if not first or len(answers) < len(first):
+                raise KeepersUnreachable(id, first or placement.away)
+            raise BlobNotDeleted(id, first, "cannot write to their disks. Free some space there")
+        await shard.questions.ask_all([each for each in members if each not in first], question)
+        return True
+
+    def _danger_of_delete(self, ref: BlobRef | str) -> Danger:
+        loss = "all copies of the blob are removed, also for other programs that have put the same data"
+        return Danger("blob.deleted", {"blob": name_of(ref), "namespace": self._context.namespace}, [loss])
+
+    # -- getting -----------------------------------------------------------------------------------------------------
+
+    async def get(self, ref: BlobRef | str) -> bytes:
+        """Return the whole blob. Raises ``UnknownBlob``, ``BlobDamaged`` and ``KeepersUnreachable``."""
+        return b"".join([part async for part in self.read(ref)])
+
+    async def save(self, ref: BlobRef | str, path: str | os.PathLike[str]) -> int:
+        """Write a blob of any size to a file, and return the number of bytes.
+
+        The file appears only when it is complete. If several calls write to one path, the last to finish wins. An
+        existing file keeps its mode, a symbolic link is followed, and a pipe or a device is written directly.
+
+        Other hard links of a replaced file keep the old data, and its ACLs are not copied.
+        """
+        size = 0
+        with closing(await _open_output(path)) as file:
+            async with aclosing(self.read(ref)) as parts:
+                async for part in parts:
+                    await self._offload(partial(file.write, part))
+                    size += len(part)
+            await self._offload(file.finish)
+        return size
+
+    async def read(self, ref: BlobRef | str) -> AsyncGenerator[bytes, None]:
+        """Yield the parts of a blob in order. A part that is damaged on one keeper is read from another."""
+        id = name_of(ref)
+        await self._wait_for_mesh()
+        # The keepers are asked also for a cached blob, which may have been deleted.
+        header = await locate(self._shard, id)
+        cached = self._cache.get(id)
+        if cached is not None:
+            for data in cached:
+                yield data
+            return
+        name = Fingerprint()
+        size = header.head["size"]
+        is_kept = self._cache.reserve(size)
+        kept: list[bytes] = []
+        try:
+            async with aclosing(Download(self._shard, header).parts()) as parts:
+                async for data in parts:
+                    name.add(data)
+                    if data:
+                        if is_kept:
+                            kept.append(data)
+                        yield data
+        finally:
+            if is_kept:
+                self._cache.release(size)
+        if str(name) != id:
+            raise BlobDamaged(id, [])
+        if is_kept:
+            self._cache.add(id, kept)
+
+    async def __aiter__(self) -> AsyncIterator[BlobRef]:
+        await self._wait_for_mesh()
+        if self._context.joining.misses_mesh():
+            if not self._context.may_be_alone:
+                raise KeepersUnreachable("the list of blobs", [], UNREACHED)
+            log.warning("the list of blobs may be incomplete, since %s", UNREACHED)
+        headers, _ = await list_all(self._context, LIST, BLOB)
+        for header in headers:
+            if header.closed_ms:
+                yield BlobRef(header.id, header.head["size"], 0)
+
+
+def for_namespace(blobs: Blobs, namespace: str) -> Blobs:
+    """A handle for ``blobs`` that ends when they are no longer those of ``namespace``."""
+    handle = copy(blobs)
+    handle._taken_for = namespace
+    return handle
+
+
+async def _open_output(path: str | os.PathLike[str]) -> OutputFile:
+    """A thread that waited for the reader of a FIFO could not be cancelled, so this polls."""
+    while True:
+        try:
+            return OutputFile(path, wait=False)
+        except BlockingIOError:
+            await asyncio.sleep(READER_POLL_S)
+
+
+def name_of(ref: BlobRef | str) -> str:
+    """The text form of ``ref``. Raises ``ValueError``."""
+    id = str(ref)
+    if not is_name(id):
+        hint = "; annotate the step or parameter as `BlobRef`, or pass `str(ref)`" if isinstance(ref, dict) else ""
+        raise ValueError(f"the text of a blob is like {Fingerprint()}, not {id!r:.80}{hint}")
+    return id

@@ -1,0 +1,72 @@
+"""``client.blobs``: the blobs of the mesh, through a member."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable
+from contextlib import aclosing
+
+from mesh.control.client.connection import Attempt, Connection
+from mesh.control.client.errors import MeshUnreachable
+from mesh.control.session import Kind, Lost
+from mesh.extensions.blobs.blobs import BlobRef, Blobs, Data, name_of
+from mesh.extensions.blobs.control import BlobDelete, BlobGet, BlobList, BlobUpload
+from mesh.extensions.blobs.sources import Bytes, File, evenly
+from mesh.transport.offload import offloaded
+
+
+class RemoteBlobs(Blobs):
+    """If its member fails, a transfer continues at another one; an iterator or a file object is not sent again."""
+
+    def __init__(self, connection: Callable[[], Connection], namespace: str = "default") -> None:
+        self._connection, self._namespace = connection, namespace
+        self._offload = lambda work: offloaded(connection().env, work)
+
+    async def _put(self, data: Data, copies: int, keep: float | None) -> BlobRef:
+        connection, request = self._connection(), BlobUpload(copies, keep, namespace=self._namespace)
+        attempt = Attempt()
+        while True:
+            with attempt:
+                if isinstance(data, AsyncIterable):
+                    parts = evenly(data)
+                else:
+                    parts = (File(data, self._offload) if isinstance(data, str | os.PathLike) else Bytes(data)).parts()
+                has_read = False
+                try:
+                    async with connection.open(request) as channel, aclosing(parts):
+                        await anext(channel)  # the member is ready for them
+                        async for part in parts:
+                            has_read = True
+                            await channel.send(part)
+                        channel.session.send(channel.number, Kind.END, None)
+                        stored = await channel.answer()
+                except Lost:
+                    if has_read and isinstance(data, AsyncIterable):
+                        why = "the member failed while it received a blob, and its data cannot be read again"
+                        raise MeshUnreachable(why, may_take_effect=True) from None
+                    raise
+                return BlobRef(stored["ref"], stored["bytes"], stored["copies"])
+
+    async def delete(self, ref: BlobRef | str) -> bool:
+        return bool(await self._connection().ask(BlobDelete(name_of(ref), namespace=self._namespace)))
+
+    async def read(self, ref: BlobRef | str) -> AsyncGenerator[bytes, None]:
+        connection, request, done = self._connection(), BlobGet(name_of(ref), namespace=self._namespace), 0
+        attempt = Attempt()
+        while True:
+            with attempt:
+                async with connection.open(request) as channel:
+                    at = 0
+                    async for part in channel:
+                        if (at := at + len(part)) > done:
+                            new, done = part[done - at :], at
+                            yield new
+                return
+
+    async def __aiter__(self) -> AsyncIterator[BlobRef]:
+        seen = set[str]()
+        async with aclosing(self._connection().stream(BlobList(namespace=self._namespace))) as blobs:
+            async for name, size in blobs:
+                if name not in seen:
+                    seen.add(name)
+                    yield BlobRef(name, size, 0)

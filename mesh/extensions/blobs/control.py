@@ -1,0 +1,99 @@
+"""The control requests about blobs."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, AsyncIterator
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
+
+from msgspec import Meta
+
+from mesh.base.dangers import Danger
+from mesh.core.control_request import (
+    ControlQuery,
+    ControlRequest,
+    ControlStream,
+    ControlUpload,
+    DangerousRequest,
+    Name,
+    NotSo,
+)
+from mesh.core.node import CoreNode
+from mesh.extensions.blobs.extension import BlobsExtension
+from mesh.trust.policy import WRITE_BLOBS
+
+if TYPE_CHECKING:
+    from mesh.extensions.blobs.blobs import Blobs
+
+
+class BlobRequest(ControlRequest, frozen=True, kw_only=True):
+    """The base class of these requests."""
+
+    namespace: Name = "default"
+
+    def blobs(self, node: CoreNode) -> Blobs:
+        keepers = BlobsExtension.of(node).within(self.namespace)
+        if (guard := keepers.context.guard) is not None and not isinstance(self, ControlStream):
+            keepers.context.require(WRITE_BLOBS, guard.actor)
+        if self.namespace != "default" and keepers.context.namespace is None:
+            raise NotSo(f"the namespace {self.namespace!r} is not private, so it has no blobs of its own")
+        return keepers.blobs
+
+
+class BlobPut(BlobRequest, frozen=True, tag="blob-put"):
+    """Store a file that the node can read; answered with its reference."""
+
+    path: Annotated[str, Meta(min_length=1, max_length=4096)]
+    copies: Annotated[int, Meta(ge=1, le=16)] = 2
+    keep: Annotated[float, Meta(gt=0)] | None = None
+
+    async def answer(self, node: CoreNode) -> Any:
+        ref = await self.blobs(node).put(Path(self.path), self.copies, keep=self.keep)
+        return {"ref": str(ref), "bytes": ref.size, "copies": ref.copies}
+
+
+class BlobGet(BlobRequest, ControlQuery, ControlStream, frozen=True, tag="blob-get"):
+    """The content of a blob: a stream of bytes."""
+
+    ref: Name
+
+    def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+        return self.blobs(node).read(self.ref)
+
+
+class BlobDelete(BlobRequest, DangerousRequest, frozen=True, tag="blob-delete"):
+    """Remove a blob from all members; answered with whether there was one."""
+
+    for_clients = True
+    right = WRITE_BLOBS
+    repeatable = True
+
+    ref: Name
+
+    async def danger(self, node: CoreNode) -> Danger | None:
+        return self.blobs(node)._danger_of_delete(self.ref)
+
+    async def answer(self, node: CoreNode) -> Any:
+        return await self.blobs(node).delete(self.ref)
+
+
+class BlobUpload(BlobRequest, ControlUpload, frozen=True, tag="blob-upload"):
+    """Store the bytes that follow; answered as ``BlobPut`` is."""
+
+    for_clients = delays_stop = True
+    right = WRITE_BLOBS
+
+    copies: int = 2
+    keep: float | None = None
+
+    async def receive(self, node: CoreNode, items: AsyncIterator[Any]) -> Any:
+        ref = await self.blobs(node).put(items, self.copies, keep=self.keep)
+        return {"ref": str(ref), "bytes": ref.size, "copies": ref.copies}
+
+
+class BlobList(BlobRequest, ControlQuery, ControlStream, frozen=True, tag="blob-list"):
+    """The name and the size of each blob."""
+
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+        async for each in self.blobs(node):
+            yield each.name, each.size

@@ -1,0 +1,90 @@
+"""Reads a blob from its keepers. Several parts are in flight at a time, so that the link is never idle."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncGenerator
+from contextlib import suppress
+
+from mesh.base.errors import MeshError
+from mesh.extensions.blobs.chunks import unpack
+from mesh.extensions.blobs.log import FIRST, chained
+from mesh.extensions.blobs.lookup import PAUSES_S, locate
+from mesh.extensions.blobs.questions import Outcome
+from mesh.extensions.blobs.shard import Shard
+from mesh.extensions.blobs.wire import Header, Line, Read
+from mesh.extensions.storage.errors import BlobDamaged, KeepersUnreachable
+from mesh.transport.identity import NodeId
+from mesh.transport.tasks import start_later
+
+AHEAD = 8  # parts of at most 160 KiB
+
+
+class Download:
+    """One read of the blob with ``header``. Its record has an empty entry, followed by its parts."""
+
+    def __init__(self, shard: Shard, header: Header) -> None:
+        self._shard, self._id, self._size, self._copies = shard, header.id, header.seq, header.copies
+        self._members = self._candidates()
+        self._coming: deque[asyncio.Task[Outcome]] = deque()  # from the first member, beginning with the next part
+
+    def _candidates(self) -> list[NodeId]:
+        placement = self._shard.placement
+        return [*dict.fromkeys(placement.holders(self._id, self._copies) + placement.here)]
+
+    async def parts(self) -> AsyncGenerator[bytes, None]:
+        """Yield the data in order. If a member lacks a part or it is damaged there, continue with another member."""
+        line = FIRST
+        try:
+            for after in range(1, self._size):
+                line, data = await self._part(after, line)
+                yield data
+        finally:
+            self._forget()
+
+    async def _part(self, after: int, previous: Line) -> tuple[Line, bytes]:
+        """Return the entry that follows ``after``, and its data."""
+        for pause in (*PAUSES_S, 0.0):
+            damaged, silent = list[NodeId](), list[NodeId]()
+            for _ in range(len(self._members)):
+                member = self._members[0]
+                for each in range(after + len(self._coming), min(after + AHEAD, self._size)):
+                    asked = self._shard.questions.ask_unqueued(member, Read(self._id, each, is_single=True))
+                    self._coming.append(start_later(asked, "part of a blob"))
+                answer = await self._coming[0]
+                if isinstance(answer, MeshError):
+                    silent.append(member)
+                elif answer.lines and (data := _checked(answer.lines[0], previous)) is not None:
+                    self._coming.popleft()
+                    return answer.lines[0], data
+                elif answer.lines or answer.is_damaged:
+                    damaged.append(member)
+                self._forget()
+                self._members.append(self._members.pop(0))
+            if damaged and not silent:
+                break
+            if not silent:
+                await locate(self._shard, self._id)  # it raises if the blob was removed meanwhile
+            await asyncio.sleep(pause)
+            self._members = self._candidates()
+        if damaged:
+            raise BlobDamaged(self._id, damaged)
+        raise KeepersUnreachable(self._id, silent or self._members)
+
+    def _forget(self) -> None:
+        while self._coming:
+            self._coming.popleft().cancel()
+
+
+def _checked(line: Line, previous: Line) -> bytes | None:
+    """Return the data of a part, or None if it is damaged.
+
+    Copies from different uploads have different chains. At the boundary between two of them, only the checksum on the
+    keeper's disk and the hash of the whole blob protect the data.
+    """
+    is_same_upload = previous is FIRST or previous.epoch == line.epoch
+    if not is_same_upload or chained(previous.chain, line.epoch, [line.body])[0].chain == line.chain:
+        with suppress(ValueError):
+            return unpack(line.body)
+    return None

@@ -1,0 +1,88 @@
+"""The extension for blobs."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from mesh.base.errors import Closed
+from mesh.core.extension import Context, Extension
+from mesh.core.metrics import EMPTY
+from mesh.messaging.content.received import Request
+
+if TYPE_CHECKING:
+    from mesh.extensions.blobs.blobs import Blobs
+    from mesh.extensions.blobs.shard import Shard
+
+ASK = "mesh/blobs"
+LIST = "mesh/blobs/list"
+STORE = "mesh.blobs"
+
+
+class BlobsExtension(Extension):
+    """Creates the shard at first use, at the first request, or at the start if this node has stored blobs."""
+
+    control = ("mesh.extensions.blobs.control",)
+
+    def __init__(self) -> None:
+        self._shard: Shard | None = None
+        self._blobs: Blobs | None = None
+
+    def open(self, context: Context) -> None:
+        super().open(context)
+        context.serve(ASK, self._answer)
+        context.metrics.queue(
+            "blob_requests",
+            "bytes",
+            "Requests about blobs for one keeper. At the limit they fail for that keeper.",
+            lambda: self._shard.questions.fill() if self._shard else EMPTY,
+        )
+
+    def start(self) -> None:
+        if not self.context.store(STORE).is_empty:
+            _ = self.shard
+
+    @property
+    def shard(self) -> Shard:
+        """This node's share of all blobs. Raises ``Closed``."""
+        if self._shard is None:
+            from mesh.extensions.blobs.scrubber import Scrubber
+            from mesh.extensions.blobs.shard import Shard
+
+            self._shard = Shard(self.context)
+            self._scrubber = Scrubber(self._shard)
+        return self._shard
+
+    @property
+    def blobs(self) -> Blobs:
+        """Raises ``Closed``."""
+        if self._blobs is None:
+            from mesh.extensions.blobs.blobs import Blobs
+
+            self._blobs = Blobs(self.context.node, self.shard)
+        return self._blobs
+
+    async def _answer(self, request: Request[bytes]) -> bytes:
+        with suppress(Closed):
+            return await self.shard.answer(request)
+        return b""  # this node ends, as the asker sees soon
+
+    @property
+    def has_data(self) -> bool:
+        return self._shard is not None and not self.context.store(STORE).is_empty
+
+    async def drain(self, grace_s: float) -> None:
+        if self._shard is not None:
+            self.context.announce("stopping")
+
+    async def hand_over(self, deadline: float) -> None:
+        if self._shard is not None:
+            await self._shard.hand_over(deadline)
+
+    def close(self) -> None:
+        if self._shard is not None:
+            self._shard.close()
+            self._scrubber.close()
+        self._shard = None
+        self._blobs = None
+        super().close()

@@ -1,0 +1,125 @@
+"""The rules of a blob's log: which writes a keeper accepts.
+
+An entry belongs to the epoch that wrote it. Copies can differ after a partition in which both sides wrote. One of them
+then wins as a whole: a closed one first, then the one whose last entry has the higher epoch, then the longer one. This
+is the order in which Raft compares logs (Ongaro and Ousterhout 2014, section 5.4.1). The winner does not depend on the
+order in which copies are compared.
+
+A blob is a record of an empty entry and its parts. Its id is the hash of its data, so all complete copies are equally
+good. Each put raises its epoch. A delete leaves a tombstone with an epoch just above the highest that it saw: this
+removes the copies of earlier puts, and none of a later one. A tombstone has the form of an upload that has only begun.
+
+A put that replaces a tombstone carries the delete on, in the ``head`` of its copies. Copies from before the delete add
+nothing to them, and they become the tombstone again when they expire.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from hashlib import blake2b
+from typing import Any
+
+from mesh.extensions.blobs.wire import UNOWNED, Append, Epoch, Header, Line, Version
+
+BLOB = "blob"  # the kind of a blob's record
+FOREVER_MS = (1 << 53) - 1
+TOMBSTONE_MS = 30 * 86_400_000  # well above the 7 days for which a member that is down is remembered
+SLACK_MS = 1000  # by which the expiry times of two copies may differ, because a message takes time
+
+Rank = tuple[bool, Epoch, int, bytes]
+
+
+def rank(header: Header) -> Rank:
+    """Return the sort key of a copy. The greater one wins."""
+    return header.closed_ms > 0, header.last, header.seq, header.chain
+
+
+def chained(chain: bytes, epoch: Epoch, bodies: Iterable[bytes]) -> list[Line]:
+    """Return ``bodies`` as lines that continue ``chain``."""
+    lines = []
+    owner = b"%d %s " % (epoch[0], epoch[1].encode())
+    for body in bodies:
+        chain = blake2b(owner + body, digest_size=12, key=chain).digest()
+        lines.append(Line(epoch, body, chain))
+    return lines
+
+
+FIRST = chained(b"", UNOWNED, [b""])[0]  # the entry that begins a blob
+
+
+def is_complete(header: Header | None) -> bool:
+    """Whether it is a blob whose upload has finished."""
+    return header is not None and header.kind == BLOB and header.closed_ms > 0
+
+
+def is_tombstone(copy: Header | Version | None) -> bool:
+    """Whether it stands for a deleted blob."""
+    return copy is not None and not copy.closed_ms and copy.until_ms > 0
+
+
+def tombstone(blob: Header, until_ms: int) -> Header:
+    """The tombstone with the id and the epoch of ``blob``."""
+    return Header(blob.kind, blob.id, blob.copies, blob.epoch, seq=1, chain=FIRST.chain, until_ms=until_ms)
+
+
+def last_delete(copy: Header | Append | None) -> int:
+    """The epoch number of the latest delete that a blob's copy, part or tombstone knows of; 0 if there is none."""
+    if copy is None:
+        return 0
+    if isinstance(copy, Header) and is_tombstone(copy):
+        return copy.epoch[0]
+    number = copy.head.get("deleted")
+    return number if type(number) is int and 0 < number <= FOREVER_MS else 0
+
+
+def with_delete(head: dict[str, Any], *copies: Header | Append | None) -> dict[str, Any]:
+    """``head`` with the latest delete that any of ``copies`` knows of."""
+    number = max(map(last_delete, copies), default=0)
+    return {**head, "deleted": number} if number else head
+
+
+def is_deleted(copy: Header, other: Header | Append | None) -> bool:
+    """Whether ``other`` knows of a delete that came after the latest put of ``copy``."""
+    return copy.epoch[0] < last_delete(other)
+
+
+def supersedes(one: Header, other: Header) -> bool:
+    """Whether a reader that has found both copies uses ``one``."""
+    if is_tombstone(one) or is_tombstone(other) or (is_complete(one) and is_complete(other)):
+        return (one.epoch, one.closed_ms > 0) > (other.epoch, other.closed_ms > 0)
+    return rank(one) > rank(other)
+
+
+def local_until(copy: Header | Version | Append, sender_ms: int, now_ms: int) -> int:
+    """``copy.until_ms`` by the receiver's clock, so that only the remaining time passes between two nodes.
+
+    A sender whose clock was set back passes on no more time than it was given.
+    """
+    if copy.until_ms in (0, FOREVER_MS):
+        return copy.until_ms
+    return min(max(1, now_ms + copy.until_ms - max(sender_ms, copy.closed_ms)), FOREVER_MS)
+
+
+def version(header: Header) -> Version:
+    """Summarize a copy, so that another keeper can compare it with its own."""
+    log = header.last, header.seq, header.chain
+    return Version(header.id, header.closed_ms, *log, header.epoch, 0, header.until_ms, header.size)
+
+
+def lacks(mine: Header | None, theirs: Version) -> bool:
+    """Whether ``theirs`` has something that ``mine`` lacks. The times of both must be by the same clock.
+
+    A tombstone and a complete copy always lack each other: one of the two keepers has to remove what it holds.
+    """
+    if mine is None:
+        return True
+    if is_tombstone(theirs):
+        return theirs.epoch > mine.epoch or mine.closed_ms > 0
+    if is_tombstone(mine):
+        return theirs.closed_ms > 0
+    offered = theirs.closed_ms > 0, theirs.last, theirs.seq, theirs.chain
+    return (
+        (offered > rank(mine) and not is_complete(mine))
+        or theirs.epoch > mine.epoch
+        or (mine.closed_ms > 0 and theirs.until_ms > mine.until_ms + SLACK_MS)
+    )

@@ -1,0 +1,80 @@
+"""Finds out which members have a blob, and whether it was deleted."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from mesh.core.extension import UNREACHED
+from mesh.extensions.blobs.log import is_complete, is_tombstone, supersedes
+from mesh.extensions.blobs.shard import Shard
+from mesh.extensions.blobs.wire import COPIES, Answer, Header, Read
+from mesh.extensions.storage.errors import BlobDamaged, KeepersUnreachable, UnknownBlob
+from mesh.transport.identity import NodeId
+
+PAUSES_S = (0.5, 1.0, 2.0, 4.0, 8.0)  # while no live keeper answers: its disk may be busy
+
+
+@dataclass(frozen=True, slots=True)
+class Lookup:
+    """The answers of some members about one blob. ``silent`` lists the members that did not answer."""
+
+    answers: dict[NodeId, Answer]
+    silent: list[NodeId]
+
+    @classmethod
+    async def ask(cls, shard: Shard, id: str, members: Sequence[NodeId]) -> Lookup:
+        """Ask ``members`` for their headers."""
+        answers = await shard.questions.ask_all(members, Read(id, -1))
+        return cls(answers, [each for each in members if each not in answers])
+
+    @property
+    def headers(self) -> dict[NodeId, Header]:
+        """The headers of complete copies, uploads and tombstones."""
+        return {member: each.header for member, each in self.answers.items() if each.header is not None}
+
+    @property
+    def complete(self) -> dict[NodeId, Header]:
+        """The headers of complete copies, whether or not another member has their tombstone."""
+        return {member: each for member, each in self.headers.items() if is_complete(each)}
+
+    @property
+    def damaged(self) -> list[NodeId]:
+        """The members that know their copy to be damaged."""
+        return [member for member, each in self.answers.items() if each.is_damaged]
+
+    @property
+    def best(self) -> Header | None:
+        """The header that supersedes all others."""
+        best = None
+        for each in sorted(self.headers.values(), key=is_complete):
+            if best is None or supersedes(each, best):
+                best = each
+        return best
+
+
+async def locate(shard: Shard, id: str) -> Header:
+    """The header of a complete copy. Raises ``UnknownBlob``, ``BlobDamaged`` and ``KeepersUnreachable``."""
+    placement = shard.placement
+    for pause in (*PAUSES_S, 0.0):
+        found = await Lookup.ask(shard, id, placement.holders(id, COPIES))
+        if not is_complete(found.best):
+            await shard.context.catch_up()  # a new node may not know the keepers yet
+            found = await Lookup.ask(shard, id, placement.here)
+        if (best := found.best) is not None and is_complete(best):
+            return best
+        if is_tombstone(best) and not found.damaged:  # a damaged copy may be of a later put
+            raise UnknownBlob(id, "it was deleted")
+        unasked = [member for member in placement.here if member not in found.answers]  # silent, or just returned
+        if not (found.damaged or found.silent or unasked):
+            break
+        await asyncio.sleep(pause)  # a keeper is rebuilding its header, or is slow
+    if found.damaged:
+        raise BlobDamaged(id, found.damaged)
+    if unreached := found.silent or unasked or placement.away:
+        raise KeepersUnreachable(id, unreached)
+    placement.require_members(id)
+    if shard.context.joining.misses_mesh():
+        raise KeepersUnreachable(id, [], UNREACHED)
+    raise UnknownBlob(id, "" if best is None else "it was not sent to its end")

@@ -1,0 +1,128 @@
+"""Chooses the keepers of a blob among the online members."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from mesh.base import placement
+from mesh.base.callbacks import Callbacks
+from mesh.core.extension import Context, Peer
+from mesh.extensions.storage.errors import KeepersUnreachable
+from mesh.transport.identity import NodeId
+
+REMEMBERED_MAX = 10_000  # blobs whose keepers are cached, until a member joins or leaves
+UNSETTLED_S = 30.0  # how long copies may take to reach their keepers after members rejoined (guess)
+
+
+class Placement:
+    """The members as one node sees them. ``on_change`` is called when they may have changed."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self.on_change = Callbacks[Callable[[], object]]()
+        self._is_current = False
+        self._here: dict[NodeId, Peer] = {}
+        self._pool: dict[NodeId, Peer] = {}
+        self._joined_at: dict[NodeId, float] = {}  # when each new or restarted member came online
+        self._keepers: dict[tuple[str, int], list[NodeId]] = {}
+        self.end = context.on_members(self._changed)
+
+    def _changed(self) -> None:
+        self._is_current = False
+        self.on_change()
+
+    def _refresh(self) -> None:
+        if self._is_current:
+            return
+        present = [
+            each for each in self._context.peers.values() if each.is_present and self._context.may_write(each.id)
+        ]
+        here, now = {each.id: each for each in present}, self._context.clock()
+        self._joined_at = {id: at for id, at in self._joined_at.items() if id in here}
+        for id, each in here.items():
+            if id not in self._here or self._here[id].incarnation != each.incarnation:
+                self._joined_at[id] = now
+        able = placement.eligible(peer for peer in present if self._context.may_keep(peer.id))
+        self._pool = {peer.id: peer for peer in placement.staying(able) or able}
+        self._here, self._keepers, self._is_current = here, {}, True
+
+    # -- members -----------------------------------------------------------------------------------------------------
+
+    @property
+    def here(self) -> list[NodeId]:
+        """The members that may hold copies, this node included. A suspect counts until it is known to be down."""
+        self._refresh()
+        return [*self._here]
+
+    @property
+    def pool(self) -> dict[NodeId, Peer]:
+        """The members whose copies count: those with a disk if any has, and of these those that stay if any does."""
+        self._refresh()
+        return self._pool
+
+    @property
+    def away(self) -> list[NodeId]:
+        """Offline members that may return with data that no online member has.
+
+        Some may be known only from this node's disk.
+
+        A member that left gracefully has handed its copies over, but not to members without a disk.
+        """
+        context = self._context
+        # A present disk that may keep no blobs has taken none from those that left.
+        peers = [peer for peer in context.peers.values() if peer.state != "alive" or context.may_keep(peer.id)]
+        away = [peer.id for peer in placement.away(peers)] + context.unheard()
+        return [member for member in away if context.may_write(member) and not context.is_retired(member)]
+
+    def has_disk(self, member: NodeId) -> bool:
+        """Whether ``member``, online or not, has a disk."""
+        peer = self._context.peers.get(member)
+        return peer is None or peer.has_disk  # unheard members are away only if they have one
+
+    def require_members(self, id: str) -> None:
+        """Raise ``KeepersUnreachable`` if this node has no disk, is configured to join others, and has met none."""
+        context = self._context
+        if context.joins and len(context.root.peers) == 1 and not context.peers[context.id].has_disk:
+            raise KeepersUnreachable(id, [], "this node has no data directory, and reaches no other member")
+
+    @property
+    def is_leaving(self) -> bool:
+        """Whether this node stops, and other members take its copies."""
+        self._refresh()
+        me = self._context.id
+        return self._context.peers[me].status == "stopping" and me not in self._pool
+
+    def accepts(self, member: NodeId) -> bool:
+        """Whether ``member`` gets new copies. One with a full disk does only if all disks are full."""
+        pool = self.pool
+        return member in pool and (pool[member].status != "full" or all(it.status == "full" for it in pool.values()))
+
+    # -- blobs -------------------------------------------------------------------------------------------------------
+
+    def order(self, id: str) -> list[NodeId]:
+        """The pool, by its rank for ``id``."""
+        return placement.rank(id, self.pool)
+
+    def keepers(self, id: str, copies: int) -> list[NodeId]:
+        """Return the members that receive new copies of ``id``, by rank."""
+        self._refresh()
+        found = self._keepers.get((id, copies))
+        if found is None:
+            if len(self._keepers) >= REMEMBERED_MAX:
+                self._keepers = {}
+            found = self._keepers[id, copies] = [*filter(self.accepts, self.order(id))][:copies]
+        return found
+
+    def holders(self, id: str, copies: int) -> list[NodeId]:
+        """Return its keepers, and others that may have a better copy: each side of a partition had its own keepers."""
+        keepers = self.keepers(id, copies)
+        if not self._joined_at or len(keepers) == len(self._here):
+            return keepers
+        since = self._context.clock() - UNSETTLED_S
+        self._joined_at = {node: at for node, at in self._joined_at.items() if at > since}
+        old = [peer for peer in self._here.values() if peer.id not in self._joined_at]
+        new = [peer for peer in self._here.values() if peer.id in self._joined_at]
+        others: list[NodeId] = []
+        for side in (old, new):
+            others += placement.rank(id, [peer.id for peer in placement.eligible(side)])[:copies]
+        return [*dict.fromkeys(keepers + others)]

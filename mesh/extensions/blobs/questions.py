@@ -1,0 +1,55 @@
+"""Asks several keepers the same question, and does not wait for one that is much slower than the others."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from typing import TypeAlias
+
+from mesh.base.errors import MeshError, RequestTimeout
+from mesh.core.extension import Context
+from mesh.extensions.blobs.wire import Answer, Question, decode_answers, encode
+from mesh.extensions.storage.batcher import Batcher, Queue
+from mesh.transport.identity import NodeId
+
+PATIENCE_S = 1.0  # how long to wait for a member that is slower than others (guess: a disk may be that slow)
+
+Outcome: TypeAlias = Answer | MeshError
+
+
+class QuestionBatcher(Batcher[Question, Answer]):
+    """Batches the questions about blobs. ``here`` answers for this node, and others answer the request ``name``."""
+
+    def __init__(
+        self, context: Context, name: str, here: Callable[[list[Question], NodeId], Awaitable[list[Answer]]]
+    ) -> None:
+        super().__init__(context, name, here, decode_answers)
+        self._timer: asyncio.TimerHandle | None = None
+
+    async def ask_all(self, members: Sequence[NodeId], question: Question) -> dict[NodeId, Answer]:
+        """Return the answers of the members that answer."""
+        raw = encode(question)
+        answers: dict[NodeId, Answer] = {}
+        waiting = [(member, self.ask(member, question, raw)) for member in members]
+        for _, answer in reversed(waiting):  # the last one was asked last: then most others have answered too
+            if not answer.done():
+                await answer
+        for member, answer in waiting:
+            if isinstance(outcome := answer.result(), Answer):
+                answers[member] = outcome
+        return answers
+
+    async def _work(self, member: NodeId, queue: Queue) -> None:
+        if self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(PATIENCE_S / 2, self._fail_slow_members)
+        await super()._work(member, queue)
+
+    def _fail_slow_members(self) -> None:
+        """Stop waiting for a member that is much slower than another one."""
+        loop = asyncio.get_running_loop()
+        now, due = loop.time(), self._timer.when() if self._timer is not None else 0.0
+        for member, queue in self._queues.items():
+            queue.since += now - due  # this node itself was stalled that long, which is not the member's fault
+            if queue.since < min(self._answered, now - PATIENCE_S):
+                queue.fail(RequestTimeout(member, self._name, PATIENCE_S))
+        self._timer = loop.call_later(PATIENCE_S / 2, self._fail_slow_members) if self._queues else None

@@ -1,0 +1,360 @@
+"""Sends this node's copies to the members that should have them, and removes those that are surplus.
+
+A record belongs on the first members in its order that have it or can store it. Each node that holds a copy offers it
+to them, and skips a member without free space. It removes its own copy only if members of a better rank have confirmed
+theirs. The order is the same on all nodes, so no two nodes rely on each other, and the last copy stays.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections import defaultdict
+from collections.abc import AsyncIterator, Callable, Iterable
+from contextlib import suppress
+from copy import copy
+from dataclasses import dataclass, field
+from enum import Enum, auto
+
+from msgspec.structs import replace
+
+from mesh.base.errors import HandlerFailed, MeshError, StorageFault
+from mesh.core.extension import Context
+from mesh.core.hand_over import Round, fate, hand_over
+from mesh.extensions.blobs.keeper import PAGE_BYTES_MAX, Keeper
+from mesh.extensions.blobs.log import (
+    FIRST,
+    is_complete,
+    is_deleted,
+    is_tombstone,
+    last_delete,
+    rank,
+    supersedes,
+    version,
+    with_delete,
+)
+from mesh.extensions.blobs.placement import Placement
+from mesh.extensions.blobs.questions import QuestionBatcher
+from mesh.extensions.blobs.record_store import RecordStore
+from mesh.extensions.blobs.wire import COPIES, DONE, FULL, Answer, Extend, Header, Offer, Read, encode
+from mesh.transport.backoff import Backoff
+from mesh.transport.identity import NodeId
+
+OFFERED_AT_ONCE = 500  # versions in one offer: about 100 KiB
+PUSHED_AT_ONCE = 32
+FAILURES_MAX = 3  # of a push: the copy there may change meanwhile
+PAUSE_PER_RECORD_S = 0.0003  # pause between sweeps, per record: about ten times the cost of checking it
+RETRY_S = (1.0, 60.0)  # after a sweep that did not reach a member; the pause doubles
+SWEEP_EVERY_S = 60.0  # a copy may be lost, and space be freed, without a change of members …
+SWEEP_SHARE = 100  # … but the interval is at least this many pauses
+STALLED_S = 5.0  # a hand-over ends after this long without progress (guess: others evict copies within 2 s)
+HAND_OVER_PAUSE_S = 0.25
+
+
+class Outcome(Enum):
+    """The result of offering a copy to a member."""
+
+    HELD = auto()  # the member has it
+    REFUSED = auto()  # it has no free space, or writing to its disk fails
+    PENDING = auto()  # another node is sending it, or the copy here has to be repaired first
+    SILENT = auto()  # it did not answer
+
+
+@dataclass(slots=True)
+class Walk:
+    """The progress of offering one copy to ``members`` in turn, until ``wanted`` of them hold it or soon may."""
+
+    header: Header
+    members: list[NodeId]
+    wanted: int
+    held: int = 0  # by other members
+    taken: int = 0  # of the wanted copies: by those members, by this node, and by members whose outcome is open
+
+
+@dataclass(slots=True)
+class Sweep:
+    """One pass over the records."""
+
+    is_hand_over: bool = False
+    is_settled: bool = True
+    silent: set[NodeId] = field(default_factory=set)  # they are not asked again in this pass
+
+
+class Repair:
+    """Repairs the copies of one node."""
+
+    def __init__(
+        self,
+        context: Context,
+        store: RecordStore,
+        keeper: Keeper,
+        questions: QuestionBatcher,
+        placement: Placement,
+    ) -> None:
+        self._context = context
+        self._me = context.id
+        self._store, self._keeper, self._questions, self._placement = store, keeper, questions, placement
+        self._swept: set[tuple[NodeId, int]] = set()  # the members at the last sweep, with their incarnations
+        self._due = self._paused_until = 0.0
+        self._backoff = Backoff(*RETRY_S, context.rng("backoff"))
+        self._progress = 0  # grows with each page that is known to have arrived
+        self._left: dict[str, int] = {}  # the sizes of the records that a hand-over still has to move
+
+    # -- one record --------------------------------------------------------------------------------------------------
+
+    async def _push(self, id: str, member: NodeId) -> Outcome:
+        """Make the copy of ``member`` at least as good as the one here."""
+        answer, failures, sent = await self._questions.ask(member, Read(id, -1)), 0, 0
+        while isinstance(answer, Answer) and answer.code != FULL and failures < FAILURES_MAX:
+            mine, theirs = copy(await self._store.header(id)), answer.header
+            if mine is None:
+                return Outcome.PENDING
+            if theirs is not None and _is_obsolete(mine, theirs):
+                if is_tombstone(mine) and last_delete(mine) > last_delete(theirs):  # that copy has to carry it on
+                    answer = await self._questions.ask(member, Extend(mine, 0, b"", [FIRST], self._context.now_ms()))
+                    if not isinstance(answer, Answer) or answer.code != DONE:
+                        break
+                await self._keeper.drop(mine)
+                return Outcome.HELD
+            try:
+                page = await self._page(mine, theirs)
+            except StorageFault:
+                return Outcome.PENDING
+            answer = await self._questions.ask(member, page)
+            is_taken = isinstance(answer, Answer) and answer.code == DONE
+            failures += not is_taken or page.after < sent
+            sent = page.after + len(page.lines)
+            self._progress += is_taken and bool(page.lines)
+            if is_taken and isinstance(answer, Answer) and (theirs := answer.header) is not None:
+                if is_tombstone(mine) or is_complete(theirs):
+                    return Outcome.HELD
+                if rank(theirs) >= rank(mine):
+                    return Outcome.HELD
+        if isinstance(answer, Answer):
+            return Outcome.REFUSED if answer.code == FULL else Outcome.PENDING
+        return Outcome.REFUSED if isinstance(answer, HandlerFailed) else Outcome.SILENT
+
+    async def _page(self, mine: Header, theirs: Header | None) -> Extend:
+        """Return the page that a member with the copy ``theirs`` needs next. Raises ``StorageFault``."""
+        now, after = self._context.now_ms(), 0
+        if theirs is not None and is_complete(theirs) and is_complete(mine):
+            return renewal(theirs, mine, now)
+        if theirs is not None and 0 < theirs.seq <= mine.seq and await self._chain(mine, theirs.seq) == theirs.chain:
+            after = theirs.seq
+        lines = await self._store.lines(mine, after, PAGE_BYTES_MAX - len(encode(mine)), mine.seq)
+        return Extend(mine, after, await self._chain(mine, after), lines, now)
+
+    async def _chain(self, header: Header, seq: int) -> bytes:
+        return (await self._store.line(header.id, seq)).chain if seq else b""
+
+    # -- many records ------------------------------------------------------------------------------------------------
+
+    async def _place(self, walks: list[Walk], sweep: Sweep) -> None:
+        """Offer each copy to its members in turn."""
+        while True:
+            batches: dict[NodeId, list[Walk]] = defaultdict(list)
+            for walk in walks:
+                while walk.members and walk.taken < walk.wanted:
+                    walk.taken += 1
+                    if (member := walk.members.pop(0)) != self._me:
+                        batches[member].append(walk)
+            if not batches:
+                return
+            await asyncio.gather(*(self._offer(member, batch, sweep) for member, batch in batches.items()))
+
+    async def _offer(self, member: NodeId, walks: list[Walk], sweep: Sweep) -> None:
+        outcomes = await self._outcomes(member, [each.header for each in walks], sweep)
+        for walk, outcome in zip(walks, outcomes, strict=True):
+            if outcome is Outcome.HELD:
+                walk.held += 1
+            elif outcome is Outcome.REFUSED or (outcome is Outcome.SILENT and sweep.is_hand_over):
+                walk.taken -= 1
+            if outcome is Outcome.SILENT:
+                sweep.silent.add(member)
+            sweep.is_settled &= outcome in (Outcome.HELD, Outcome.REFUSED)
+
+    async def _outcomes(self, member: NodeId, headers: list[Header], sweep: Sweep) -> list[Outcome]:
+        """Send a member what it lacks of these records, and return the outcome for each."""
+        offer = Offer([*map(version, headers)], self._context.now_ms(), sweep.is_hand_over)
+        answer = None if member in sweep.silent else await self._questions.ask(member, offer)
+        if not isinstance(answer, Answer):
+            return [Outcome.SILENT] * len(headers)
+        wanted, expected, refused = {*answer.wanted}, {*answer.expected}, {*answer.refused}
+        outcomes, pushes, accepts = [Outcome.HELD] * len(headers), [], self._placement.accepts(member)
+        for at in sorted(at for at in wanted | expected if 0 <= at < len(headers)):
+            if at in refused or not (accepts or is_tombstone(headers[at])):
+                outcomes[at] = Outcome.REFUSED
+            elif at in wanted:
+                pushes.append(at)
+            else:
+                outcomes[at] = Outcome.PENDING
+                self._progress += 1  # the member had a page of it, or its offer, within the last seconds
+        failure: Outcome | None = None
+        for start in range(0, len(pushes), PUSHED_AT_ONCE):
+            indexes = pushes[start : start + PUSHED_AT_ONCE]
+            if failure is None:
+                pushed = await asyncio.gather(*(self._push(headers[at].id, member) for at in indexes))
+                failure = next((each for each in (Outcome.SILENT, Outcome.REFUSED) if each in pushed), None)
+                sweep.is_settled &= failure is None
+            else:
+                pushed = [failure] * len(indexes)
+            for at, outcome in zip(indexes, pushed, strict=True):
+                outcomes[at] = outcome
+        return outcomes
+
+    async def _walks(self, wanted: Callable[[Header], int]) -> AsyncIterator[list[Walk]]:
+        """Yield the local copies in batches. ``wanted`` returns the number of members for each; 0 skips it."""
+        batch: list[Walk] = []
+        async for header in self._store.headers():
+            if self._is_over(header):
+                await self._keeper.drop(header)
+            elif not _is_upload(header) and not self._awaits_repair(header) and (count := wanted(header)):
+                order = self._placement.order(header.id)
+                batch.append(Walk(header, order, min(count, len(order))))
+            if len(batch) >= OFFERED_AT_ONCE:
+                yield batch
+                batch = []
+        yield batch
+
+    def _is_over(self, header: Header) -> bool:
+        return header.closed_ms > 0 and header.until_ms <= self._context.now_ms()
+
+    def _awaits_repair(self, header: Header) -> bool:
+        """A member that wanted this copy would wait for it in vain, and ask no other."""
+        return is_complete(header) and header.id in self._store.damaged
+
+    # -- while the node runs -----------------------------------------------------------------------------------------
+
+    @property
+    def is_due(self) -> bool:
+        """Whether it is time for a sweep."""
+        now = self._context.clock()
+        return now >= self._paused_until and (now >= self._due or self._swept != self._members())
+
+    def _members(self) -> set[tuple[NodeId, int]]:
+        return {(each.id, each.incarnation) for each in self._placement.pool.values()}
+
+    def check_changed(self, changed: Iterable[Header]) -> None:
+        """Sweep soon if one of these changed records belongs elsewhere, or if space is short."""
+        for each in changed:
+            if not _is_upload(each) and (not self._is_keeper(each) or (each.closed_ms and self._store.excess)):
+                self.sweep_soon()
+                return
+
+    def sweep_soon(self) -> None:
+        """Sweep soon."""
+        self._due = 0.0
+
+    def _is_keeper(self, header: Header) -> bool:
+        return self._me in self._placement.keepers(header.id, _copies(header))
+
+    async def sweep(self) -> None:
+        """Bring every record here to the members that should have it."""
+        if self._swept != self._members():
+            self._swept = self._members()
+            self._backoff.reset()
+        sweep, count, self._due = Sweep(), 0, math.inf
+        try:
+            async for walks in self._walks(_copies):
+                count += len(walks)
+                await self._place_and_drop(walks, sweep, lambda header: not self._is_keeper(header))
+            await self._evict(sweep)
+        except MeshError:
+            sweep.is_settled = False
+            raise
+        finally:
+            now = self._context.clock()
+            self._paused_until = now + PAUSE_PER_RECORD_S * count
+            self._due = min(self._due, now + max(SWEEP_EVERY_S, SWEEP_SHARE * PAUSE_PER_RECORD_S * count))
+            if sweep.is_settled:
+                self._backoff.reset()
+            else:
+                self._due = min(self._due, now + self._backoff.next_s())
+
+    async def _place_and_drop(self, walks: list[Walk], sweep: Sweep, may_drop: Callable[[Header], bool]) -> None:
+        hand_overs = self._keeper.hand_overs  # a member that confirms its copy may stop later, and rely on this one
+        await self._place(walks, sweep)
+        for walk in walks:
+            if walk.held == walk.wanted and not self._placement.is_leaving and may_drop(walk.header):
+                sweep.is_settled &= await self._keeper.drop(walk.header, hand_overs)
+
+    async def _evict(self, sweep: Sweep) -> None:
+        """Free space: remove the least recently used copies that a member of a better rank also has."""
+        store = self._store
+        ids = sorted(store.sizes, key=lambda id: -store.used.get(id, 0.0)) if store.excess else []
+        while ids and (excess := store.excess):
+            walks: list[Walk] = []
+            while ids and len(walks) < OFFERED_AT_ONCE and excess > 0:
+                header = await store.header(ids.pop())
+                if header is not None and is_complete(header):
+                    order = self._placement.order(header.id)
+                    if ahead := order[: order.index(self._me)] if self._me in order else order:
+                        walks.append(Walk(header, ahead, 1))
+                        excess -= header.size
+            await self._place_and_drop(walks, sweep, lambda header: True)
+            await asyncio.sleep(0)
+
+    # -- when it stops -----------------------------------------------------------------------------------------------
+
+    async def hand_over(self, deadline: float) -> None:
+        """Send one copy of each record to the remaining members, and then the other copies."""
+        async for header in self._store.headers():
+            if not _is_upload(header) and not self._is_over(header):
+                self._left[header.id] = header.size
+        with suppress(TimeoutError, MeshError):
+            await hand_over(self._context, self, deadline, patience_s=STALLED_S)
+            async with asyncio.timeout(deadline - self._context.clock()):
+                await self._replicate()
+
+    async def move(self) -> Round:
+        """Send each record that is left to one remaining member."""
+        left = self._left
+        if not left or not self._placement.is_leaving:
+            return Round(0)
+        progress_before = self._progress
+        sweep = Sweep(is_hand_over=True)
+        async for walks in self._walks(lambda header: header.id in left):
+            await self._place(walks, sweep)
+            for walk in walks:
+                if walk.held:
+                    left.pop(walk.header.id, None)
+        for id in [id for id in left if id not in self._store.damaged and not await self._store.header(id)]:
+            del left[id]  # it has expired
+        return Round(len(left), HAND_OVER_PAUSE_S, has_progressed=self._progress > progress_before)
+
+    def left_behind(self) -> list[str]:
+        do_all_stop = not self._placement.is_leaving and not self._placement.away
+        if do_all_stop or not self._left:
+            return []
+        blobs = f"{len(self._left)} of its blobs ({sum(self._left.values())} bytes)"
+        return [f"no member that stays has confirmed {blobs}: {fate(self._context)}"]
+
+    async def _replicate(self) -> None:
+        """Send the other copies too, after a hand-over. The remaining members repair what this misses."""
+        sweep = Sweep()
+        async for walks in self._walks(_copies):
+            if self._placement.is_leaving:
+                await self._place(walks, sweep)
+
+
+def renewal(theirs: Header, mine: Header, now_ms: int) -> Extend:
+    """Return a message that gives the complete blob ``theirs`` the epoch, expiry, copies and delete of ``mine``."""
+    header = replace(theirs, copies=mine.copies, epoch=mine.epoch, closed_ms=mine.closed_ms, until_ms=mine.until_ms)
+    header.head = with_delete(theirs.head, mine)
+    return Extend(header, theirs.seq, theirs.chain, [], now_ms)
+
+
+def _copies(header: Header) -> int:
+    """A reader asks the first ``COPIES`` members, whatever the number of a blob's copies: they have its tombstone."""
+    return COPIES if is_tombstone(header) else header.copies
+
+
+def _is_upload(header: Header) -> bool:
+    return not header.closed_ms and not is_tombstone(header)
+
+
+def _is_obsolete(mine: Header, theirs: Header) -> bool:
+    """Whether ``mine`` is a blob that was deleted, or the tombstone of one that was put again."""
+    if is_complete(mine):
+        return is_deleted(mine, theirs)
+    return is_tombstone(mine) and is_complete(theirs) and supersedes(theirs, mine)

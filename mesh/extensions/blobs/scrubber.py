@@ -1,0 +1,171 @@
+"""Reads this node's blobs periodically, and repairs damaged ones part by part."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from contextlib import suppress
+from itertools import count
+
+from mesh.base.errors import MeshError, StorageFault
+from mesh.extensions.blobs.chunks import Fingerprint, unpack
+from mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, is_complete, is_tombstone, supersedes
+from mesh.extensions.blobs.lookup import Lookup
+from mesh.extensions.blobs.shard import Shard
+from mesh.extensions.blobs.wire import COPIES, DONE, Answer, Extend, Header, Line, Read
+from mesh.transport.backoff import Backoff
+from mesh.transport.upkeep import Upkeep
+
+SCRUB_AFTER_S = 60.0  # from the start
+SCRUB_EVERY_S = 6 * 3600.0  # from the end of the last one
+SCRUB_BYTES_PER_S = 1 << 20  # 4 GiB take 70 minutes
+SCRUB_BYTES_MIN = 4096  # the least that a part counts for: one disk page
+RETRY_S = (2.0, 3600.0)  # while no reachable member can supply a damaged part; the pause doubles
+SETTLED_S = 0.2  # before a repair: members often arrive together
+
+log = logging.getLogger("gossamer.keepers")
+
+
+class Scrubber:
+    """Keeps the copies in ``shard`` readable."""
+
+    def __init__(self, shard: Shard) -> None:
+        self._shard = shard
+        self._context = shard.context
+        self._store = shard.store
+        self._has_work = asyncio.Event()
+        self._unrepairable: set[str] = set()  # damaged blobs whose failed repair was logged
+        shard.store.on_damage = lambda id: self._has_work.set()
+        shard.placement.on_change.add(self._has_work.set)
+        self._tasks = [
+            shard.context.spawn(self._scrub(), "scrub of blobs"),
+            shard.context.spawn(self._restore_all(), "repair of damaged blobs"),
+        ]
+
+    def close(self) -> None:
+        for task in self._tasks:
+            task.cancel()
+
+    async def _scrub(self) -> None:
+        """Find damage before the other copies are damaged too. Reads do not suffice, since they use only one keeper."""
+        with Upkeep():
+            await asyncio.sleep(SCRUB_AFTER_S)
+        while True:
+            with suppress(MeshError):
+                async for each in self._store.headers():
+                    await self._verify(each.id)
+            with Upkeep():
+                await asyncio.sleep(SCRUB_EVERY_S)
+
+    async def _verify(self, id: str) -> None:
+        for seq in count(1):
+            header = await self._store.header(id)
+            if header is None or not is_complete(header) or seq > header.seq:
+                return
+            try:
+                line = await self._store.line(id, seq)
+            except StorageFault:  # the store has reported it
+                return
+            await asyncio.sleep(max(len(line.body), SCRUB_BYTES_MIN) / SCRUB_BYTES_PER_S)
+
+    async def _restore_all(self) -> None:
+        await self._shard.loaded.wait()
+        backoff = Backoff(*RETRY_S, self._context.rng("backoff"))
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(backoff.next_s() if self._store.damaged else None):
+                    await self._has_work.wait()
+                backoff.reset()
+            if self._store.damaged:
+                await self._context.wait_for_mesh()
+                await asyncio.sleep(SETTLED_S)
+            self._has_work.clear()
+            for id in sorted(self._store.damaged):
+                with suppress(MeshError):
+                    await self._restore(id)
+            for id in sorted(self._store.damaged - self._unrepairable):
+                log.warning("%s cannot be repaired now: put the data again, or start the members that are away", id)
+            self._unrepairable = {*self._store.damaged}
+
+    async def _restore(self, id: str) -> None:
+        found, header = await Lookup.ask(self._shard, id, self._shard.placement.here), await self._store.header(id)
+        if header is not None and is_complete(header):
+            if found.best is not None and is_tombstone(found.best) and supersedes(found.best, header):
+                await self._shard.keeper.drop(header)
+                return
+            is_restored = await self._copy(header, self._context.now_ms())
+        elif not is_tombstone(header) and await self._store.has_damaged_header(id):
+            is_restored = await self._restore_header(id, found)
+        else:
+            await self._shard.keeper.discard(id)
+            return
+        if is_restored:
+            log.info("the copy of %s on this disk was repaired", id)
+            self._store.damaged.discard(id)
+            self._shard.repair.sweep_soon()
+
+    async def _restore_header(self, id: str, found: Lookup) -> bool:
+        """Take the header of another member, or else rebuild it from the parts."""
+        for member, header in found.complete.items():
+            if header is found.best:
+                return await self._copy(header, found.answers[member].now_ms)
+        if found.silent:
+            return False
+        rebuilt, best = await self._rebuild(id), found.best
+        if best is not None and is_tombstone(best) and (rebuilt is None or supersedes(best, rebuilt)):
+            await self._shard.keeper.discard(id)
+            return False
+        if rebuilt is None:
+            return False
+        log.warning("no member has the header of %s: it is now kept in three copies, until it is deleted", id)
+        return await self._copy(rebuilt, self._context.now_ms())
+
+    async def _rebuild(self, id: str) -> Header | None:
+        """Rebuild the header from the parts whose hash is ``id``. Returns None unless all of them are found."""
+        name, size, seq = Fingerprint(), 0, 1
+        while (line := await self._local(id, seq + 1) or await self._fetch(id, seq + 1)) is not None:
+            try:
+                name.add(unpack(line.body))
+            except ValueError:
+                return None
+            size, seq = size + len(line.body), seq + 1
+            if str(name) == id:
+                log_end = line.epoch, seq, line.chain
+                return Header(BLOB, id, COPIES, line.epoch, *log_end, {"size": name.size}, 1, FOREVER_MS, size)
+        return None
+
+    async def _copy(self, header: Header, sender_ms: int) -> bool:
+        """Complete and repair the local copy from its own parts and those of others. Returns whether that worked."""
+        id, chain, is_sound = header.id, b"", True
+        has_header = is_complete(await self._store.header(id))
+        for seq in range(1, header.seq + 1):
+            line = await self._local(id, seq)
+            if line is not None and has_header:
+                continue
+            line = line or await self._fetch(id, seq)
+            if has_header != is_complete(await self._store.header(id)):
+                return False  # it was removed or replaced meanwhile
+            if line is not None:
+                page = Extend(header, seq - 1, chain, [line], sender_ms or self._context.now_ms())
+                (answer,) = await self._shard.keeper.ask([page], self._context.id)
+                chain, is_sound = line.chain, is_sound and answer.code == DONE
+            is_sound &= line is not None
+            if not is_sound and not has_header:
+                break
+        return is_sound
+
+    async def _local(self, id: str, seq: int) -> Line | None:
+        await asyncio.sleep(0)
+        await self._store.header(id)
+        return await self._store.find_line(id, seq)
+
+    async def _fetch(self, id: str, seq: int) -> Line | None:
+        """Fetch an entry from any other member."""
+        if seq == 1:
+            return FIRST
+        for member in dict.fromkeys(self._shard.placement.order(id) + self._shard.placement.here):
+            if member != self._context.id:
+                answer = await self._shard.questions.ask_unqueued(member, Read(id, seq - 1, is_single=True))
+                if isinstance(answer, Answer) and answer.lines:
+                    return answer.lines[0]
+        return None

@@ -1,0 +1,125 @@
+"""One node's share of all blobs: it stores and repairs them, and queries other members."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Iterable
+from contextlib import suppress
+
+from mesh.base.errors import Closed, MeshError, StorageFault
+from mesh.core.extension import Context
+from mesh.extensions.blobs.extension import ASK, LIST, STORE
+from mesh.extensions.blobs.keeper import Keeper
+from mesh.extensions.blobs.listing import pages
+from mesh.extensions.blobs.placement import Placement
+from mesh.extensions.blobs.questions import QuestionBatcher
+from mesh.extensions.blobs.record_store import RecordStore
+from mesh.extensions.blobs.repair import Repair
+from mesh.extensions.blobs.wire import Answer, Header, Question, Read, decode_questions
+from mesh.extensions.storage.batcher import encode_reply
+from mesh.extensions.storage.clock_steps import KeeperClock
+from mesh.messaging.content.received import Request
+from mesh.transport.identity import NodeId
+from mesh.transport.upkeep import Upkeep
+from mesh.trust.policy import WRITE_BLOBS
+
+UPKEEP_EVERY_S = 2.0  # interval of the upkeep, which repairs copies and removes expired records
+SETTLED_S = 0.5  # members often join and leave together, so copies move only after this long without a change …
+SETTLING_MAX = 10  # … or after this many such pauses
+CLOSED_MAX = 100_000  # closed records on one node; beyond it, those that expire first are removed
+
+log = logging.getLogger("gossamer.keepers")
+
+
+class Shard:
+    """The blobs on one node."""
+
+    def __init__(self, context: Context) -> None:
+        self.context = context
+        self.placement = Placement(context)
+        self.loaded = asyncio.Event()
+        self._members_changed = asyncio.Event()
+        bytes_max = context.config.state.blob_bytes_max
+        self._clock = KeeperClock(context, STORE)
+        self.store = RecordStore(context.store(STORE), self._on_written, self._clock, bytes_max)
+        self.questions = QuestionBatcher(context, ASK, self._ask)
+        self.keeper = Keeper(self.store, self._clock.now_ms)
+        self.repair = Repair(context, self.store, self.keeper, self.questions, self.placement)
+        self.store.on_tombstone = self.repair.sweep_soon
+        context.serve(LIST, self._on_list)
+        self.placement.on_change.add(self._members_changed.set)
+        self._writing = context.spawn(self.store.buffer.run(), "disk of kept blobs")
+        self._upkeep = context.spawn(self._run(), "kept blobs")
+
+    def close(self) -> None:
+        """Cancel the background tasks."""
+        self.placement.end()
+        self._writing.cancel()
+        self._upkeep.cancel()
+
+    async def hand_over(self, deadline: float) -> None:
+        """Announce that the node stops, and send its blobs to the remaining members.
+
+        One copy of each is sent first, then the others. Call this while the node still answers requests.
+
+        It returns at once if no member remains, and gives up when it makes no progress or at ``deadline``. All
+        copies also stay on this node. A warning counts those that no other member has confirmed.
+        """
+        self.context.announce("stopping")
+        placement = self.placement
+        if not placement.is_leaving and not placement.away:
+            return
+        await self.loaded.wait()
+        self._upkeep.cancel()  # it would send the same copies
+        with suppress(StorageFault):  # those changes were not acknowledged
+            await self.store.buffer.written()
+        await self.repair.hand_over(deadline)
+
+    async def answer(self, request: Request[bytes]) -> bytes:
+        """Answer the questions of another node."""
+        questions = decode_questions(request.body)
+        if not all(isinstance(each, Read) for each in questions):
+            self.context.require(WRITE_BLOBS, request.sender)
+        try:
+            return encode_reply(await self._ask(questions, request.sender))
+        except StorageFault:
+            if self.store.buffer.has_ended:
+                raise Closed("what is kept here") from None
+            raise
+
+    async def _ask(self, questions: list[Question], asker: NodeId) -> list[Answer]:
+        await self.loaded.wait()
+        if self.placement.is_leaving and not all(isinstance(each, Read) for each in questions):
+            raise Closed("writing to this keeper", "the node stops")  # also for an offer: its copies do not count
+        return await self.keeper.ask(questions, asker)
+
+    def _on_written(self, changed: Iterable[Header]) -> None:
+        self.repair.check_changed(changed)
+
+    async def _run(self) -> None:
+        """Load the local records, then prune and repair them until the node stops."""
+        await self.store.load()
+        self.loaded.set()
+        await self.store.count()
+        while True:
+            with suppress(TimeoutError), Upkeep():
+                async with asyncio.timeout(UPKEEP_EVERY_S):
+                    await self._members_changed.wait()
+            for _ in range(SETTLING_MAX):
+                if not self._members_changed.is_set():
+                    break
+                self._members_changed.clear()
+                await asyncio.sleep(SETTLED_S)
+            try:
+                await self.store.forget(self._clock.now_ms(), CLOSED_MAX)
+                await self.keeper.prune()
+                if self.repair.is_due:
+                    await self.repair.sweep()
+            except MeshError as wrong:
+                log.warning("repairing copies failed, and is tried again soon: %s", wrong)
+
+    async def _on_list(self, request: Request[str]) -> AsyncIterator[bytes]:
+        await self.loaded.wait()
+        async for page in pages(self.store.headers()):
+            yield page

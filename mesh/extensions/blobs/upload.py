@@ -1,0 +1,190 @@
+"""Writes a blob to the first members in its order that have enough free space."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Mapping
+from contextlib import aclosing
+from functools import partial
+
+from mesh.extensions.blobs.chunks import Fingerprint, pack
+from mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, is_complete, is_tombstone, with_delete
+from mesh.extensions.blobs.lookup import PAUSES_S, Lookup
+from mesh.extensions.blobs.repair import renewal
+from mesh.extensions.blobs.shard import Shard
+from mesh.extensions.blobs.sources import Source
+from mesh.extensions.blobs.wire import COPIES, DONE, FENCED, FULL, UNOWNED, Answer, Append, Create, Extend, Header
+from mesh.extensions.storage.errors import BlobsFull, KeepersUnreachable
+from mesh.transport.identity import NodeId
+
+SMALL_BYTES = 16 << 10  # parts up to this size are compressed on the loop, larger ones in a thread
+SHORT_TRIES = 3  # attempts after which fewer copies will do; repair makes the others
+POLL_S = 0.5  # another node is sending the same data: poll at this interval …
+QUIET_POLLS = 4  # … and take over after this many polls without progress
+
+
+class Upload:
+    """One ``put``. It makes attempts until enough members have the blob, or no other can take it."""
+
+    def __init__(self, shard: Shard, source: Source, name: Fingerprint, copies: int, keep_ms: int) -> None:
+        self._shard, self._context, self._placement = shard, shard.context, shard.placement
+        self._source, self._name, self._id, self._copies, self._keep_ms = source, name, str(name), copies, keep_ms
+        self._head = {"size": name.size}
+        # The clock only matters where this put cannot reach the tombstone of an earlier delete.
+        self._epoch = self._context.now_ms(), str(self._context.id)
+        self._size, self._is_measured = name.size + name.parts, False  # on disk: at most, until it is measured
+        self._asked: list[NodeId] = []  # members that were asked to take it
+        self._full: list[NodeId] = []
+        self._stored: set[NodeId] = set()  # in this attempt, like the next two
+        self._failed: list[NodeId] = []  # members that did not answer, or did not take a part
+        self._is_fenced = False
+
+    async def run(self) -> int:
+        """Return the number of copies. Raises ``BlobsFull``, ``KeepersUnreachable``, and what the source raises."""
+        me = self._context.peers[self._context.id]
+        is_client = self._context.joins and not me.has_disk  # a copy in its memory alone is no success
+        for attempt, pause in enumerate((0.0, *PAUSES_S, 0.0), 1):
+            if is_client and ([*self._placement.pool] == [me.id] or self._context.joining.insists()):
+                why = "this node has no data directory, and reaches no other member that takes blobs"
+                raise KeepersUnreachable(self._id, self._placement.away, why)
+            await self._attempt()
+            is_short = len(self._stored) < self._copies
+            if is_client and is_short and self._stored == {me.id}:
+                self._stored.clear()
+            if self._stored and not (is_short and self._failed and attempt < SHORT_TRIES):
+                return len(self._stored)
+            if self._full and not self._failed:
+                raise BlobsFull(self._id, self._full)
+            await (self._wait_for_other_upload() if self._is_fenced else asyncio.sleep(pause))
+        raise KeepersUnreachable(self._id, self._failed)
+
+    async def _look_up(self) -> Lookup:
+        members = self._placement.holders(self._id, max(self._copies, COPIES)) + self._asked
+        return await Lookup.ask(self._shard, self._id, [each for each in self._placement.here if each in members])
+
+    async def _attempt(self) -> None:
+        found = await self._look_up()
+        self._stored, self._failed, self._is_fenced = set(), [*found.silent], False
+        newest = max((each.epoch for each in found.headers.values()), default=UNOWNED)
+        if newest > self._epoch:
+            self._epoch = newest[0] + 1, self._epoch[1]
+        self._head = with_delete(self._head, self._header(), *found.headers.values())
+        await self._renew(found.answers)
+        # A damaged copy is sent again, even where there are enough others.
+        targets = [each for each in found.damaged if each in found.complete and self._placement.accepts(each)]
+        passed = {*self._stored, *self._failed, *self._full, *targets}
+        members = [each for each in self._placement.order(self._id) if each not in passed]
+        members = [*filter(self._placement.accepts, members)]
+        while members and (missing := self._copies - len(self._stored) - len(targets)) > 0:
+            targets += await self._reserve(members[:missing])
+            del members[:missing]
+        if targets:
+            await self._send(targets)
+        if self._stored:
+            await self._remove_tombstones(found)
+
+    async def _remove_tombstones(self, found: Lookup) -> None:
+        """While the keepers are offline, a reader would conclude from these tombstones that the blob is deleted."""
+        members = [each for each, header in found.headers.items() if is_tombstone(header) and each not in self._stored]
+        if members:
+            header = self._header()
+            header.seq = self._name.parts + 1
+            await self._shard.questions.ask_all(members, Extend(header, header.seq, b"", [], header.closed_ms))
+
+    def _header(self) -> Header:
+        """The header of a copy that this put completes now, without its log."""
+        now, until = self._times()
+        return Header(BLOB, self._id, self._copies, self._epoch, head=self._head, closed_ms=now, until_ms=until)
+
+    def _times(self) -> tuple[int, int]:
+        now = max(1, self._context.now_ms())
+        return now, min(now + self._keep_ms, FOREVER_MS)
+
+    async def _renew(self, answers: Mapping[NodeId, Answer]) -> None:
+        """Count the intact copies among these answers, once they have the epoch and the expiry of this put."""
+        mine = self._header()
+        asked = {
+            member: self._shard.questions.ask(member, renewal(each.header, mine, mine.closed_ms))
+            for member, each in answers.items()
+            if each.header is not None and _is_sound(each) and member in self._placement.pool
+        }
+        for member, future in asked.items():
+            answer = await future
+            if isinstance(answer, Answer) and answer.code == FULL:
+                self._full.append(member)
+            elif isinstance(answer, Answer) and answer.code == DONE and is_complete(answer.header):
+                self._stored.add(member)
+            else:
+                self._failed.append(member)
+
+    async def _reserve(self, members: list[NodeId]) -> list[NodeId]:
+        """Reserve space on ``members``. Returns those that have the space and lack the blob."""
+        self._asked += members
+        answers = await self._create(members)
+        if not self._is_measured and (full := [member for member, each in answers.items() if each.code == FULL]):
+            self._size, self._is_measured = sum([len(each) async for each in self._bodies()]), True
+            answers |= await self._create(full)
+        self._failed += [each for each in members if each not in answers]
+        self._full += [member for member, each in answers.items() if each.code == FULL]
+        await self._renew(answers)
+        return [member for member, each in answers.items() if each.code == DONE and not _is_sound(each)]
+
+    async def _create(self, members: list[NodeId]) -> dict[NodeId, Answer]:
+        question = Create(BLOB, self._id, self._copies, b"", self._head, self._size)
+        return await self._shard.questions.ask_all(members, question)
+
+    async def _bodies(self) -> AsyncGenerator[bytes, None]:
+        """Yield the parts as they are stored."""
+        again, count = Fingerprint(), self._name.parts
+        async with aclosing(self._source.parts()) as parts:
+            for seq in range(1, count + 1):
+                part = await anext(parts, None) or b""
+                again.add(part)
+                if seq == count and (str(again) != self._id or await anext(parts, None) is not None):
+                    raise ValueError("the data changed while it was sent; nothing was kept. Put it again")
+                yield pack(part) if len(part) <= SMALL_BYTES else await self._context.offload(partial(pack, part))
+
+    async def _send(self, targets: list[NodeId]) -> None:
+        """Send all parts, after the empty entry that begins the record. A target that misses one is dropped."""
+        chain, seq = FIRST.chain, 0
+        async with aclosing(self._bodies()) as bodies:
+            async for body in bodies:
+                seq += 1
+                times = self._times() if seq == self._name.parts else (0, 0)
+                answers = await self._append(
+                    targets, Append(self._id, self._epoch, seq, chain, [body], self._head, *times)
+                )
+                codes = {member: each.code for member, each in answers.items()}
+                self._failed += [each for each in targets if codes.get(each) != DONE]
+                self._full += [each for each in targets if codes.get(each) == FULL]
+                self._is_fenced |= FENCED in codes.values()
+                targets = [each for each in targets if codes.get(each) == DONE]
+                if not targets:
+                    return
+                chain = answers[targets[0]].chain
+        self._stored.update(targets)
+
+    async def _append(self, targets: list[NodeId], question: Append) -> dict[NodeId, Answer]:
+        """A slow target is asked again while it is a member, which costs less than to send it all again."""
+        answers = await self._shard.questions.ask_all(targets, question)
+        for pause in (0.0, *PAUSES_S):
+            if not (silent := [each for each in targets if each not in answers and self._placement.accepts(each)]):
+                break
+            await asyncio.sleep(pause)
+            answers |= await self._shard.questions.ask_all(silent, question)
+        return answers
+
+    async def _wait_for_other_upload(self) -> None:
+        """Wait while another upload makes progress. Two that kept taking over from each other would never finish."""
+        seen, quiet = None, 0
+        for _ in range(QUIET_POLLS * (self._name.parts + 1)):
+            await asyncio.sleep(POLL_S)
+            found = await self._look_up()
+            state = max(((each.epoch, each.seq) for each in found.headers.values()), default=None)
+            seen, quiet = state, quiet + 1 if state == seen else 0
+            if found.complete or quiet >= QUIET_POLLS:
+                return
+
+
+def _is_sound(answer: Answer) -> bool:
+    return is_complete(answer.header) and not answer.is_damaged

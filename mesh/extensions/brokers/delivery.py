@@ -1,0 +1,109 @@
+"""Repeats the delivery of records until the target has them, or until they are known to be at fault."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Hashable, Sequence
+from contextlib import suppress
+
+from mesh.base.errors import MeshError, StorageFault
+from mesh.extensions.brokers.broker import Record
+from mesh.extensions.brokers.ends import RETRIES
+from mesh.extensions.brokers.errors import Unusable, WorkerLost
+from mesh.extensions.brokers.flow import Flow
+from mesh.extensions.brokers.targets import Publication, Target
+from mesh.transport.backoff import Backoff
+
+WAIT_MIN_S, WAIT_MAX_S = 0.05, 1.0  # before the mesh is asked again; doubled each time
+RETRY_MIN_S, RETRY_MAX_S = 0.25, 10.0  # before a function that has failed is called again; doubled each time
+REPORT_AFTER_S = 3.0  # a shorter wait is usual, for example after a start
+ALONE_AFTER_LOSSES = 2  # one lost worker is usual
+
+
+class Delivery:
+    """The attempts of one route."""
+
+    def __init__(self, flow: Flow, target: Target) -> None:
+        self.target = target
+        self._flow = flow
+        self._delivered_at = flow.context.clock()
+        self._turn = asyncio.Lock()  # held during an attempt that runs alone
+        self._running = 0
+        self._idle = asyncio.Event()
+
+    async def deliver(
+        self, records: Sequence[Record], is_assigned: Callable[[Record], bool]
+    ) -> Sequence[Publication] | None:
+        """Returns None if the route stops first, or loses the partition. Raises ``Unusable``."""
+        flow = self._flow
+        began = flow.context.clock()
+        rng = flow.context.rng("backoff")
+        while_unreached = Backoff(WAIT_MIN_S, WAIT_MAX_S, rng)
+        while_failing = Backoff(RETRY_MIN_S, RETRY_MAX_S, rng)
+        retries = flow.ends.mesh.retries
+        # Workers also end for reasons of their own, so a low ``retries`` does not apply to that.
+        losses_max = max(retries, RETRIES)
+        lost_workers: set[Hashable] = set()
+        while True:
+            try:
+                publications = await self._attempt(records, is_assigned, len(lost_workers) >= ALONE_AFTER_LOSSES)
+            except Unusable as wrong:
+                if not wrong.may_pass or len(records) > 1 or not retries:
+                    flow.set_waiting("")
+                    raise
+                retries -= 1
+                pause_s = while_failing.next_s()
+                reason = str(wrong)
+            except WorkerLost as lost:
+                lost_workers.add(lost.worker)
+                if len(records) > 1 or len(lost_workers) > losses_max:
+                    flow.set_waiting("")
+                    raise Unusable(f"{len(lost_workers)} workers ended or fell silent during its call") from None
+                pause_s = while_unreached.next_s()
+                reason = str(lost)
+            except (MeshError, StorageFault) as failed:
+                pause_s = while_unreached.next_s()
+                reason = str(failed)
+            else:
+                self._delivered_at = flow.context.clock()
+                if flow.waiting_for:
+                    flow.set_waiting("")
+                return publications
+            if len(lost_workers) >= ALONE_AFTER_LOSSES:
+                # Other routes have lost calls with the same worker, and would all call it again as soon as it is back.
+                pause_s = rng.uniform(0, RETRY_MAX_S)
+            self.report_wait(began, reason)
+            if await is_set_within(flow.stopping, pause_s):
+                return None
+
+    def report_wait(self, began: float, reason: str) -> None:
+        """Show why the route waits, once it has delivered nothing for a while."""
+        if self._flow.context.clock() - max(began, self._delivered_at) >= REPORT_AFTER_S:
+            self._flow.set_waiting(reason)
+
+    async def _attempt(
+        self, records: Sequence[Record], is_assigned: Callable[[Record], bool], is_alone: bool
+    ) -> Sequence[Publication] | None:
+        """A worker that ends fails all its calls. Only an attempt that ``is_alone`` shows which was at fault."""
+        async with self._turn:
+            while is_alone and self._running:
+                self._idle.clear()
+                await self._idle.wait()
+            if not is_assigned(records[0]):
+                return None
+            if is_alone:
+                return await self.target.deliver(records)
+        self._running += 1
+        try:
+            return await self.target.deliver(records)
+        finally:
+            self._running -= 1
+            if not self._running:
+                self._idle.set()
+
+
+async def is_set_within(event: asyncio.Event, timeout_s: float) -> bool:
+    with suppress(TimeoutError):
+        async with asyncio.timeout(timeout_s):
+            await event.wait()
+    return event.is_set()

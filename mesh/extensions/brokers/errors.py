@@ -1,0 +1,55 @@
+"""The errors of routes."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Hashable, Mapping
+
+from crdt.root_errors import MeshError
+from mesh.base.urls.errors import AdapterError
+
+__all__ = ["RecordsRefused", "RouteStopped"]
+
+
+class RecordsRefused(MeshError):
+    """The broker will never take some of the records, for example because they are too large. It has confirmed all
+    others. ``reasons`` has a sentence for each, by its index."""
+
+    def __init__(self, reasons: Mapping[int, str]) -> None:
+        super().__init__(f"the broker refused {len(reasons)} of the messages: {next(iter(reasons.values()))}")
+        self.reasons = dict(reasons)
+
+
+class BrokerFull(AdapterError):
+    """The broker takes no more at the moment. It has confirmed the records with the indexes ``confirmed``."""
+
+    def __init__(self, reason: str, remedy: str, confirmed: Collection[int]) -> None:
+        super().__init__(reason, remedy)
+        self.confirmed = confirmed
+
+
+class RouteStopped(MeshError):
+    """The route ``route`` cannot continue. What it has not delivered stays in a queue or stream."""
+
+    def __init__(self, route: str, reason: str, remedy: str) -> None:
+        super().__init__(f"the route {route} has stopped: {reason}. {remedy}")
+        self.route, self.reason, self.remedy = route, reason, remedy
+
+
+class Unusable(Exception):
+    """The fault is in one of the messages. ``may_pass``: another attempt could succeed."""
+
+    def __init__(self, reason: object, *, may_pass: bool = False) -> None:
+        super().__init__(str(reason))
+        self.may_pass = may_pass
+
+
+class NotNow(MeshError):
+    """The mesh cannot take a message at the moment, whatever it contains."""
+
+
+class WorkerLost(Exception):
+    """A node has ended or fallen silent during a call. ``worker`` is different for each node, and each run of it."""
+
+    def __init__(self, reason: object, worker: Hashable) -> None:
+        super().__init__(str(reason))
+        self.worker = worker

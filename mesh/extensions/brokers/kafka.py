@@ -1,0 +1,360 @@
+"""Kafka: ``kafka://HOST,HOST/TOPIC?group=NAME``. The offsets are those of the consumer group."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from bisect import bisect_left
+from collections import deque
+from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
+from itertools import groupby, repeat
+from typing import Any, Self
+
+from confluent_kafka import OFFSET_END, Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
+
+from mesh.base.urls.errors import AdapterError
+from mesh.base.urls.url import Url
+from mesh.extensions.brokers.broker import NO_HEADERS, Broker, Record, RecordsRefused, read_ahead_of, starts_at_newest
+from mesh.extensions.connections.worker import Worker
+from mesh.transport.address import join_address
+
+POLL_S = 0.25  # of one call that blocks the thread; closing waits for it
+ASK_S = (0.25, 0.5, 1.0, 2.0, 4.0)  # of each attempt to get metadata; together less than the supervisor allows
+LAG_S = 1.0  # for each answer that the lag needs; no poll runs meanwhile
+PAUSE_AFTER_S = 2.0  # pausing discards what was fetched ahead, so a short stall does not pause
+SESSION_S = 10  # then the partitions of a member that crashed go to the others
+MECHANISMS = ("PLAIN", "SCRAM-SHA-256", "SCRAM-SHA-512")
+COMPRESSIONS = ("none", "gzip", "snappy", "lz4", "zstd")
+
+PRODUCER = {
+    "enable.idempotence": True,  # retries keep the order, and add no copy
+    "acks": "all",
+    "partitioner": "murmur2_random",  # a key has the same partition as with Java's client
+    "linger.ms": 1,
+    "message.timeout.ms": 25_000,
+    "queue.buffering.max.messages": 0,  # no limit: it holds the records of one ``send``
+}
+CONSUMER = {
+    "enable.auto.commit": False,
+    "enable.auto.offset.store": False,
+    "auto.offset.reset": "earliest",
+    "isolation.level": "read_committed",
+    "max.poll.interval.ms": 300_000,
+    "fetch.queue.backoff.ms": 10,  # when its queue is full; the default of a second lets it run empty
+}
+
+# After these the group shares its partitions anew, and each is read again from its last committed offset.
+REBALANCING = {
+    KafkaError.REBALANCE_IN_PROGRESS,
+    KafkaError.ILLEGAL_GENERATION,
+    KafkaError.UNKNOWN_MEMBER_ID,
+    KafkaError._ASSIGNMENT_LOST,
+}
+NEVER_TAKEN = {KafkaError.MSG_SIZE_TOO_LARGE, KafkaError.RECORD_LIST_TOO_LARGE, KafkaError.INVALID_RECORD}
+
+
+class KafkaBroker(Broker):
+    """One topic. The client blocks, so it runs on a thread, with its callbacks. Only ``acknowledge`` calls it from the
+    event loop."""
+
+    def __init__(self, url: Url) -> None:
+        url.check_options("group", "session", "mechanism", "compression", "bytes_max", "start", "read_ahead")
+        self.read_ahead_bytes = read_ahead_of(url)
+        self._starts_at_newest = starts_at_newest(url)
+        self._url, self._topic = url, url.path
+        self._servers = ",".join(join_address(*each) for each in url.addresses(9092))
+        if not re.fullmatch(r"[A-Za-z0-9._-]{1,249}", self._topic) or self._topic in (".", ".."):
+            raise url.invalid("has no valid topic", "Write kafka://HOST/TOPIC, with letters, digits and . _ -")
+        self._session_ms = int(1000 * url.number("session", SESSION_S, least=1, most=300))
+        self._mechanism = _choice(url, "mechanism", MECHANISMS)
+        self._compression = _choice(url, "compression", COMPRESSIONS)
+        self._bytes_max = url.integer("bytes_max", 1_000_000, least=1000, most=10**9)
+        if not url.user and (
+            "mechanism" in url.options or url.has_inline_password or url.password_file or url.password_env
+        ):
+            raise url.invalid("has no user to log in", "Write kafka://USER@HOST/TOPIC")
+        self._worker = Worker("kafka")
+        self._client: Any = None
+        self._is_producer = False
+        self._errors: deque[Any] = deque(maxlen=16)  # the latest of the client, which reconnects by itself
+        self._failure: Exception | None = None  # it stays, since the ``receive`` that met it may be cancelled
+        self._fetched: list[Record] = []  # the result of one poll, which a cancelled ``receive`` must not lose
+        self._assigned: set[int] = set()
+        self._generation = 0  # each rebalance takes all partitions; a receipt has this number and the offset
+        self._paused: set[int] = set()
+        self._next: dict[int, int] = {}  # by partition, the offset that is expected
+        self._polled_at = 0.0
+
+    async def __aenter__(self) -> Self:
+        try:
+            await self._worker.run(self._replace_client, Producer, {"allow.auto.create.topics": False})
+            self._origin = f"kafka:{(await self._metadata()).cluster_id}/{self._topic}"
+        except BaseException:
+            await self.__aexit__()
+            raise
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        self._on_revoke()
+        await self._worker.close(self._close_client)
+
+    async def send(self, records: Sequence[Record]) -> None:
+        if not self._is_producer:
+            settings = {**PRODUCER, "compression.type": self._compression, "message.max.bytes": self._bytes_max}
+            await self._worker.run(self._replace_client, Producer, settings)
+            await self._check_topic()
+            self._is_producer = True
+        refused = await self._deliver(dict(enumerate(records)))
+        if len(refused) > 1:  # a broker refuses a whole batch for one record, or for their sum
+            refused = {at: why for at in sorted(refused) for why in (await self._deliver({at: records[at]})).values()}
+        if refused:
+            raise RecordsRefused(refused)
+
+    async def subscribe(self, unacknowledged_max: int, group: str = "gossamer") -> None:
+        self._group = self._url.options.get("group") or group
+        settings = {
+            "group.id": self._group,
+            "session.timeout.ms": self._session_ms,
+            "heartbeat.interval.ms": self._session_ms // 10,
+            "on_commit": self._on_commit,
+            "queued.max.messages.kbytes": self.read_ahead_bytes // 1024,  # the client limits a fetch by this too
+        }
+        await self._worker.run(self._replace_client, Consumer, CONSUMER | settings)
+        await self._check_topic()
+        if self._starts_at_newest:
+            await self._worker.run(self._skip_if_new, (await self._metadata()).topics[self._topic].partitions)
+        await self._worker.run(
+            self._client.subscribe, [self._topic], on_assign=self._on_assign, on_revoke=self._on_revoke
+        )
+
+    async def receive(self, limit: int) -> Sequence[Record]:
+        now = asyncio.get_running_loop().time()
+        if limit or now - self._polled_at >= PAUSE_AFTER_S:
+            self._polled_at = now
+            await self._worker.run(self._poll, limit)
+        if self._errors:
+            await self._check_topic()
+        if self._failure is not None:
+            raise self._failure
+        records = self._fetched[:limit]
+        del self._fetched[: len(records)]
+        return records
+
+    async def acknowledge(self, records: Sequence[Record]) -> None:
+        last = {each.partition: each.receipt for each in records}
+        offsets = [
+            TopicPartition(self._topic, partition, offset + 1)
+            for partition, (generation, offset) in last.items()
+            if generation == self._generation  # a later commit would set another member back
+        ]
+        if offsets:
+            self._client.commit(offsets=offsets, asynchronous=True)  # closing waits for it
+
+    def is_still_assigned(self, record: Record) -> bool:
+        generation, _ = record.receipt
+        return bool(generation == self._generation)
+
+    async def measure_lag(self) -> int | None:
+        """That of the partitions which this member has."""
+        try:
+            return await self._worker.run(self._lag)
+        except KafkaException:
+            return None  # ``receive`` reports an outage
+
+    async def _metadata(self) -> Any:
+        """Raises if no broker answers, with the cause that the client has reported."""
+        for timeout_s in ASK_S:
+            self._errors.clear()
+            try:
+                return await self._worker.run(self._client.list_topics, self._topic, timeout_s)
+            except KafkaException as failed:
+                cause = failed.args[0]
+            await self._worker.run(self._serve_callbacks)
+            if any(each.code() == KafkaError._ALL_BROKERS_DOWN or each.fatal() for each in self._errors):
+                break
+        cause = next((each for each in self._errors if each.code() != KafkaError._ALL_BROKERS_DOWN), cause)
+        raise ConnectionError(cause.str())
+
+    async def _check_topic(self) -> None:
+        if fatal := next((each for each in self._errors if each.fatal()), None):
+            raise ConnectionError(fatal.str())
+        if error := (await self._metadata()).topics[self._topic].error:
+            raise AdapterError(
+                f"the topic {self._topic!r} cannot be used: {error.str()}", "Create it, and give the user access to it"
+            )
+
+    async def _deliver(self, records: Mapping[int, Record]) -> dict[int, str]:
+        """Send them, and return why Kafka will never take some."""
+        failures: dict[int, Any] = {}
+        await self._worker.run(self._produce, records, failures)
+        while await self._worker.run(self._client.flush, POLL_S):
+            if self._errors:
+                await self._check_topic()
+        if error := next((each for each in failures.values() if each.code() not in NEVER_TAKEN), None):
+            raise ConnectionError(error.str())
+        return {at: error.str() for at, error in failures.items()}
+
+    # -- on the thread -------------------------------------------------------------------------------------------------
+
+    def _replace_client(self, kind: Any, settings: Mapping[str, Any]) -> None:
+        self._close_client()
+        shared = {"bootstrap.servers": self._servers, "client.id": "gossamer", "socket.keepalive.enable": True}
+        quiet = {"error_cb": self._errors.append, "log_level": 0}  # it would write to standard error
+        self._client = kind({**shared, **quiet, **security_settings(self._url, self._mechanism), **settings})
+
+    def _close_client(self) -> None:
+        client, self._client = self._client, None
+        if isinstance(client, Consumer):
+            client.close()
+        elif client is not None:
+            client.purge(blocking=False)  # the route sends them again, and a late copy would be out of order
+            client.poll(0)
+
+    def _serve_callbacks(self) -> None:
+        if isinstance(self._client, Consumer):
+            self._poll(0)
+        else:
+            self._client.poll(0)
+
+    def _produce(self, records: Mapping[int, Record], failures: dict[int, Any]) -> None:
+        def on_delivery(at: int, error: Any, _: Any) -> None:
+            if error is not None:
+                failures[at] = error
+
+        for at, each in records.items():
+            headers = _headers_to_send(each)
+            key = each.key if each.key is not None else each.subject.encode() or None
+            try:
+                self._client.produce(self._topic, each.body, key, headers=headers, on_delivery=partial(on_delivery, at))
+            except KafkaException as failed:
+                failures[at] = failed.args[0]
+                if (code := failures[at].code()) == KafkaError.MSG_SIZE_TOO_LARGE:  # the client blames the broker
+                    reason = f"with its headers it is too large for bytes_max={self._bytes_max}, an option of the URL"
+                    failures[at] = KafkaError(code, reason)
+
+    def _skip_if_new(self, partitions: Iterable[int]) -> None:
+        """Let a group without offsets begin at the end. ``auto.offset.reset`` would also skip at each later start."""
+        ends = [TopicPartition(self._topic, partition, OFFSET_END) for partition in partitions]
+        if all(place.offset < 0 for place in self._client.committed(ends, ASK_S[-1])):
+            self._client.commit(offsets=self._client.offsets_for_times(ends, ASK_S[-1]), asynchronous=False)
+
+    def _lag(self) -> int | None:
+        client = self._client
+        places = [TopicPartition(self._topic, partition, OFFSET_END) for partition in sorted(self._assigned)]
+        if not places:
+            return None
+        # Each fetch brings the ends of its partitions, but a route that is held up fetches nothing.
+        ends = {end.partition: end.offset for end in client.offsets_for_times(places, LAG_S)} if self._paused else {}
+        lag = 0
+        for place in client.committed(places, LAG_S):
+            first, end = client.get_watermark_offsets(place, cached=True)
+            end = max(end, ends.get(place.partition, end))
+            if end < 0:
+                return None
+            lag += max(0, end - max(0, first, place.offset))
+        return lag
+
+    def _poll(self, limit: int) -> None:
+        """Fetch up to ``limit`` records. With 0, only stay in the group, which excludes a member that does not poll."""
+        client = self._client
+        try:
+            if not limit:
+                self._paused |= self._assigned
+                client.pause([TopicPartition(self._topic, each) for each in self._assigned])
+                self._keep(client.consume(1, 0))
+            elif not self._fetched:
+                if self._paused:  # a partition stays paused while another member has it
+                    client.resume([TopicPartition(self._topic, each) for each in self._paused])
+                    self._paused.clear()
+                self._keep(client.consume(limit, 0) or client.consume(1, POLL_S))  # it would wait until it has all
+        except Exception as failed:
+            self._failure = ConnectionError(failed.args[0].str()) if isinstance(failed, KafkaException) else failed
+            raise self._failure from failed
+
+    def _keep(self, messages: Sequence[Any]) -> None:
+        if error := next(filter(None, map(Message.error, messages)), None):
+            raise KafkaException(error)
+        records: list[Record] = []
+        for partition, group in groupby(messages, Message.partition):  # by columns, which takes half the time
+            if partition not in self._assigned:  # it was revoked during this poll
+                continue
+            offsets = [*map(Message.offset, some := [*group])]
+            self._count_deleted(partition, offsets)
+            # The time distinguishes a record from that of an earlier topic with the same name.
+            prefix, times = f"{self._origin}/{partition}/", map(Message.timestamp, some)
+            headers = [*map(Message.headers, some)]
+            records += map(
+                Record,
+                [each or b"" for each in map(Message.value, some)],
+                [f"{prefix}{offset}/{time}" for offset, (_, time) in zip(offsets, times, strict=True)],
+                repeat(partition),
+                repeat(self._topic),
+                map(Message.key, some),
+                [_as_text(each) if each else NO_HEADERS for each in headers],
+                zip(repeat(self._generation), offsets),
+                headers,
+            )
+        self._fetched += records
+
+    def _count_deleted(self, partition: int, offsets: Sequence[int]) -> None:
+        """Count what retention has deleted unread. Compaction and transactions leave gaps too, but not at the start."""
+        place, end = TopicPartition(self._topic, partition), offsets[-1] + 1
+        is_first_read = partition not in self._next
+        if (expected := self._next.get(partition)) is None:
+            expected = self._client.committed([place], ASK_S[-1])[0].offset
+        self._next[partition] = end
+        if 0 <= expected < end - len(offsets):
+            first, _ = self._client.get_watermark_offsets(place, cached=True)
+            self.lost += max(0, min(first, end) - expected - bisect_left(offsets, first))
+            if is_first_read:  # so that the next member does not count them again
+                self._client.commit(offsets=[TopicPartition(self._topic, partition, offsets[0])], asynchronous=True)
+
+    def _on_assign(self, _: Any, partitions: Sequence[Any]) -> None:
+        self._assigned = {each.partition for each in partitions}
+        self._next.clear()
+
+    def _on_revoke(self, *_: Any) -> None:
+        self._assigned = set()
+        self._generation += 1
+
+    def _on_commit(self, error: Any, partitions: Sequence[Any]) -> None:
+        for each in filter(None, (error, *(each.error for each in partitions))):
+            if each.code() not in REBALANCING:
+                self._failure = AdapterError(
+                    f"the offsets of the group {self._group!r} cannot be committed: {each.str()}",
+                    "Check that the brokers run, and that the user may read this group",
+                )
+
+
+def security_settings(url: Url, mechanism: str) -> dict[str, str]:
+    """The client's settings for TLS and SASL. Raises ``AdapterError`` if a file or the password is missing."""
+    settings = {"security.protocol": ("sasl_" if url.user else "") + ("ssl" if url.tls() else "plaintext")}
+    if url.has_tls:
+        files = {"ca": url.cacert, "certificate": url.cert, "key": url.key or url.cert}
+        settings |= {f"ssl.{name}.location": str(path) for name, path in files.items() if path}
+        settings["ssl.endpoint.identification.algorithm"] = "https"
+    if url.user:
+        password = url.required_password()
+        settings |= {"sasl.mechanism": mechanism, "sasl.username": url.user, "sasl.password": password}
+    return settings
+
+
+def _choice(url: Url, name: str, choices: Sequence[str]) -> str:
+    """The option ``name``, or the first choice."""
+    for each in choices:
+        if url.options.get(name, each).lower() == each.lower():
+            return each
+    raise url.invalid(f"has an invalid {name}=", f"Give one of {', '.join(choices)}")
+
+
+def _as_text(headers: Sequence[tuple[str, bytes | None]]) -> dict[str, str]:
+    return {name: (value or b"").decode(errors="replace") for name, value in headers}
+
+
+def _headers_to_send(record: Record) -> list[tuple[str, bytes | None]]:
+    """Those that the route has not changed are sent as they were received. The client would cut a str at NUL."""
+    texts = {"message.id": record.id, **record.headers} if record.id else record.headers
+    received = _as_text(raw := record.raw_headers or ())
+    kept = [(name, value) for name, value in raw if texts.get(name) == received[name]]
+    return [*kept, *((name, text.encode()) for name, text in texts.items() if text != received.get(name))]

@@ -1,0 +1,84 @@
+"""The extension that knows all connections of a node to brokers, registries and archives."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+
+from mesh.base.urls.errors import AdapterError
+from mesh.core.extension import Context, Extension
+from mesh.core.metrics import Count, Labels, Series
+
+if TYPE_CHECKING:
+    from mesh.base.urls.url import Url
+    from mesh.extensions.connections.supervisor import Supervisor
+
+T = TypeVar("T")
+
+LABELS = ("kind", "url")
+
+
+def _refuse_copy(url: Url) -> NoReturn:
+    """A copy would take the messages of its original, and overwrite its rows and its address."""
+    raise AdapterError("this node is a copy from a backup, and connects to no server", "Start it without this URL")
+
+
+class AdaptersExtension(Extension):
+    """It is opened before the extensions that use it. Their connections are closed after all extensions have closed."""
+
+    def __init__(self) -> None:
+        self._supervisors: list[Supervisor[Any]] = []
+        self.describe_routes: Callable[[], list[dict[str, Any]]] = list
+
+    def open(self, context: Context) -> None:
+        super().open(context)
+        self._supervisors, self._failures = [], Series(Count)
+        context.metrics.computed(
+            "gauge", "adapter_up", "1 if this broker, registry or archive works, else 0.", LABELS, self._read_up
+        )
+        context.metrics.computed(
+            "counter",
+            "adapter_failures_total",
+            "Failed attempts to connect to a broker, registry or archive, or to use it.",
+            LABELS,
+            self._failures.reader(lambda each: each.value),
+        )
+        context.on_exit(self._close_all)
+
+    @property
+    def is_idle(self) -> bool:
+        return True
+
+    def supervise(self, kind: str, url: Url, create: Callable[[Url], AbstractAsyncContextManager[T]]) -> Supervisor[T]:
+        """A connection for this run of the node. Events, metrics, ``status`` and ``doctor`` show it until it is closed.
+
+        ``create`` is usually ``Drivers.create``.
+        """
+        from mesh.extensions.connections.supervisor import Supervisor
+
+        if self.context.is_copy:
+            create = _refuse_copy
+        failures = self._failures.of(kind, str(url))
+        made = Supervisor(kind, url, create, emit=self.context.emit, rng=self.context.rng("adapters"), count=failures)
+        self._supervisors = [*self._in_use(), made]
+        return made
+
+    def describe(self) -> list[dict[str, Any]]:
+        """The state of each connection, and of the routes of all members."""
+        return [*(each.describe() for each in self._in_use()), *self.describe_routes()]
+
+    def _in_use(self) -> list[Supervisor[Any]]:
+        return [each for each in self._supervisors if not each.is_closed]
+
+    def _read_up(self) -> dict[Labels, float]:
+        up: dict[Labels, float] = {}
+        for each in self._in_use():  # several routes may have the same URL
+            labels = each.kind, str(each.url)
+            up[labels] = min(up.get(labels, 1), int(each.state == "up"))
+        return up
+
+    async def _close_all(self) -> None:
+        if supervisors := self._in_use():
+            await asyncio.gather(*(each.aclose() for each in supervisors))

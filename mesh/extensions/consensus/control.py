@@ -1,0 +1,145 @@
+"""The requests by which a client uses the ``Backend`` of its member. Transactions and results are MessagePack.
+
+A member imports this module with the first request of any kind, so the rest is imported when it is needed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from typing import TYPE_CHECKING, Annotated, Any, Literal
+
+import msgspec
+from msgspec import Meta
+
+from mesh.base.dangers import Danger
+from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, DangerousRequest
+from mesh.core.node import CoreNode
+from mesh.extensions.consensus.extension import ConsensusExtension
+from mesh.trust.policy import VOTE, WRITE_KEYS
+
+if TYPE_CHECKING:
+    from mesh.extensions.consensus.member_backend import MemberBackend
+
+Positive = Annotated[float, Meta(gt=0)]
+Revision = Annotated[int, Meta(ge=0)]
+
+
+def _backend(node: CoreNode) -> MemberBackend:
+    from mesh.extensions.consensus.coordination import CoordinationExtension
+
+    return CoordinationExtension.of(node).backend
+
+
+class EtcdStatus(ControlRequest, frozen=True, tag="consensus.etcd"):
+    """See ``EtcdBackend.status``. The answer is None if the member uses no etcd."""
+
+    timeout: Positive = 2.0
+
+    async def answer(self, node: CoreNode) -> dict[str, Any] | None:
+        if ConsensusExtension.of(node).uses_voters:
+            return None
+        return await _backend(node).etcd_status(self.timeout)
+
+
+class MoveConsensus(DangerousRequest, frozen=True, tag="consensus.use"):
+    """See ``MemberBackend.move``."""
+
+    for_clients = True
+    right = VOTE
+    target: Literal["etcd", "voters"]
+    timeout: Positive = 10.0
+
+    async def danger(self, node: CoreNode) -> Danger:
+        return _backend(node).danger_of_move(self.target)
+
+    async def answer(self, node: CoreNode) -> None:
+        await _backend(node).move(self.target, self.timeout)
+
+
+class ReadKeys(ControlQuery, frozen=True, tag="consensus.read"):
+    """See ``Backend.read``."""
+
+    start: bytes
+    end: bytes
+    limit: Annotated[int, Meta(gt=0)]
+    revision: Revision
+    stale: bool
+    timeout: Positive
+
+    async def answer(self, node: CoreNode) -> bytes:
+        from mesh.extensions.consensus.base.backend import Range
+
+        page = await _backend(node).read(
+            Range(self.start, self.end),
+            limit=self.limit,
+            revision=self.revision,
+            stale=self.stale,
+            timeout=self.timeout,
+        )
+        return msgspec.msgpack.encode(page)
+
+
+class WriteKeys(ControlRequest, frozen=True, tag="consensus.transact"):
+    """See ``Backend.transact``. ``is_repeat``: another member may have run it."""
+
+    for_clients = True
+    right = WRITE_KEYS
+    delays_stop = True
+    transaction: bytes
+    is_repeat: bool
+    timeout: Positive
+
+    async def answer(self, node: CoreNode) -> bytes:
+        from mesh.extensions.consensus.base.backend import Transaction
+        from mesh.extensions.consensus.base.errors import no_quorum
+
+        backend = _backend(node)
+        if self.is_repeat and not backend.remembers_ids:
+            why = "the client's member failed before it had their answer"
+            raise no_quorum("a write", why=why, remedy="Read the key to find out", may_take_effect=True)
+        transaction = msgspec.msgpack.decode(self.transaction, type=Transaction)
+        return msgspec.msgpack.encode(await backend.transact(transaction, timeout=self.timeout))
+
+
+class WatchKeys(ControlQuery, ControlStream, frozen=True, tag="consensus.watch"):
+    """See ``Backend.watch``."""
+
+    start: bytes
+    end: bytes
+    after: Revision
+    timeout: Positive
+
+    async def items(self, node: CoreNode) -> AsyncGenerator[bytes, None]:
+        from mesh.extensions.consensus.base.backend import Range
+
+        async with aclosing(
+            _backend(node).watch(Range(self.start, self.end), self.after, timeout=self.timeout)
+        ) as watch:
+            async for changes in watch:
+                yield msgspec.msgpack.encode(changes)
+
+
+class ChangeLease(ControlRequest, frozen=True, tag="consensus.lease"):
+    """See the method of ``Backend`` that ``action`` names. "revoke" with a ``key`` is ``break_lock``."""
+
+    for_clients = True
+    right = WRITE_KEYS
+    repeatable = True
+    action: Literal["grant", "keep_alive", "revoke"]
+    lease: Annotated[int, Meta(gt=0)]
+    timeout: Positive
+    ttl_s: Positive = 1.0
+    key: bytes = b""
+
+    async def answer(self, node: CoreNode) -> bool:
+        match self.action:
+            case "grant":
+                await _backend(node).grant(self.lease, self.ttl_s, timeout=self.timeout)
+            case "keep_alive":
+                await _backend(node).keep_alive(self.lease, key=self.key, timeout=self.timeout)
+            case "revoke" if self.key:
+                return await _backend(node).break_lock(self.lease, self.key, timeout=self.timeout)
+            case "revoke":
+                return await _backend(node).revoke(self.lease, timeout=self.timeout)
+        return True

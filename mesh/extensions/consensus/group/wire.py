@@ -1,0 +1,206 @@
+"""What members send to voters, what voters send to each other, and the entries of the log."""
+
+from __future__ import annotations
+
+from typing import Annotated, Literal, TypeAlias
+
+from msgspec import Meta, Struct
+
+from mesh.extensions.consensus.group.machine import VALUE_BYTES_MAX
+from mesh.extensions.consensus.raft.wire import Message, Number
+from mesh.transport.identity import KEY_BYTES, NodeId
+
+TOKEN_BYTES = 8
+ITEM_OVERHEAD_BYTES = 16  # at most, of an encoded item beside its value
+
+VoterId: TypeAlias = Annotated[bytes, Meta(min_length=KEY_BYTES + TOKEN_BYTES, max_length=KEY_BYTES + TOKEN_BYTES)]
+"""The key of a node, and a random token of one log on its disk. A node that loses the log cannot answer for it."""
+Item: TypeAlias = tuple[Number, Annotated[bytes, Meta(max_length=VALUE_BYTES_MAX)]]
+"""The number of a call, and its command, query or result."""
+
+
+def node_of(voter: bytes) -> NodeId:
+    """The member that holds the log ``voter``."""
+    return NodeId(voter[:KEY_BYTES])
+
+
+class Record(Struct, array_like=True, frozen=True):
+    """Trailing fields of a newer version are ignored."""
+
+
+class Charter(Record, frozen=True):
+    """A person's decision that ``group`` is the group of this mesh. It ends the charters that it ``replaces``.
+
+    ``founders`` begin with an empty state. There are none if an existing group was chosen or recovered.
+    """
+
+    group: str
+    generation: Number
+    replaces: tuple[str, ...]
+    founders: tuple[VoterId, ...] = ()
+
+
+class Roster(Record, frozen=True):
+    """The configuration of a group as of the entry ``index``, with the name of each voter and learner."""
+
+    index: Number
+    voters: tuple[VoterId, ...]
+    learners: tuple[VoterId, ...]
+    names: dict[bytes, str]
+
+
+# -- notes: each may be lost
+
+
+class Consensus(Record, frozen=True, tag=1):
+    """A message of Raft. ``writes``: the sender's run, and how many writes its disk has had. ``seen``: the same of the
+    receiver, as far as the sender has ever known it. A receiver whose disk has fewer was restored from a backup."""
+
+    group: str
+    sender: VoterId
+    receiver: VoterId
+    writes: tuple[Number, Number]
+    seen: tuple[Number, Number]
+    message: Message
+
+
+class Probe(Record, frozen=True, tag=2):
+    """Asks for a ``Report``."""
+
+    group: str
+
+
+class Report(Record, frozen=True, tag=3):
+    """The state of a member in ``group``. ``voter`` is None if it has no log. ``last``: term and index of its log.
+
+    Only the leader sends ``roster``, its newest, and ``is_settled``: whether that is committed. ``successor``: the
+    group in which a recovery continues the log of this member. It may not be on disk or in the directory yet.
+    """
+
+    group: str
+    voter: VoterId | None = None
+    problem: str = ""
+    term: Number = 0
+    is_leader: bool = False
+    commit: Number = 0
+    last: tuple[Number, Number] = (0, 0)
+    roster: Roster | None = None
+    is_settled: bool = False
+    successor: str = ""
+
+
+class Batch(Record, frozen=True, tag=4):
+    """Calls for the leader. ``attempt`` names this very message. "open" asks for a session, and has no items.
+
+    The sender no longer waits for calls below ``floor``.
+    """
+
+    group: str
+    generation: Number
+    attempt: Number
+    kind: Literal["open", "write", "read"]
+    session: Number
+    floor: Number
+    items: list[Item]
+
+
+class Opened(Record, frozen=True, tag=5):
+    """The answer to "open"."""
+
+    group: str
+    attempt: Number
+    session: Number
+
+
+class Results(Record, frozen=True, tag=6):
+    """Results of calls."""
+
+    items: list[Item]
+
+
+class Refused(Record, frozen=True, tag=7):
+    """An attempt has failed. Only with "deposed" it may still take effect."""
+
+    attempt: Number
+    reason: Literal["unavailable", "expired", "deposed"]
+
+
+Note: TypeAlias = Consensus | Probe | Report | Batch | Opened | Results | Refused
+
+# -- requests: each has an answer
+
+
+class Inspect(Record, frozen=True, tag=20):
+    """Answer: a ``Report``."""
+
+    group: str
+
+
+class Enlist(Record, frozen=True, tag=21):
+    """Answer: the id with which the receiver can vote in ``group``, or None if it knows other groups. A founding
+    names no group; with ``force`` it replaces those that there are. The receiver stops using the id ``discard``."""
+
+    group: str
+    force: bool = False
+    discard: bytes | None = None
+
+
+class Change(Record, frozen=True, tag=22):
+    """Asks the leader to begin one step, if its configuration is still that of ``index``. No answer but nil."""
+
+    group: str
+    index: Number
+    step: Literal["learn", "promote", "remove"]
+    voter: VoterId
+
+
+class TakeOver(Record, frozen=True, tag=23):
+    """Asks a voter of ``group`` to continue alone under ``charter``, unless it has begun to. Answer: a ``Report``."""
+
+    group: str
+    charter: Charter
+
+
+class Peek(Record, frozen=True, tag=24):
+    """Answer: whether the voter could serve it, and the result."""
+
+    group: str
+    query: bytes
+    wait_s: Annotated[float, Meta(ge=0)]
+
+
+Request: TypeAlias = Inspect | Enlist | Change | TakeOver | Peek
+
+# -- entries of the log
+
+
+class OpenSession(Record, frozen=True, tag=1):
+    """Its index becomes the id of the session."""
+
+
+class Commands(Record, frozen=True, tag=2):
+    """Commands of a session. Those of the leader itself have the session 0."""
+
+    session: Number
+    floor: Number
+    items: list[Item]
+
+
+class Advance(Record, frozen=True, tag=3):
+    """See ``StateMachine.advance``."""
+
+    generation: Number
+
+
+def batches(items: list[tuple[int, bytes]]) -> list[list[tuple[int, bytes]]]:
+    """``items`` in order, as lists that each fit into a message."""
+    found: list[list[tuple[int, bytes]]] = []
+    left = 0
+    for item in items:
+        size = len(item[1]) + ITEM_OVERHEAD_BYTES
+        if size > left:
+            found.append([])
+            left = VALUE_BYTES_MAX
+        found[-1].append(item)
+        left -= size
+    return found

@@ -1,0 +1,129 @@
+"""``gossamer demo --web``: a small mesh with work to do, which a person watches and breaks on its page."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from itertools import count
+from pathlib import Path
+from typing import Any
+
+from mesh.cli.output.printer import Output
+from mesh.cli.process.stopping import handle_signals
+from mesh.control.async_client import AsyncClient
+from mesh.control.errors import ControlError, Misused, NoNode
+from mesh.extensions.demo import newsroom as demo_newsroom
+from mesh.extensions.demo.nodes import Cluster, NodeProcess
+from mesh.extensions.observe.cli.page import WebOptions, open_page
+from mesh.transport.address import is_loopback
+
+NAMES = ("ann", "ben", "cal", "dan", "eve")
+TOPICS = ("tea", "tides", "bees", "maps", "glass", "bridges", "comets")
+WORK_S = 1.0  # between two rounds of calls and writes
+TASK_ROUNDS = 6  # a task is submitted in one of this many rounds
+OPEN_MAX = 12  # while this many tasks have not ended, no further one is submitted
+
+
+class Playground:
+    """The nodes, and the fault of each: "killed", "cut" or "frozen"."""
+
+    def __init__(self, cluster: Cluster, names: tuple[str, ...] = NAMES) -> None:
+        self._nodes = {name: cluster.add_node(name, Path(demo_newsroom.__file__), "--no-discovery") for name in names}
+        self._faults: dict[str, str] = {}
+        self._addresses: dict[str, str] = {}
+        self._turn = asyncio.Lock()
+
+    async def start(self) -> None:
+        """Start all nodes."""
+        first, *others = self._nodes.values()
+        await self._start(first)
+        await asyncio.gather(*map(self._start, others))
+
+    async def _start(self, node: NodeProcess) -> None:
+        joins = [f"--join={self._addresses[each.name]}" for each in self.running() if each is not node]
+        self._addresses[node.name] = (await node.start(*joins))["addresses"][0]
+
+    def running(self) -> list[NodeProcess]:
+        """The nodes that answer commands, those that are not cut off first."""
+        found = [each for name, each in self._nodes.items() if name in self._addresses]
+        return [each for fault in (None, "cut") for each in found if self._faults.get(each.name) == fault]
+
+    def locate(self) -> Path:
+        """The data directory of the node whose view the page shows."""
+        if not (running := self.running()):
+            raise NoNode("no node of the demo runs", "restore one")
+        return running[0].data
+
+    async def act(self, fields: dict[str, Any]) -> list[dict[str, str]]:
+        """Give the ``node`` in ``fields`` a ``fault``; "" restores it. Returns the fault of each node."""
+        if fields:
+            name, fault = fields.get("node"), fields.get("fault")
+            if name not in (*self._nodes,) or fault not in ("", "killed", "cut", "frozen"):
+                raise ControlError("the demo has no such node or fault")
+            await asyncio.shield(self._change(self._nodes[name], fault))  # also if the page is closed meanwhile
+        return [{"node": name, "fault": self._faults.get(name, "")} for name in self._nodes]
+
+    async def _change(self, node: NodeProcess, fault: str) -> None:
+        async with self._turn:
+            if self._faults.get(node.name) == "killed":
+                await self._start(node)
+            node.set_frozen(fault == "frozen")
+            self._faults.pop(node.name, None)
+            if fault:
+                self._faults[node.name] = fault
+            if fault == "killed":
+                await node.kill()
+            cut = {name for name, each in self._faults.items() if each == "cut"}
+            for each in self.running():  # those that are cut off stay linked to each other
+                others = [other.id for name, other in self._nodes.items() if (name in cut) != (each.name in cut)]
+                await each.ask("cut", nodes=others)
+
+    async def keep_busy(self) -> None:
+        """Call agents, submit tasks, and write to the shared state."""
+        for number in count():
+            await asyncio.sleep(WORK_S if number else 0)
+            with suppress(ControlError, TimeoutError):  # faults are the purpose of this mesh
+                async with asyncio.timeout(2 * WORK_S):
+                    await self._work(number)
+
+    async def _work(self, number: int) -> None:
+        topic = TOPICS[number % len(TOPICS)]
+        client, nodes = AsyncClient(self.locate()), self.running()
+        writer = nodes[number % len(nodes)]  # a cut thus leaves conflicts
+        await writer.ask("incr", key="visits")
+        await writer.ask("put", key="headline", value=f"{writer.name} on {topic}")
+        await client.ask("add", key="topics", value=topic)
+        await client.ask("field", space="desks", key="editors", field=topic, value=writer.name)
+        if number % TASK_ROUNDS == 0 and not (await client.ask("task-list", is_open=True, limit=OPEN_MAX))["has_more"]:
+            is_report = number // TASK_ROUNDS % 3 == 0
+            await client.ask("task-submit", name="report" if is_report else "edition", arguments={"topic": topic})
+        await client.ask("call", capability="translate", arguments={"text": topic, "language": "fr"})
+
+    def thaw(self) -> None:
+        """Let frozen nodes continue, so that they can stop."""
+        for each in self._nodes.values():
+            each.set_frozen(False)
+
+
+async def play(address: str, out: Output) -> None:
+    """Run the mesh and its page until a signal arrives. Raises ``ControlError``."""
+    options, over = WebOptions.take({"web": address, "web_write": True}), asyncio.Event()
+    if not is_loopback(options.address or address):
+        raise Misused("the page of the demo has no tokens, so it is for this machine only", "use 127.0.0.1:PORT")
+    task = asyncio.current_task()
+    assert task is not None
+    loop = asyncio.get_running_loop()
+    handle_signals(over.set, lambda _: loop.call_soon_threadsafe(task.cancel))
+    async with Cluster() as cluster:
+        playground = Playground(cluster)
+        async with open_page(options, playground.locate, {"demo": playground.act}) as url:
+            out.note(f"Starting {len(NAMES)} real nodes on this machine.")
+            await playground.start()
+            text = f"page: {url}\nKill, freeze or cut off nodes there. Ctrl-C ends the demo, and removes its files."
+            out.value({"event": "ready", "web": url, "folder": str(cluster.folder)}, text)
+            working = asyncio.create_task(playground.keep_busy())
+            try:
+                await over.wait()
+            finally:
+                working.cancel()
+                playground.thaw()

@@ -1,0 +1,156 @@
+"""Agents of the mesh, wherever they run."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import aclosing
+from typing import TYPE_CHECKING, Any
+
+from mesh.core.node import CoreNode
+from mesh.extensions.agents.agent import Agent
+from mesh.extensions.agents.conversation import Conversation
+from mesh.extensions.agents.extension import AgentsExtension
+from mesh.extensions.agents.results import Marked
+from mesh.extensions.gateway.backends.base import NoEndpoint, Reply, Turn, remember
+from mesh.extensions.gateway.backends.conversation_state import ConversationState
+from mesh.extensions.gateway.base.mesh_access import NodeAccess, Offer, is_answer, the_one, value_of
+from mesh.extensions.gateway.base.values import to_answer, to_parts, with_parts
+from mesh.extensions.tasks.journal.errors import UnknownTask
+from mesh.messaging.content.part import Part
+
+if TYPE_CHECKING:
+    from mesh.extensions.tasks.api.handle import TaskHandle
+    from mesh.extensions.tasks.journal.status import TaskEvent
+
+
+class MeshBackend:
+    """A ``Backend`` for the agents of the mesh. An address is the name of an agent, or ``AGENT/SKILL``.
+
+    If the skill is a task, a turn lasts until the task ends or asks a question. The next turn in the same context
+    answers the question.
+    """
+
+    def __init__(self, node: CoreNode, namespace: str = "default") -> None:
+        self._node, self._namespace = node, namespace
+        self._addresses: dict[str, str] = {}
+        self._conversations: dict[tuple[str, str], Conversation] = {}
+        self._asking: dict[tuple[str, str], tuple[TaskHandle, TaskEvent]] = {}  # with the event that asked
+
+    async def register_endpoint(self, name: str, address: str) -> None:
+        self._addresses[name] = address
+
+    async def spawn_local_agent(self, agent: Agent) -> str:
+        """Add ``agent`` to the node, and return its name."""
+        AgentsExtension.of(self._node).add(agent)
+        self._addresses[agent.name] = agent.name
+        return agent.name
+
+    async def connect(self, name: str) -> str:
+        address = self._addresses.get(name, name)  # an agent of the mesh is known by its own name
+        await self._offer(address)
+        return address
+
+    def _access_to(self, address: str) -> NodeAccess:
+        return NodeAccess(self._node, self._namespace, agent=address.partition("/")[0])
+
+    async def _offer(self, address: str) -> Offer:
+        agent, _, skill = address.partition("/")
+        if not agent or not (offers := await self._access_to(address).offers()):
+            raise NoEndpoint(agent, "no node has it, or none that answers")
+        return the_one(offers, skill)
+
+    async def send(self, connection: str, turn: Turn) -> Reply:
+        key, access = (connection, turn.context), self._access_to(connection)
+        if (asking := self._asking.pop(key, None)) is not None:
+            return await self._answer(*asking, turn, key)
+        offer = await self._offer(connection)
+        arguments = offer.arguments_from(turn.parts, context_id=turn.context)
+        if offer.is_task:
+            return await self._follow(await access.create(offer, arguments), turn, key, after=0)
+        options: dict[str, Any] = {"namespace": self._namespace, "agent": access.scope.agent, "returns": Marked}
+        options["version"] = offer.only_version
+        if turn.context:
+            options["conversation"] = conversation = self._conversations.get(key) or Conversation()
+            remember(self._conversations, key, conversation)
+        if offer.streams:
+            async with aclosing(
+                AgentsExtension.of(self._node).call(offer.name, arguments, stream=True, **options)
+            ) as items:
+                parts: list[Part] = []
+                async for value, is_parts in items:
+                    parts += _forward(with_parts(value, is_parts, offer.result), turn.on_part)
+                return Reply.of(parts)
+        value, is_parts = await AgentsExtension.of(self._node).call(offer.name, arguments, **options)
+        asks = bool(turn.context) and ConversationState.of(options["conversation"].saved).asks
+        return Reply.of_pieces(
+            [[each] for each in to_parts(with_parts(value, is_parts, offer.result))], value, asks=asks
+        )
+
+    async def _answer(self, task: TaskHandle, asked: TaskEvent, turn: Turn, key: tuple[str, str]) -> Reply:
+        """Answer a question. If the answer is refused, the next turn still belongs to this task."""
+        question = task.known.find_question(asked.text)
+        value = _plain_answer(turn.parts, None if question is None else question.returns)
+        try:
+            await task.answer(value, question=asked.text, strict=True)  # a late one answers no later question
+        except UnknownTask:
+            raise
+        except Exception as refused:
+            remember(self._asking, key, (task, asked))
+            status = await task.refresh()
+            if status.end is None and _is_open(task, asked.text):
+                raise
+            self._asking.pop(key, None)
+            return Reply.of_refusal(refused, await self._follow(task, turn, key, after=asked.seq))
+        return await self._follow(task, turn, key, after=asked.seq)
+
+    async def _follow(self, task: TaskHandle, turn: Turn, key: tuple[str, str], *, after: int) -> Reply:
+        """Forward what a task emits, until it has ended or asks a question."""
+        parts: list[Part] = []
+        was_asking = after > 0
+        async with aclosing(task.events(after)) as events:
+            async for event in events:
+                if event.question is not None:
+                    was_asking = True
+                    if _is_open(task, event.text):
+                        remember(self._asking, key, (task, event))
+                        return Reply.of_pieces(
+                            [[Part(text=event.question)], to_parts(value_of(event))], task, asks=True
+                        )
+                elif was_asking and is_answer(event):
+                    was_asking = False
+                elif event.value is not None and event.state != "completed":
+                    parts += _forward(value_of(event), turn.on_part)
+        value, end = await task, task.known.end
+        assert end is not None
+        result = with_parts(value, end.is_parts, await self._access_to(key[0]).result_schema(task))
+        return Reply.of_task(parts, to_parts(result), task)
+
+    async def health_check(self, name: str) -> bool:
+        agent = self._addresses.get(name, name).partition("/")[0]
+        return any(
+            each.name == agent and each.is_callable and not each.stale
+            for each in AgentsExtension.of(self._node).list(namespace=self._namespace)
+        )
+
+    async def close(self) -> None:
+        self._conversations.clear()
+        self._asking.clear()
+
+
+def _forward(value: Any, on_part: Callable[[Part], None] | None) -> list[Part]:
+    """Return the parts of a value, and pass each to ``on_part``."""
+    parts = to_parts(value)
+    if on_part is not None:
+        for part in parts:
+            on_part(part)
+    return parts
+
+
+def _is_open(task: TaskHandle, question: str) -> bool:
+    status = task.known
+    return question in status.child_questions.open if status.origin_of(question) else question not in status.outcomes
+
+
+def _plain_answer(parts: tuple[Part, ...], returns: Any) -> Any:
+    is_file = len(parts) == 1 and parts[0].text is None and parts[0].data is None
+    return parts[0] if is_file and not returns else to_answer(parts, returns)

@@ -1,0 +1,88 @@
+"""A conversation with one agent, over any backend."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator
+from typing import Any
+
+from mesh.extensions.gateway.backends.base import Backend, Message, NotSupported, Reply, Turn, parts_of
+from mesh.messaging.content.part import Part
+
+UNREAD_MAX = 1000  # unread parts of a stream; the parts that are read are always a prefix of the reply
+INTERRUPTED = Part(text="(The user interrupted the last answer.)", metadata={"interrupted": True})
+
+
+class Remote:
+    """A conversation with one agent: ``await node.remote("planner").reply("What now?")``.
+
+    All turns share one ``context``. They run in order: a second ``reply`` waits for the first.
+    """
+
+    def __init__(self, backend: Backend, name: str, context: str) -> None:
+        self.name, self.context = name, context
+        self._backend = backend
+        self._pending: list[Part] = []
+        self._connection: Any = None
+        self._turn = asyncio.Lock()
+
+    async def observe(self, message: Message) -> None:
+        """Queue ``message`` for the agent. It is sent with the next ``reply``. Raises ``NotAMessage``."""
+        self._pending += parts_of(message)
+
+    async def reply(self, message: Message | None = None, **options: Any) -> Reply:
+        """Send the queued messages and ``message``, and return the agent's reply.
+
+        A failure is reported in the reply's ``error``; the queued messages are then sent again with the next turn.
+        Raises ``NotAMessage``, and ``NotSupported`` for any option.
+        """
+        return await self._send(message, options, None)
+
+    async def reply_stream(self, message: Message | None = None, **options: Any) -> AsyncGenerator[Part | Reply, None]:
+        """Like ``reply``, but yield each ``Part`` as it arrives, and the complete ``Reply`` last.
+
+        If the reader lags by 1000 parts, the remaining parts come only with the ``Reply``.
+        """
+        parts: asyncio.Queue[Part | None] = asyncio.Queue()
+        is_behind = False
+
+        def take(part: Part) -> None:
+            nonlocal is_behind
+            is_behind = is_behind or parts.qsize() >= UNREAD_MAX
+            if not is_behind:
+                parts.put_nowait(part)
+
+        sending = asyncio.create_task(self._send(message, options, take))
+        sending.add_done_callback(lambda _: parts.put_nowait(None))
+        try:
+            while (part := await parts.get()) is not None:
+                yield part
+            yield sending.result()
+        finally:
+            sending.cancel()
+            await asyncio.gather(sending, return_exceptions=True)
+
+    async def handle_interrupt(self) -> None:
+        """Report with the next turn that the user interrupted the last reply. Cancelling ``reply`` also does this."""
+        if INTERRUPTED not in self._pending:
+            self._pending.append(INTERRUPTED)
+
+    async def _send(self, message: Message | None, options: dict[str, Any], on_part: Any) -> Reply:
+        if options:
+            raise NotSupported(next(iter(options)), ())
+        new_parts = () if message is None else parts_of(message)
+        async with self._turn:
+            sent = (*self._pending, *new_parts)
+            try:
+                if self._connection is None:
+                    self._connection = await self._backend.connect(self.name)
+                self._pending = []
+                reply = await self._backend.send(self._connection, Turn(sent, self.context, on_part))
+            except asyncio.CancelledError:
+                await self.handle_interrupt()
+                raise
+            except Exception as failed:  # noqa: BLE001 - whatever a protocol raises has one shape here
+                reply = Reply(error=str(failed) or type(failed).__name__, raw=failed)
+            if reply.error:
+                self._pending = [*sent[: len(sent) - len(new_parts)], *self._pending]
+            return reply

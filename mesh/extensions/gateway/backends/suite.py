@@ -1,0 +1,136 @@
+"""The tests that each backend passes. For one of your own:
+
+SUITE=mesh.extensions.gateway.backends.suite
+pytest -p $SUITE --pyargs $SUITE --backend package:Class
+
+``Class()`` is the backend. If it has ``spawn_local_agent``, that gets an ``Agent``; else ``register_endpoint`` gets an
+``async`` function of a ``Turn`` as the address.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from importlib import import_module
+from typing import Any
+
+import pytest
+
+from mesh.extensions.agents.agent import Agent
+from mesh.extensions.gateway.backends.base import Backend, NoEndpoint, NotAMessage, NotSupported, Turn
+from mesh.extensions.gateway.backends.remote import Remote
+from mesh.messaging.content.part import Part
+
+PARTNER = "partner"
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--backend", metavar="PACKAGE:CLASS", help="the backend that the suite of gossamer tests")
+
+
+@pytest.fixture
+async def backend(request: pytest.FixtureRequest) -> AsyncIterator[Backend]:
+    """The backend that ``--backend`` names."""
+    module, _, name = (request.config.getoption("--backend", default=None) or "").partition(":")
+    if not name:
+        pytest.skip("needs --backend package:Class")
+    made = getattr(import_module(module), name)()
+    yield made
+    await made.close()
+
+
+def partner() -> Agent:
+    """An agent that echoes its input and its conversation. It fails on "fail", and hangs on "hang"."""
+    agent = Agent(PARTNER)
+
+    @agent.capability("talk")
+    async def talk(parts: list[Part], context_id: str = "") -> str:
+        return await heard(parts, context_id)
+
+    return agent
+
+
+async def heard(parts: Any, context: str) -> str:
+    """Return the partner's answer."""
+    texts = [each.text or "" for each in parts]
+    if "fail" in texts:
+        raise ValueError("out of tea")
+    if "hang" in texts:
+        await asyncio.Event().wait()
+    return f"{context}: {' | '.join(texts)}"
+
+
+@pytest.fixture
+async def talk(backend: Any) -> Any:
+    """Return a function that starts a conversation with the partner."""
+    if hasattr(backend, "spawn_local_agent"):
+        await backend.spawn_local_agent(partner())
+    else:
+
+        async def answer(turn: Turn) -> str:
+            return await heard(turn.parts, turn.context)
+
+        await backend.register_endpoint(PARTNER, answer)
+    return lambda context="c1": Remote(backend, PARTNER, context)
+
+
+async def test_an_answer_has_one_shape(talk: Any) -> None:
+    reply = await talk().reply("hello")
+    assert (reply.text, reply.error, reply.asks) == ("c1: hello", "", False)
+    assert [each.text for each in reply.parts] == ["c1: hello"]
+
+
+async def test_an_unknown_agent_is_reported(backend: Backend, talk: Any) -> None:
+    with pytest.raises(NoEndpoint, match="nobody"):
+        await backend.connect("nobody")
+    reply = await Remote(backend, "nobody", "c1").reply("hello")
+    assert "nobody" in reply.error and reply.text == ""
+    assert not await backend.health_check("nobody")
+    assert await backend.health_check(PARTNER)
+
+
+async def test_an_error_ends_one_turn_only(talk: Any) -> None:
+    remote = talk()
+    reply = await remote.reply("fail")
+    assert "out of tea" in reply.error and reply.text == "" and not reply.parts
+    assert (await remote.reply("hello")).text == "c1: hello"
+
+
+async def test_what_was_observed_goes_with_the_next_turn_once(talk: Any) -> None:
+    remote = talk()
+    await remote.observe("one")
+    await remote.observe(["two", Part(text="three")])
+    assert (await remote.reply("four")).text == "c1: one | two | three | four"
+    assert (await remote.reply("five")).text == "c1: five"
+
+
+async def test_two_conversations_are_never_mixed(talk: Any) -> None:
+    one, other = talk("c1"), talk("c2")
+    await one.observe("mine")
+    replies = await asyncio.gather(other.reply("a"), one.reply("b"), other.reply("c"))
+    assert [each.text for each in replies] == ["c2: a", "c1: mine | b", "c2: c"]
+
+
+async def test_an_interrupted_agent_learns_of_it(talk: Any) -> None:
+    remote = talk()
+    stream = remote.reply_stream("hang")
+    waiting = asyncio.ensure_future(anext(stream))
+    done, _ = await asyncio.wait((waiting,), timeout=0.2)
+    assert not done
+    waiting.cancel()
+    await asyncio.gather(waiting, return_exceptions=True)
+    await stream.aclose()
+    assert "interrupted" in (await remote.reply("hello")).text
+    assert (await remote.reply("again")).text == "c1: again"
+
+
+async def test_a_stream_ends_with_the_whole_reply(talk: Any) -> None:
+    *_, last = [each async for each in talk().reply_stream("hello")]
+    assert last.text == "c1: hello"
+
+
+async def test_what_is_no_message_is_not_sent(talk: Any) -> None:
+    with pytest.raises(NotAMessage, match="int"):
+        await talk().reply(3)
+    with pytest.raises(NotSupported, match="structure"):
+        await talk().reply("hello", structure=dict)

@@ -1,0 +1,38 @@
+"""Keeps a late answer from answering the next question of a task.
+
+An answer need not say which question it is for. So gateways note with the task which questions they have shown to its
+caller, and such an answer counts only for one of these. The first question needs no note, since none came before it.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from hashlib import blake2b
+from typing import TYPE_CHECKING
+
+from mesh.base.errors import MeshError
+
+if TYPE_CHECKING:
+    from mesh.extensions.tasks.api.handle import TaskHandle
+
+NOTED_MAX = 500  # questions of one task, which take half the space for notes; later ones count as shown
+
+
+def was_shown(task: TaskHandle, question: str) -> bool:
+    """Whether the caller may have seen this question, or cannot mean another one."""
+    status = task.known
+    questions = [*status.questions, *status.child_questions]
+    # If the task and a child have both asked, this list does not show which question came first.
+    is_first = question == questions[0] and not (status.questions and status.child_questions)
+    return is_first or len(questions) > NOTED_MAX or _note_for(question) in task.notes
+
+
+async def note_question(task: TaskHandle, question: str) -> None:
+    """Call this before the question is sent to the caller. If it fails, the caller has to read the task again."""
+    if not was_shown(task, question):
+        with suppress(MeshError):
+            await task.note(_note_for(question), True)
+
+
+def _note_for(question: str) -> str:
+    return "a2a/q" + blake2b(question.encode(), digest_size=4).hexdigest()

@@ -1,0 +1,158 @@
+"""Opens the gateways of ``gossamer up`` and of ``gossamer mcp``."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass
+from functools import partial
+from importlib import import_module
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from mesh import Node
+from mesh.cli.output.printer import complain
+from mesh.control.errors import ControlError, Misused
+from mesh.extensions.http.limits import Limits
+
+if TYPE_CHECKING:
+    from mesh.extensions.gateway.http.endpoint import Endpoint
+    from mesh.extensions.http.tls import Tls
+
+KINDS = {"a2a": ("mesh.extensions.a2a.gateway", "A2AGateway"), "mcp": ("mesh.extensions.mcp.server", "MCPGateway")}
+
+AS_TYPED = {
+    "give tokens, or certificates of clients, or say no_auth=True": (
+        "give --tokens, --oidc or --client-ca, or say --no-auth"
+    ),
+    "certificates of clients and no_auth": "--client-ca and --no-auth",
+    "tokens and no_auth": "--tokens and --no-auth",
+}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Gateways:
+    """The gateways to open, by address, and their authentication."""
+
+    a2a: str | None = None
+    mcp: str | None = None
+    tokens: Path | None = None
+    oidc: str | None = None
+    audience: str = "gossamer"
+    tls_cert: Path | None = None
+    tls_key: Path | None = None
+    client_ca: Path | None = None
+    no_auth: bool = False
+    hosts: tuple[str, ...] = ()
+    public_url: str | None = None
+    proxies: tuple[str, ...] = ()
+
+    @property
+    def callers(self) -> Any:
+        """The authentication by tokens, if any. Raises ``Misused``."""
+        if self.oidc is None:
+            return self.tokens
+        if self.tokens is not None:
+            raise Misused("--tokens and --oidc both say who may call", "give one of them")
+        from mesh.extensions.gateway.http.oidc import Oidc
+
+        try:
+            return Oidc(self.oidc, self.audience)
+        except ValueError as wrong:
+            raise Misused(f"--oidc: {wrong}", "see gossamer up --help") from None
+
+    @property
+    def tls(self) -> Tls | None:
+        """The TLS settings, if any. Raises ``ControlError`` and ``Misused``."""
+        if self.tls_cert is None:
+            if self.tls_key or self.client_ca:
+                raise Misused("--tls-key and --client-ca need --tls-cert", "see gossamer up --help")
+            return None
+        from mesh.extensions.http.tls import Tls
+
+        try:
+            return Tls(self.tls_cert, self.tls_key, clients=self.client_ca)
+        except ValueError as wrong:
+            raise ControlError(str(wrong)) from None
+        except OSError as failed:
+            raise ControlError(f"{failed.filename}: {failed.strerror}") from None
+
+
+def prepare(
+    options: Gateways, limits: Limits | None = None
+) -> Callable[[Node], AbstractAsyncContextManager[dict[str, str]]]:
+    """Import the requested gateways before the node starts, since that would block its loop for a second.
+
+    Returns a function that opens them for a node, and yields their URLs by kind. Raises ``ControlError``.
+    """
+    kinds = {kind: load(kind) for kind in KINDS if getattr(options, kind) is not None}
+    if not kinds and options != Gateways():
+        raise Misused("these options are for a gateway", "add --a2a HOST:PORT or --mcp HOST:PORT")
+    tls, callers = options.tls, options.callers
+
+    @asynccontextmanager
+    async def open_all(node: Node) -> AsyncIterator[dict[str, str]]:
+        async with AsyncExitStack() as opened:
+            urls = {}
+            for kind, gateway in kinds.items():
+                endpoint = _opened(partial(gateway, limits=limits), node, kind, options, callers, tls)
+                urls[kind] = (await opened.enter_async_context(endpoint)).url
+            yield urls
+
+    return open_all
+
+
+def load(kind: str) -> Any:
+    """The class of a gateway. Raises ``ControlError`` if its packages are not installed."""
+    module, name = KINDS[kind]
+    try:
+        return getattr(import_module(module), name)
+    except ImportError as lacking:
+        if (lacking.name or "").partition(".")[0] in ("mesh", "gossamer"):
+            raise
+        raise ControlError(f"the package {lacking.name} is not installed", f"pip install 'gossamer[{kind}]'") from None
+
+
+@asynccontextmanager
+async def _opened(
+    gateway: Any, node: Node, kind: str, options: Gateways, callers: Any, tls: Tls | None
+) -> AsyncIterator[Endpoint]:
+    address = getattr(options, kind)
+    try:
+        made = gateway(
+            node, address, tokens=callers, no_auth=options.no_auth, tls=tls, hosts=options.hosts,
+            public_url=options.public_url, proxies=options.proxies,
+        )  # fmt: skip
+    except ValueError as wrong:
+        text = str(wrong)
+        for call, typed in AS_TYPED.items():
+            text = text.replace(call, typed)
+        raise Misused(f"--{kind}: {text}", "see gossamer up --help") from None
+    except OSError as failed:
+        raise ControlError(f"{options.tokens}: {failed.strerror}", "gossamer secret > FILE makes a token") from None
+    try:
+        await made.__aenter__()
+    except OSError as failed:
+        raise ControlError(f"--{kind}: cannot listen at {address}: {failed.strerror}", "choose another port") from None
+    try:
+        yield made
+    finally:
+        await made.__aexit__(None, None, None)
+
+
+async def serve_stdio(data: Path, namespace: str) -> None:
+    """Answer an MCP client on standard input and output, with the agents that the node of ``data`` knows."""
+    load("mcp")
+    from mesh.extensions.mcp.cli.node_access import ControlAccess
+    from mesh.extensions.mcp.server import ToolServer
+
+    logging.getLogger("mcp").setLevel(logging.ERROR)
+    log = logging.getLogger("gossamer.gateway")  # clients keep standard error, so the ids of tasks outlast this process
+    log.setLevel(logging.INFO)
+    log.addHandler(logging.StreamHandler())
+    access = ControlAccess(data, namespace)
+    try:
+        await ToolServer(lambda _: access, name="gossamer").run_stdio()
+    except ControlError as failed:
+        complain(failed.text, failed.remedy)

@@ -1,0 +1,128 @@
+"""``gossamer gateway``: a member that only answers A2A and MCP clients, beside a running node."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from mesh import MembersMissing
+from mesh.base.escaping import escape
+from mesh.cli.config.settings import DEFAULTS, Settings
+from mesh.cli.output.printer import EventLines, complain
+from mesh.cli.process.service import report_ready, report_stopping
+from mesh.cli.process.stopping import handle_signals
+from mesh.cli.process.up import UpOptions, start_node, stop_node, surface
+from mesh.cli.process.up import main as run_until_left
+from mesh.control import data_directories
+from mesh.control.connection import running
+from mesh.control.errors import ControlError, Misused
+from mesh.extensions.agents.cli.crew_data import is_running
+from mesh.extensions.gateway.cli.endpoints import Gateways, prepare
+from mesh.transport.address import host_of
+
+JOIN_S = 30.0
+INVITATION = "invitation.json"  # in the gateway's data directory. It names the secret file, and has no secret
+
+
+def main(
+    invitation: dict[str, Any],
+    secret_file: Path | None,
+    *,
+    as_json: bool,
+    invite: str | None = None,
+    consensus: str | None = None,
+    settings: Settings = DEFAULTS,
+    **gateways: Any,
+) -> None:
+    """Run a gateway node that joins with the settings of the node that gave the invitation."""
+    wanted = Gateways(**gateways)
+    if wanted.a2a is wanted.mcp is None:
+        raise Misused("no gateway was named", "add --a2a HOST:PORT or --mcp HOST:PORT")
+    check_invited(invitation, invite, "gateway")
+    known = invitation["secret_file"]
+    options = UpOptions(
+        name=None, beside=f"{invitation['name'].replace('.', '-')}-gateway", mesh=invitation["mesh"],
+        secret_file=secret_file or (known and Path(known)), open=invitation["open"], listen=listen_address(invitation),
+        join=tuple(invitation["addresses"]), discovery=invitation["discovery"], data=None, json=as_json, chaos=False,
+        consensus=consensus or invitation.get("consensus"),
+        gateways=wanted, invite=invite, settings=settings, grace_s=settings.node.grace_s,
+    )  # fmt: skip
+    run_until_left(options, partial(_run, invitation=invitation))
+
+
+def check_invited(invitation: dict[str, Any], invite: str | None, what: str) -> None:
+    """Raises ``Misused`` if the settings of the other node are not enough to join."""
+    if invitation.get("needs_invite") and invite is None:
+        raise Misused(
+            f"a {what} is a member, and this mesh admits only by invitation", "give it its own, with --invite"
+        )
+
+
+def last_invitation(node: Path | None, mesh: str | None) -> dict[str, Any] | None:
+    """Return the invitation with which a gateway last joined through ``node``, a name or a data directory.
+
+    Without ``node``, no node may run here, and only one may have had a gateway. Else the result is None.
+    """
+    if node is None and running(mesh):
+        return None
+    found = {}
+    for each in data_directories.used_directories(mesh):
+        with suppress(OSError, ValueError, KeyError):
+            saved = json.loads((each / INVITATION).read_bytes())
+            is_meant = node is None or str(node) == saved["name"] or str(node.resolve()) == saved["data"]
+            if is_meant and saved["data"] and not is_running(Path(saved["data"])):
+                found[saved["data"]] = {**saved, "is_down": True}
+    return found.popitem()[1] if len(found) == 1 else None
+
+
+def listen_address(invitation: dict[str, Any]) -> str | None:
+    """Return the address to listen on: the other node's interface, if it has only one."""
+    hosts = {host_of(each) for each in invitation["addresses"]}
+    return f"{hosts.pop()}:0" if len(hosts) == 1 else None
+
+
+async def _run(options: UpOptions, lines: EventLines, *, invitation: dict[str, Any]) -> None:
+    """Serve clients until a signal arrives, then leave the mesh."""
+    loop = asyncio.get_running_loop()
+    loop.set_exception_handler(surface)
+    logging.getLogger("gossamer.facts").setLevel(logging.CRITICAL)  # the other node shows them
+    over = asyncio.Event()
+    handle_signals(over.set)
+    open_gateways = prepare(options.gateways, options.settings.gateway)
+    node, data = await start_node(options)
+    beside = invitation["name"]
+    try:
+        if invitation.get("is_down"):
+            remedy = "" if invitation["discovery"] else "if it comes back at another port, restart the gateway"
+            complain(f"{beside} is not running: the gateway starts with its last settings", remedy)
+        else:
+            try:
+                await node.wait_for_members(2, JOIN_S)
+            except MembersMissing as failed:
+                why = f"{beside} does not let the gateway in: {failed}"
+                raise ControlError(why, "was its secret changed?") from None
+            (data / INVITATION).write_text(json.dumps(invitation))
+        async with open_gateways(node) as urls:
+            report_ready()
+            lines.event(
+                {
+                    "event": "ready",
+                    "id": str(node.id),
+                    "name": node.name,
+                    "mesh": node.mesh_name,
+                    "data": str(data),
+                    **urls,
+                },
+                f"ready: {escape(node.name)} ({node.id.short}), beside {escape(beside)}",
+            )
+            for kind, url in urls.items():
+                lines.say(f"{kind.upper()} clients: {url}")
+            await over.wait()
+            report_stopping()
+    finally:
+        await stop_node(node, options, lines)

@@ -1,0 +1,155 @@
+"""One address of a gateway: its TLS, its access rules and its application."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Iterable, Mapping
+from contextlib import AbstractAsyncContextManager, AsyncExitStack
+from dataclasses import replace
+from os import PathLike
+from pathlib import Path
+from types import TracebackType
+from typing import Any, Self
+from urllib.parse import urlsplit
+
+from mesh.base.loggers import escaping_logger
+from mesh.core.node import CoreNode
+from mesh.extensions.gateway.http.open_requests import OpenRequests
+from mesh.extensions.gateway.http.outbound import Outbound
+from mesh.extensions.gateway.http.request_spans import traced
+from mesh.extensions.gateway.http.server import address_of, listen, serving
+from mesh.extensions.http.admission import Admission, Limits
+from mesh.extensions.http.callers import Anyone, Caller, Callers, Tokens
+from mesh.extensions.http.proxies import Proxies, PublicAddress
+from mesh.extensions.http.request_checks import LOOPBACK_HOSTS, App, RequestChecks
+from mesh.extensions.http.tls import Certificates, Tls
+from mesh.messaging.content.spans import outside_spans
+from mesh.transport.address import is_loopback, read_address, split_address
+
+log = escaping_logger("gossamer.gateway")
+
+
+class Endpoint(ABC):
+    """The base class of gateways. ``async with A2AGateway(node, "127.0.0.1:8080") as gateway`` serves for the block.
+
+    - ``tokens``: the path of a token file (``Tokens.read``), a mapping from token to ``Caller``, or your own
+      ``Callers``. Without tokens or client certificates, the gateway may listen only on loopback.
+    - ``no_auth``: allow other addresses without authentication. Every client that reaches them is admitted.
+    - ``tls``: the server certificate, and the authorities whose client certificates count like tokens.
+    - ``hosts``: further host names that a gateway without tokens accepts in requests.
+    - ``public_url``: the URL at which clients reach the gateway through a proxy, such as ``https://example.com/team``.
+      Without it, each request's ``Host`` and ``X-Forwarded-`` headers give that address.
+    - ``proxies``: the IP addresses and networks whose ``X-Forwarded-`` headers count, besides loopback.
+    - ``limits``: limits on the size, rate and number of requests.
+    - ``outbound``: the addresses that the gateway may connect to on behalf of a client.
+
+    Raises ``ValueError`` for an address that needs tokens, and ``OSError`` if it cannot listen.
+
+    ``Agent(callers=[…])`` treats a client like the gateway's node, and does not limit tasks. A gateway on a node
+    without agents reaches all agents.
+
+    When the gateway stops, open requests get 2 s to finish. Calls are then cancelled. Tasks continue, and their clients
+    get an error with the task's id.
+    """
+
+    public: tuple[str, ...] = ()  # paths that are read without a token
+    _protocol = "http"  # in the names of spans
+
+    def __init__(
+        self, node: CoreNode, address: str = "127.0.0.1:0", *,
+        tokens: str | PathLike[str] | Mapping[str, Caller] | Callers | None = None, no_auth: bool = False,
+        tls: Tls | None = None, hosts: Iterable[str] = (), limits: Limits | None = None,
+        outbound: Outbound | None = None, public_url: str | None = None, proxies: Iterable[str] = (),
+    ) -> None:  # fmt: skip
+        self._node, self._address, self._tls = node, read_address(address), tls
+        self._admission = Admission(callers_of(tokens, self._address, no_auth=no_auth, tls=tls), limits)
+        host = split_address(self._address)[0]
+        self._hosts = (*LOOPBACK_HOSTS, f"[{host}]" if ":" in host else host, *_several(hosts))
+        self._outbound = outbound or Outbound()
+        self._opened: AsyncExitStack | None = None
+        self.address = ""  # set once it listens
+        self._resource = urlsplit(self.url).path
+        fixed = None if public_url is None else PublicAddress.parse(public_url)
+        if fixed is not None:  # it may be given with ``/mcp`` or without
+            fixed = replace(fixed, prefix=fixed.prefix.removesuffix(self._resource))
+        self._proxies = Proxies(_several(proxies), fixed)
+
+    @property
+    def is_known(self) -> bool:
+        """Whether callers must authenticate."""
+        return bool(self._admission.callers.scheme)
+
+    @property
+    def url(self) -> str:
+        """The URL at which clients on this machine reach the gateway."""
+        return f"{'http' if self._tls is None else 'https'}://{self.address}"
+
+    @abstractmethod
+    def _application(self) -> AbstractAsyncContextManager[App]:
+        """Return the application that handles requests after their checks."""
+
+    def _explain(self, path: str, status: int, text: str) -> Any:
+        """Return the JSON body for a request that is refused."""
+        return {"error": text}
+
+    def _before_close(self) -> None:  # noqa: B027 - a hook
+        """Called while clients are still connected."""
+
+    async def __aenter__(self) -> Self:
+        async with AsyncExitStack() as opened:
+            listening = listen(self._address)
+            opened.callback(listening.close)
+            self.address = address_of(listening)
+            with outside_spans():
+                app = await opened.enter_async_context(self._application())
+            admissions = OpenRequests.of(self._node).admissions
+            admissions.append(self._admission)
+            opened.callback(admissions.remove, self._admission)
+            guard = RequestChecks(
+                app, self._admission, hosts=self._hosts, public=self.public, explain=self._explain,
+                proxies=self._proxies, resource=self._resource,
+            )  # fmt: skip
+            answer = traced(guard, self._node, self._protocol)
+            with outside_spans():
+                await opened.enter_async_context(serving(answer, listening, self._tls))
+            opened.callback(self._before_close)
+            self._opened = opened.pop_all()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, wrong: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if self._opened is not None:
+            await self._opened.aclose()
+
+
+def _several(given: Iterable[str]) -> Iterable[str]:
+    return (given,) if isinstance(given, str) else given
+
+
+def callers_of(
+    tokens: str | PathLike[str] | Mapping[str, Caller] | Callers | None, address: str, *, no_auth: bool,
+    tls: Tls | None = None,
+) -> Callers:  # fmt: skip
+    """Return the authentication for ``address``.
+
+    Raises ``ValueError`` if other machines could call without credentials, unless ``no_auth`` allows that.
+    """
+    if tokens is not None:
+        if no_auth:
+            raise ValueError("tokens and no_auth exclude each other")
+        if isinstance(tokens, str | PathLike):
+            return Tokens.read(Path(tokens))
+        return Tokens(tokens) if isinstance(tokens, Mapping) else tokens
+    if tls is not None and tls.clients is not None:
+        if no_auth:
+            raise ValueError("certificates of clients and no_auth exclude each other")
+        return Certificates()
+    if not is_loopback(address):
+        if not no_auth:
+            raise ValueError(
+                f"{address} can be reached from other machines: give tokens, or certificates of clients, or say "
+                "no_auth=True"
+            )
+        log.warning("anyone who can reach %s calls the agents of this mesh", address)
+    return Anyone()

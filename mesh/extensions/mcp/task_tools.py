@@ -1,0 +1,366 @@
+"""Tasks as MCP tools: the call returns when the task ends, reports its progress, asks its questions, and cancels it."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from contextlib import aclosing, suppress
+from dataclasses import dataclass, field
+from typing import Any, TypeAlias
+
+import anyio
+import mcp_types as types
+import msgspec
+from mcp import MCPError
+from mcp_types.version import MODERN_PROTOCOL_VERSIONS
+
+from crdt.typed.schema_reader import Schema
+from mesh.base.loggers import escaping_logger
+from mesh.extensions.agents.large_values import VALUE_BYTES_MAX
+from mesh.extensions.gateway.base.mesh_access import Event, Offer, is_answer, value_of
+from mesh.extensions.gateway.base.numbers import with_integers
+from mesh.extensions.gateway.base.schemas import for_clients
+from mesh.extensions.gateway.base.stopping import Stopped, Stopping
+from mesh.extensions.gateway.base.values import check_size, is_file, is_raw, parts_in, result_refusal
+from mesh.extensions.mcp.content import (
+    MESSAGE_CHARS_MAX,
+    as_progress,
+    as_text,
+    failure,
+    reason,
+    to_content,
+    to_contents,
+    to_task_result,
+)
+from mesh.extensions.mcp.forms import FIELD, Form, form_for
+from mesh.extensions.mcp.names import ANSWER, ToolNames
+from mesh.extensions.mcp.tool_access import Question, ToolAccess
+from mesh.extensions.tasks.journal.errors import UnknownTask
+from mesh.messaging.content.part import Part
+from mesh.transport.tasks import start_later
+
+CANCEL_S = 15.0  # longer than a cancel waits for a majority
+CANCEL_AGAIN_S, CANCEL_MAX_S = 1.0, 3600.0  # between attempts, and for all; a longer outage has an operator
+CANCELS_MAX = 1000  # that are repeated at a time; further ones are given up after ``CANCEL_S``
+REFUSALS = frozenset({"TaskOver", "UnknownTask", "AccessDenied"})  # by name, as the control socket reports them
+ENDED = frozenset({"completed", "failed", "canceled", "rejected"})
+RISE = 1e-6  # progress has to rise with each report, also where only the text is new
+ROUNDS_MAX = 8  # forms in one call of a client that repeats it for each; the official ones give up after 10
+
+Result: TypeAlias = types.CallToolResult | types.InputRequiredResult
+
+log = escaping_logger("gossamer.gateway")
+
+
+class Answer(msgspec.Struct, frozen=True):
+    """The arguments of the tool that answers tasks."""
+
+    task: str
+    answer: Any = None
+    question: str | None = None
+    after: int | None = None
+    wait: bool | None = None
+
+
+class Round(msgspec.Struct, frozen=True):
+    """The state that a client sends back with a filled form. It needs no seal, since it allows only an ``Answer``."""
+
+    task: str
+    question: str
+    after: int
+    number: int
+
+
+def answer_tool(name: str) -> types.Tool:
+    properties = {
+        "task": {"type": "string"},
+        "answer": {"description": "The user's answer, as any JSON value."},
+        "question": {"type": "string", "description": "Which question. The default is the one that was shown last."},
+        "after": {"type": "integer", "description": "Progress up to this event is not reported again."},
+        "wait": {"type": "boolean", "description": "If true, the answer is ignored, and the call only waits."},
+    }
+    return types.Tool(
+        name=name, description="Answer the question that a task has asked, and wait for its result.",
+        input_schema={"type": "object", "properties": properties, "required": ["task", "answer"]},
+        annotations=types.ToolAnnotations(idempotent_hint=False),
+    )  # fmt: skip
+
+
+@dataclass(slots=True)
+class _Files:
+    """The files that a task has emitted, up to ``VALUE_BYTES_MAX`` in all. The others are only counted."""
+
+    kept: list[Part] = field(default_factory=list)
+    size: int = 0
+    omitted: int = 0
+
+    def add(self, emitted: Any) -> None:
+        for part in filter(is_file, parts_in(emitted)):
+            self.size += len(msgspec.msgpack.encode(part))
+            if self.size <= VALUE_BYTES_MAX:
+                self.kept.append(part)
+            else:
+                self.omitted += 1
+
+    def content(self, task: str) -> list[Any]:
+        note = (
+            f"The emitted files are above the limit of {VALUE_BYTES_MAX >> 20} MiB, so {self.omitted} of them are "
+            f"missing. `gossamer task watch {task}` shows them"
+        )
+        return to_contents([*self.kept, Part(text=note)] if self.omitted else self.kept or None)
+
+
+@dataclass(slots=True)
+class TaskCall:
+    """One call of a client that leads to a task. ``tool`` is the name of the tool that answers tasks, once known."""
+
+    ctx: Any
+    access: ToolAccess
+    stopping: Stopping
+    tool: str = ANSWER
+    _id: str = ""
+    _after: int = 0
+    _rounds: int = 0
+    _progress: float = 0.0
+
+    async def run(self, offer: Offer, arguments: Any) -> Result:
+        """Submit a task, and wait for its result or its question."""
+        with anyio.CancelScope(shield=True):  # without its id, the task of a cancelled call could not be canceled
+            self._id = await self.access.submit(offer, arguments)
+        log.info("the call of %r is the task %s", offer.name, self._id)
+        return await self._wait(offer.result)
+
+    async def answer(self, arguments: dict[str, Any]) -> Result:
+        """Answer a question of a task, and wait for its result or its next question."""
+        given = msgspec.convert(arguments, Answer)
+        if not given.wait and "answer" not in arguments:
+            return failure("the argument `answer` is missing; nothing was sent to the task")
+        check_size(given.answer, "the answer")
+        self._id, self._after = given.task, given.after or 0
+        result, questions = await self._look_up()
+        if not given.wait:
+            question = given.question
+            if question is None and questions:
+                question = questions[0].name
+                if await self._is_late_for(question):
+                    await self._show(question)
+                    late = "The answer was not used, since the question that it was for is no longer open"
+                    return self._through_model(questions, late)
+            schema = next((each.schema for each in questions if each.name == question), None)
+            await self.access.answer(self._id, with_integers(given.answer, schema), question)
+        return await self._wait(result)
+
+    async def _is_late_for(self, question: str) -> bool:
+        """Whether an answer that names no question was given before the client had this one."""
+        if not await self.access.was_shown(self._id, question):
+            return True
+        return self._after > 0 and self._after < await self._asked_at(question)
+
+    async def _show(self, question: str) -> None:
+        """The client receives this question now, with an ``after`` that is not late for it."""
+        await self.access.note_shown(self._id, question)
+        self._after = max(self._after, await self._asked_at(question))
+
+    async def _asked_at(self, question: str) -> int:
+        """The number of the first event with a question that the task has asked."""
+        async with aclosing(self.access.events(self._id)) as events:
+            async for event in events:
+                if event.text == question and (event.question is not None or event.state == "waiting_input"):
+                    return event.seq
+        return 0
+
+    async def resume(self, state: str, responses: Any) -> Result:
+        """Continue a call that the client has repeated with a filled form."""
+        try:
+            last = msgspec.json.decode(state, type=Round)
+        except msgspec.DecodeError:
+            raise MCPError(types.INVALID_PARAMS, "requestState is not from this server; send it unchanged") from None
+        self._id, self._after, self._rounds = last.task, last.after, last.number
+        try:
+            self.tool = ToolNames(await self.access.offers()).answer
+            result, questions = await self._look_up()
+        except UnknownTask as unknown:
+            return failure(f"the answer was not sent: {reason(unknown)}")
+        except Exception as failed:  # noqa: BLE001 - the model has not seen the id yet
+            return self._interrupted(f"the answer was not sent: {reason(failed)}")
+        questions.sort(key=lambda each: each.name != last.question)
+        if not isinstance(filled := (responses or {}).get(FIELD), types.ElicitResult):
+            return await self._wait(result)  # which asks again
+        if not questions or questions[0].name != last.question or not (form := form_for(questions[0].schema)):
+            return self._interrupted(f"the answer was not used, since {last.question!r:.200} is no longer open")
+        return await self._deliver(questions, form, filled) or await self._wait(result)
+
+    async def _look_up(self) -> tuple[Schema, list[Question]]:
+        """The schema of the task's result, and its questions. Raises an error for the task of another caller."""
+        info = await self.access.info(self._id)
+        offer = (await self.access.for_agent(info.agent).offers()).get(info.name)
+        return offer.result if offer and offer.is_task else {}, info.questions
+
+    # -- waiting -----------------------------------------------------------------------------------------------------
+
+    async def _wait(self, result: Schema) -> Result:
+        try:
+            async with self.stopping.limit(0):  # the task continues: no client has asked to cancel it
+                while isinstance(found := await self._follow(result), list):
+                    await self._show(found[0].name)
+                    if (asked := await self._ask(found)) is not None:
+                        return asked
+                return found
+        except asyncio.CancelledError:
+            if not self.stopping.has_begun:
+                await self._cancel()
+            raise
+        except Exception as failed:  # noqa: BLE001 - whatever happened to it is for the model to read
+            return self._interrupted(reason(failed))
+
+    async def _follow(self, result: Schema) -> types.CallToolResult | list[Question]:
+        """Report progress until the task has ended, or waits for answers."""
+        if self._after and (questions := (await self.access.info(self._id)).questions):
+            return questions
+        last: Event | None = None
+        files = _Files()
+        async with aclosing(self.access.events(self._id)) as events:  # all of them, for the files of earlier calls
+            async for event in events:
+                if last is not None and event.seq <= last.seq:  # a majority has replaced what came before
+                    files, self._after = _Files(), 0
+                last = event
+                files.add(emitted := _emitted(last))
+                if last.seq <= self._after:
+                    continue
+                # Earlier events may show a question that has its answer by now, or an end that was followed by a retry.
+                if last.state == "waiting_input":
+                    questions = (await self.access.info(self._id)).questions
+                    if any(each.name == last.text for each in questions):
+                        self._after = last.seq
+                        return questions
+                elif last.state not in ENDED:
+                    await self._report(last.progress, last.text if emitted is None else as_progress(emitted))
+        if last is None or last.state not in ENDED:
+            self._after = 0
+            return self._interrupted("the events of the task ended before its result")
+        if getattr(last, "provisional", False):  # only the control socket sends such an end
+            return self._interrupted("the task has no result yet, since most of its keepers do not answer")
+        if last.state != "completed":
+            verb = "failed" if last.state == "failed" else f"was {last.state}"
+            ended = failure(f"the task {verb}: {last.text} (its id is {self._id})")
+        elif refusal := result_refusal(last.value, self._id):
+            ended = failure(refusal)
+        else:
+            ended = to_task_result(value_of(last, result), result)
+        ended.content += files.content(self._id)
+        return ended
+
+    async def _report(self, progress: float, text: str) -> None:
+        if text or progress > self._progress:
+            self._progress = max(progress, self._progress + RISE)
+            await self.ctx.session.report_progress(self._progress, 1.0, text[:MESSAGE_CHARS_MAX] or None)
+
+    async def _cancel(self) -> None:
+        """Cancel the task. After ``CANCEL_S`` the request ends, and the attempts continue in the background."""
+        background = self.stopping.background
+        limit_s = CANCEL_MAX_S if len(background) < CANCELS_MAX else CANCEL_S
+        background.add(work := start_later(_cancel(self.access, self._id, self.stopping, limit_s), "cancel a task"))
+        work.add_done_callback(background.discard)
+        with anyio.move_on_after(CANCEL_S, shield=True):  # the SDK cancels whatever is awaited from now on
+            await asyncio.wait([work])
+
+    def _interrupted(self, why: str) -> types.CallToolResult:
+        how = json.dumps({"task": self._id, "answer": None, "wait": True})
+        return failure(
+            f"{why}. The task was not canceled: `gossamer task watch {self._id}` shows its result. "
+            f"To wait for it again, call {self.tool} with {how}"
+        )
+
+    # -- asking ------------------------------------------------------------------------------------------------------
+
+    async def _ask(self, questions: list[Question]) -> Result | None:
+        """Ask the user the first question, in a form if possible. None: the task has got the answer."""
+        question, session = questions[0], self.ctx.session
+        form = form_for(question.schema)
+        if form is None or not _has_forms(session.client_capabilities) or parts_in(question.data):
+            return self._through_model(questions)
+        message = question.text if _is_bare(question) else f"{question.text}\n\n{as_text(question.data)}"
+        if self.ctx.protocol_version in MODERN_PROTOCOL_VERSIONS and self._rounds < ROUNDS_MAX:
+            params = types.ElicitRequestFormParams(message=message, requested_schema=form.schema)
+            state = msgspec.json.encode(Round(self._id, question.name, self._after, self._rounds + 1)).decode()
+            return types.InputRequiredResult(
+                input_requests={FIELD: types.ElicitRequest(params=params)}, request_state=state
+            )
+        if self.ctx.protocol_version in MODERN_PROTOCOL_VERSIONS or not session.can_send_request:
+            return self._through_model(questions)
+        try:
+            filled = await session.elicit_form(message, form.schema, self.ctx.request_id)
+        except MCPError as failed:
+            return self._through_model(questions, f"The client could not show the question: {failed}")
+        return await self._deliver(questions, form, filled)
+
+    async def _deliver(self, questions: list[Question], form: Form, filled: types.ElicitResult) -> Result | None:
+        """Send a filled form as the answer to the first question. None: the task has got it."""
+        if filled.action != "accept":
+            did = "declined" if filled.action == "decline" else "dismissed"
+            ends = f"`gossamer task cancel {self._id}` ends it"
+            return self._through_model(questions, f"The user {did} the question. The task still waits; {ends}")
+        try:
+            answer = with_integers(form.answer(filled.content), questions[0].schema)
+            await self.access.answer(self._id, answer, questions[0].name)
+        except Exception as failed:  # noqa: BLE001 - the model may fix it
+            return self._through_model(questions, f"The user's answer was not accepted: {reason(failed)}")
+        return None
+
+    def _through_model(self, questions: list[Question], trouble: str = "") -> types.CallToolResult:
+        """A result that has the model ask the user. Its first text ends with the arguments of the next call."""
+        first, *others = questions
+        files = parts_in(first.data)
+        data = "" if _is_bare(first) or files else f" {as_text(first.data, quote=True)}"
+        names = ", ".join(repr(each.name) for each in others)
+        lines = [
+            f"{trouble}." if trouble else "",
+            f"The task asks: {first.text}{data}",
+            f"It also waits for: {names}. Each answer returns the next question." if others else "",
+            f"{'If the user wants to answer,' if trouble else 'Ask the user, then'} call {self.tool} with "
+            + as_text({"task": self._id, "question": first.name, "answer": "…", "after": self._after}),
+        ]
+        texts = ["\n".join(filter(None, lines))]
+        if first.schema:
+            texts.append(f"The JSON schema of the answer: {as_text(for_clients(first.schema))}")
+        content = [*(types.TextContent(text=each) for each in texts), *map(to_content, files)]
+        return types.CallToolResult(content=content, is_error=bool(trouble))
+
+
+async def _cancel(access: ToolAccess, id: str, stopping: Stopping, limit_s: float) -> None:
+    """Repeat the cancel of a task until it is stored or refused, since the client cannot. Logs it if that fails."""
+    trouble = "no answer"
+    try:
+        with suppress(TimeoutError, Stopped):
+            async with stopping.limit(CANCEL_S), asyncio.timeout(limit_s):
+                while True:
+                    try:
+                        await access.cancel(id)
+                    except Exception as failed:  # noqa: BLE001 - the client no longer listens
+                        trouble = reason(failed)
+                        if stopping.has_begun or getattr(failed, "kind", type(failed).__name__) in REFUSALS:
+                            return
+                    else:
+                        trouble = ""
+                        return
+                    await asyncio.sleep(CANCEL_AGAIN_S)
+    finally:
+        if trouble:
+            log.warning("a client canceled its call, and the task %s could not be canceled: %s", id, trouble)
+
+
+def _emitted(event: Event) -> Any:
+    """What a task has emitted with this event, or None. The events of an ``AgentExecutor`` are only for A2A."""
+    is_other = event.question is not None or event.state in ENDED or is_answer(event)
+    return None if is_other else value_of(event)
+
+
+def _is_bare(question: Question) -> bool:
+    """Whether it has only its text. The data of an ``AgentExecutor``'s question is for A2A."""
+    return question.data is None or is_raw(question.data)
+
+
+def _has_forms(client: types.ClientCapabilities | None) -> bool:
+    """A client that names no mode of elicitation has forms."""
+    modes = client and client.elicitation
+    return modes is not None and (modes.form is not None or modes.url is None)

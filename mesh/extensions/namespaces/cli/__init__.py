@@ -1,0 +1,3 @@
+"""The commands and options of this extension."""
+
+__all__: list[str] = []

@@ -1,0 +1,88 @@
+"""Namespaces: separate names for the agents, topics, spaces and quotas of a team or purpose."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+from datetime import timedelta
+from typing import TYPE_CHECKING, Any
+
+from mesh.base.durations import to_seconds
+from mesh.core.node import CoreNode
+from mesh.extensions.agents.errors import NotPrivate
+from mesh.extensions.agents.extension import AgentsExtension
+from mesh.extensions.agents.pools import Pool, pools
+from mesh.extensions.agents.records import AgentRecord, check_word
+from mesh.extensions.blobs.extension import BlobsExtension
+from mesh.extensions.quotas.extension import QuotaExtension
+from mesh.extensions.quotas.quota import Quota
+from mesh.messaging.topics.subscription import Subscription
+from mesh.state.space import Space
+from mesh.trust.policy import USE_QUOTAS, Need
+
+if TYPE_CHECKING:
+    from mesh.extensions.blobs.blobs import Blobs
+
+
+class Namespace:
+    """Separate names for the agents, topics, spaces and quotas of one team: ``node.namespace("team-a")``.
+
+    Namespaces prevent name clashes. Every member can read them, unless an administrator has made them private.
+    """
+
+    def __init__(self, node: CoreNode, name: str, *, private: bool = False) -> None:
+        self.name = check_word("namespace", name)
+        self._node, quotas = node, QuotaExtension.of(node)
+        if private and not quotas.context.is_private(name):
+            raise NotPrivate(name)
+        _ = quotas.within(name).quotas  # from now on this node settles their ledgers
+
+    def agents(self, capability: str | None = None) -> list[AgentRecord]:
+        """Return the agents of this namespace on all nodes; with ``capability``, only those that offer it."""
+        return AgentsExtension.of(self._node).list(capability, namespace=self.name)
+
+    async def pools(self) -> list[Pool]:
+        """Return the number of agents and their load for each capability. This sends one request to each node."""
+        return await pools(self._node, self.agents())
+
+    def call(self, capability: str, arguments: Any = None, **options: Any) -> Any:
+        """Like ``Node.call``, for the agents of this namespace."""
+        return AgentsExtension.of(self._node).call(capability, arguments, namespace=self.name, **options)
+
+    def space(self, name: str = "main") -> Space:
+        """Return the space ``name`` of this namespace."""
+        return self._node.space(f"{self.name}/{name}")
+
+    def publish(self, topic: str, body: Any, **options: Any) -> Awaitable[None]:
+        """Like ``Node.publish``, for a topic of this namespace."""
+        return self._node.publish(self._topic(topic), body, **options)
+
+    def subscribe(self, pattern: str, *, returns: Any = None) -> Subscription:
+        """Like ``Node.subscribe``, for the topics of this namespace. ``message.topic`` begins with its name."""
+        return self._node.subscribe(self._topic(pattern), returns=returns)
+
+    def _topic(self, name: str) -> str:
+        """The full name. Rights go by its first part, which must not be the name of another namespace."""
+        topic, (first, dot, _) = f"{self.name}.{name}", self.name.partition(".")
+        if dot and (trust := QuotaExtension.of(self._node).context.trust) is not None and not trust.is_mixed:
+            raise ValueError(
+                f"the namespace {self.name!r} has no topics in a mesh by invitation, since {topic!r:.200} has the "
+                f"rights of the namespace {first!r}. Use a name without dots, such as {self.name.replace('.', '-')!r}"
+            )
+        return topic
+
+    @property
+    def blobs(self) -> Blobs:
+        """Like ``Node.blobs``. A private namespace has blobs of its own; any other shares those of the mesh."""
+        from mesh.extensions.blobs.blobs import for_namespace
+
+        return for_namespace(BlobsExtension.of(self._node).within(self.name).blobs, self.name)
+
+    def quota(self, name: str, *, per: float | timedelta | None = None) -> Quota:
+        """Return the quota ``name``: a limit that all nodes share. With ``per`` seconds, it is a rate limit.
+
+        Raises ``AccessDenied`` if this node may not use quotas.
+        """
+        extension = QuotaExtension.of(self._node).within(self.name)
+        context = extension.context
+        context.require(Need("namespace", self.name) if context.is_private(self.name) else USE_QUOTAS)
+        return extension.quotas.quota(f"{self.name}/{check_word('quota', name)}", to_seconds(per))

@@ -1,0 +1,68 @@
+"""The options of the page, and ``gossamer web``. Slow imports are deferred, so that help answers at once."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, TypeVar
+
+import click
+
+from mesh.cli.input.options import WEB_PREFIX, PathName, ServerOption, client_of, command, node_options
+
+F = TypeVar("F", bound=Callable[..., Any])
+
+ADDRESS = "127.0.0.1:8088"
+
+_FILE: dict[str, Any] = {"type": PathName(dir_okay=False), "default": None}
+_OPTIONS: dict[str, dict[str, Any]] = {
+    "write": {"is_flag": True, "help": "Let the page answer and steer tasks, submit them, and call agents."},
+    "tokens": {**_FILE, "help": "Who may use the page: a file with a token a line."},
+    "tls-cert": {**_FILE, "help": "Serve the page over TLS, with this certificate (PEM)."},
+    "tls-key": {**_FILE, "help": "Its private key, if that is in another file."},
+    "client-ca": {**_FILE, "help": "Who may use the page: all with a certificate that these authorities have signed."},
+    "host": {"metavar": "NAME[:PORT]", "multiple": True, "help": "A further host name of the page. May be repeated."},
+}
+
+
+def web_options(*, is_alone: bool = False) -> Callable[[F], F]:
+    """Add the options of the page. ``is_alone``: the command has no other subject, so they need no prefix."""
+
+    def add(function: F) -> F:
+        for name, settings in reversed(_OPTIONS.items()):
+            short = [f"--{name}"] if is_alone else []
+            names = (*short, f"{WEB_PREFIX}-{name}", f"web_{name}".replace("-", "_"))
+            function = click.option(*names, cls=ServerOption, servers=("web",), **settings)(function)
+        return click.option(
+            *(["--listen"] if is_alone else []),
+            WEB_PREFIX,
+            "web",
+            metavar="HOST:PORT",
+            default=ADDRESS if is_alone else None,
+            show_default=is_alone,
+            help="Serve a live page of the mesh there, with /metrics, /healthz and /readyz.",
+        )(function)
+
+    return add
+
+
+@command()
+@web_options(is_alone=True)
+@node_options
+def web(data: Path | None, mesh: str | None, as_json: bool, **options: Any) -> None:
+    """Serve a live page of the mesh beside a running node, until Ctrl-C.
+
+    It also serves that node's /metrics and /readyz. It continues when the node restarts. An address that other machines
+    reach needs --tokens or --client-ca. Give the page its own file of tokens, not that of a gateway.
+
+    A call from the page may take 30 s, and shows the first 200 items of a stream. Each caller may send 100 requests a
+    second and have 64 open; further ones get status 429. These requests are internal: in scripts, use the commands.
+    """
+    import asyncio
+
+    from mesh.cli.output.printer import Output
+    from mesh.extensions.observe.cli.page import WebOptions, serve_beside
+
+    with client_of(data, mesh, is_any=True) as client:
+        folder = client.data
+    asyncio.run(serve_beside(WebOptions.take(options), folder, Output(json=as_json)))

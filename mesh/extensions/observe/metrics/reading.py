@@ -1,0 +1,33 @@
+"""Picks the figures of the charts out of all metrics of a node."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from mesh.core.metrics import Metrics
+from mesh.extensions.observe.metrics.history import Reading
+
+
+def read_figures(metrics: Metrics) -> Reading:
+    """Their values now."""
+    read = metrics.read
+
+    def finished(state: str) -> Any:
+        return sum(count for labels, count in ends.items() if labels[-1] == state)
+
+    network, members, ends = read("network_io_bytes_total"), read("members"), read("tasks_finished_total")
+    responses = read("agent_response_time_seconds").values()
+    return Reading(
+        cpu_s=read("cpu_usage_seconds_total")[()],
+        memory_bytes=read("memory_usage_bytes")[()],
+        bytes_in=network["in",],
+        bytes_out=network["out",],
+        members_up=members["alive",] + members["suspect",],
+        calls=sum(each.count for each in responses),
+        errors=sum(read("agent_errors_total").values()),
+        response_s=sum(each.sum for each in responses),
+        tasks_waiting=read("task_queue_length").get((), 0),
+        tasks_running=read("tasks_running").get((), 0),
+        tasks_completed=finished("completed"),
+        tasks_failed=finished("failed"),
+    )

@@ -1,0 +1,155 @@
+"""The control requests about traces. They ask all members for their spans, and read the journals of tasks."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Iterable
+from contextlib import suppress
+from typing import Annotated, Any
+
+import msgspec
+from msgspec import Meta
+
+from mesh.base.errors import MeshError
+from mesh.core.control_request import ControlQuery, Name, NotSo
+from mesh.core.extension import Context
+from mesh.core.node import CoreNode
+from mesh.extensions.observe.tracing.extension import LATEST, LISTED_MAX, SPANS, TracingExtension
+from mesh.extensions.observe.tracing.journals import spans_in
+from mesh.extensions.observe.tracing.tree import TASK_ID, Report, SpanRecord, joined
+from mesh.extensions.tasks.extension import TasksExtension
+from mesh.extensions.tasks.journal.errors import UnknownTask
+from mesh.extensions.tasks.journal.spans import origin_of, place_of
+from mesh.extensions.tasks.journal.status import Status
+from mesh.extensions.tasks.lookup import find_task
+from mesh.messaging.content.spans import LEFT_OUT, Parent
+from mesh.transport.identity import NodeId
+
+ANSWER_S = 3.0  # for all members together, and again for all journals
+ASKED_MAX = 64  # members at a time
+TASKS_MAX = 200  # journals that are read for one trace
+SPANS_MAX = 5000  # in one answer; the later ones in the tree are left out
+DAY_MS = 86_400_000
+
+_TRACE_ID = re.compile("[0-9a-f]{32}")
+_TASK_ID = re.compile("[0-9a-f]{1,20}")
+
+
+class ShowTrace(ControlQuery, frozen=True, tag="trace"):
+    """The spans of a trace, each before its children. ``id``: of a trace or a task, or a W3C ``traceparent``.
+
+    ``missing``: the members that are down or do not report. ``incomplete``: spans were dropped or left out, or may be.
+    """
+
+    id: Name
+
+    async def answer(self, node: CoreNode) -> Any:
+        context = TracingExtension.of(node).context
+        trace_id, task_ids = await _resolve(context, self.id)
+        reports, missing = await _ask_members(context, SPANS, trace_id)
+        kept = [span for each in reports for _, span in each.spans]
+        task_ids += [str(each.attributes[TASK_ID]) for each in kept if TASK_ID in each.attributes]
+        tasks, are_all = await _read_tasks(node, trace_id, task_ids)
+        names = {str(each.id): each.name for each in context.peers.values()}
+        reported = {(each.attributes.get(TASK_ID), each.name, each.node) for each in kept}
+        for status in tasks:
+            kept += spans_in(status, reported, lambda id: names.get(id, id[:8]), context.now_ms())
+        if not kept:
+            silent = f", and {len(missing)} did not report" if missing else ""
+            raise NotSo(
+                f"no member has spans of the trace {trace_id}: members keep only their latest spans, "
+                f"and a busy one records only some calls{silent}"
+            )
+        spans, has_holes = joined(kept)
+        has_holes |= any(LEFT_OUT in each.attributes for each in kept)
+        began_ns = min(each.start_ns for each in spans)
+        is_cut = len(spans) > SPANS_MAX or any(each.is_cut or each.since_ns >= began_ns for each in reports)
+        return {
+            "trace_id": trace_id,
+            "spans": msgspec.to_builtins(spans[:SPANS_MAX]),
+            "missing": missing,
+            "incomplete": has_holes or is_cut or not are_all or any(each.omitted for each in tasks),
+        }
+
+
+class ListTraces(ControlQuery, frozen=True, tag="traces"):
+    """The latest traces, the newest first: each as its first span that a member keeps, with ``trace_id``."""
+
+    limit: Annotated[int, Meta(ge=1, le=LISTED_MAX)] = 20
+    failed: bool = False
+
+    async def answer(self, node: CoreNode) -> Any:
+        reports, missing = await _ask_members(TracingExtension.of(node).context, LATEST, (self.limit, self.failed))
+        by_end = sorted((pair for each in reports for pair in each.spans), key=lambda pair: pair[1].end_ns)
+        found = [*{(id, each.span_id): (id, each) for id, each in by_end}.values()]  # of a task, its last owner's
+        found.sort(key=lambda pair: (pair[1].parent_id is not None, pair[1].start_ns), reverse=True)
+        first: dict[str, SpanRecord] = dict(found)
+        newest = sorted(first.items(), key=lambda pair: pair[1].start_ns, reverse=True)[: self.limit]
+        return {"traces": [{"trace_id": id, **msgspec.to_builtins(each)} for id, each in newest], "missing": missing}
+
+
+async def _resolve(context: Context, given: str) -> tuple[str, list[str]]:
+    """The id of the trace, and those of tasks that may be in it. Raises ``NotSo``."""
+    id = given.strip().lower()
+    id = parent.trace_id if (parent := Parent.parse(id)) else id
+    if _TRACE_ID.fullmatch(id):
+        at_ms, task_id = origin_of(id)
+        return id, [task_id] if at_ms < context.now_ms() + DAY_MS else []
+    engine = TasksExtension.of(context.node).engine
+    try:
+        with suppress(UnknownTask):
+            task = await find_task(engine, id if _TASK_ID.fullmatch(id) else given.strip())
+            return place_of(task.known)[0].trace_id, [task.id]
+    except ValueError as ambiguous:
+        raise NotSo(f"{ambiguous}: give more of the id") from None
+    raise NotSo(f"no task has the id {given!r}, and the id of a trace has 32 hex digits")
+
+
+async def _ask_members(context: Context, name: str, body: Any) -> tuple[list[Report], list[str]]:
+    """The reports of the members, and the names of those without one. A member that has left is not counted."""
+    context.require_clearance()
+    peers, slots = [*context.peers.values()], asyncio.Semaphore(ASKED_MAX)
+    reports: dict[NodeId, Report] = {}
+    hidden = [each for each in context.trust.private if not context.may_see(each, context.id)] if context.trust else []
+
+    async def ask(member: NodeId) -> None:
+        if any(context.may_see(each, member) for each in hidden):
+            return  # it would refuse, and log that
+        async with slots:
+            with suppress(MeshError, msgspec.ValidationError):
+                reports[member] = msgspec.convert(await context.query(member, name, body, timeout=ANSWER_S), Report)
+
+    with suppress(TimeoutError):
+        async with asyncio.timeout(ANSWER_S):
+            await asyncio.gather(*(ask(each.id) for each in peers if each.is_present))
+    missing = [each for each in peers if each.id not in reports and each.state != "left"]
+    return (
+        [reports[each.id] for each in peers if each.id in reports],
+        [each.name for each in missing if not context.is_retired(each.id)],
+    )
+
+
+async def _read_tasks(node: CoreNode, trace_id: str, ids: Iterable[str]) -> tuple[list[Status], bool]:
+    """Those of the tasks, their parents and their children that are in the trace, and whether all could be read."""
+    found: dict[str, Status | None] = {}
+    wanted = dict.fromkeys(ids)
+
+    async def read(id: str) -> None:
+        with suppress(MeshError):
+            try:
+                status = await TasksExtension.of(node).engine.task(id).refresh()
+            except UnknownTask:
+                found[id] = None
+                return
+            found[id] = status if place_of(status)[0].trace_id == trace_id else None
+            if found[id] is not None:
+                wanted.update(dict.fromkeys(filter(None, (status.parent, *(each.id for each in status.children)))))
+
+    asked = 0
+    with suppress(TimeoutError):
+        async with asyncio.timeout(ANSWER_S):
+            while level := [*wanted][asked:TASKS_MAX]:
+                asked += len(level)
+                await asyncio.gather(*map(read, level))
+    return [status for id in wanted if (status := found.get(id)) is not None], len(found) == len(wanted)

@@ -1,0 +1,39 @@
+"""The extension that lets any node draw the whole mesh. It does nothing until a page asks."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from mesh.core.extension import Context, Extension
+from mesh.messaging.content.received import Request
+
+if TYPE_CHECKING:
+    from mesh.extensions.observe.web.survey import Survey
+
+LINKS = "mesh/links"  # a request to a member: its ``Report``
+
+
+class WebExtension(Extension):
+    """Reports this node's links, and collects those of the others."""
+
+    control = ("mesh.extensions.observe.web.control", "mesh.extensions.observe.web.listings")
+
+    def __init__(self) -> None:
+        self._survey: Survey | None = None
+
+    def open(self, context: Context) -> None:
+        super().open(context)
+        self._survey = None
+        context.serve(LINKS, self._on_links)
+
+    @property
+    def survey(self) -> Survey:
+        """That of the current run."""
+        if self._survey is None:
+            from mesh.extensions.observe.web.survey import Survey
+
+            self._survey = Survey(self.context, LINKS)
+        return self._survey
+
+    async def _on_links(self, _: Request[None]) -> Any:
+        return self.survey.own_report().as_body()

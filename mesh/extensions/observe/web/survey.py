@@ -1,0 +1,95 @@
+"""Asks the members for their links, while a page is open."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from itertools import islice
+from math import inf
+from typing import Any
+
+import msgspec
+
+from mesh.base.errors import MeshError
+from mesh.core.extension import Context
+from mesh.extensions.observe.web.topology import REPORTED_MAX, Report, picture
+from mesh.transport.identity import NodeId
+from mesh.trust.trust import Trust
+
+ANSWER_S = 3.0  # a member that takes longer is shown as one that does not report
+STALE_S = 10.0  # reports that were due this long ago are dropped, since no page was open
+PATIENCE_S = 0.5  # only then does an answer wait for new ones; otherwise they are in the next answer
+ASKED_AT_ONCE = 32
+REQUESTS_PER_S = 20  # on average, however many pages are open: a large mesh is asked less often
+PAUSE_MIN_S = 0.5  # between two rounds
+
+
+class Survey:
+    """The last report of each member. ``name`` is that of the request."""
+
+    def __init__(self, context: Context, name: str) -> None:
+        self._context, self._name = context, name
+        self._reports: dict[NodeId, Report] = {}  # bounded by the member table
+        self._next_at = -inf
+        self._is_over = asyncio.Event()
+        self._is_over.set()
+
+    def own_report(self) -> Report:
+        """What this node knows first hand."""
+        context = self._context
+        linked = (each for each in context.node.members() if each.id != context.id and context.is_linked(each.id))
+        links = ((str(each.id), each.rtt_ms) for each in linked if each.rtt_ms is not None)
+        ended = (str(each.id) for each in context.peers.values() if each.state == "down" and each.has_ended)
+        return Report(dict(islice(links, REPORTED_MAX)), [*islice(ended, REPORTED_MAX)])
+
+    async def picture(self) -> dict[str, Any]:
+        """The members as this node sees them now, with the latest reports. See ``topology.picture``."""
+        context = self._context
+        if self._is_over.is_set() and context.clock() >= self._next_at:
+            self._is_over.clear()
+            if is_stale := context.clock() > self._next_at + STALE_S:
+                self._reports = {}
+            context.spawn(self._ask_all(), "links of the members")
+            if is_stale:
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(PATIENCE_S):
+                        await self._is_over.wait()
+        peers, now = context.peers, context.clock()
+        members = [
+            {
+                **each.as_dict(),
+                "has_disk": each.has_disk,
+                "status": peers[each.id].status,
+                "for_s": now - peers[each.id].since,
+                "is_retired": context.is_retired(each.id),
+                **({} if context.trust is None else _rights(context.trust, each.id)),
+            }
+            for each in context.node.members()
+        ]
+        reports = {**self._reports, context.id: self.own_report()}
+        return picture(members, {str(id): each for id, each in reports.items()})
+
+    async def _ask_all(self) -> None:
+        context, turns = self._context, asyncio.Semaphore(ASKED_AT_ONCE)
+
+        async def ask(member: NodeId) -> None:
+            async with turns:
+                try:
+                    body = await context.query(member, self._name, timeout=ANSWER_S)
+                    self._reports[member] = msgspec.convert(body, Report)
+                except (MeshError, msgspec.ValidationError):
+                    self._reports.pop(member, None)
+
+        asked = [each.id for each in context.peers.values() if each.state == "alive" and each.id != context.id]
+        self._reports = {id: self._reports[id] for id in asked if id in self._reports}
+        try:
+            await asyncio.gather(*map(ask, asked))
+        finally:
+            self._next_at = context.clock() + max(PAUSE_MIN_S, len(asked) / REQUESTS_PER_S)
+            self._is_over.set()
+
+
+def _rights(trust: Trust, member: NodeId) -> dict[str, Any]:
+    grants = (each.grant for each in trust.grants(member) if not each.cuts)
+    shown = {f"{each.kind} {each.pattern}" + (" (read-only)" if each.access == "read" else "") for each in grants}
+    return {**trust.describe(member), "grants": sorted(shown)}

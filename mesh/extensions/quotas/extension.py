@@ -1,0 +1,161 @@
+"""The extension for quotas. It imports ``mesh.extensions.quotas.quota`` only when there is work for it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import lru_cache
+from typing import TYPE_CHECKING
+
+from mesh.base.errors import MeshError
+from mesh.core.extension import Context, Extension
+from mesh.messaging.content.received import Request
+from mesh.protocol.facts import Fact, WritesLost
+from mesh.state.space import Space
+from mesh.transport.identity import NodeId, Origin
+
+if TYPE_CHECKING:
+    from mesh.extensions.quotas.quota import Quotas
+
+SPACE = "mesh.quotas"  # a bounded counter for each quota, under "NAMESPACE/NAME" or "NAMESPACE/NAME/per SECONDS s"
+LEDGERS = "ledgers"  # beside them, a map by the same keys: see ``mesh.extensions.quotas.ledger``
+TOTALS = "totals"  # another such map, apart from the ledgers because every ``take`` writes to it
+SHARE = "mesh/share"  # a request: transfer some of your free rights to me
+INHERIT = "mesh/quota-inherit"  # I am stopping: fetch my rights with RELEASE
+RELEASE = "mesh/quota-release"  # transfer all rights that you can to me
+CLOCK = "mesh/quota-clock"  # how much do you have of the logs that decide who may reclaim rights?
+
+
+def keys_in(space: Space) -> Iterator[str]:
+    """The keys of all quotas."""
+    return (key for key in space.live_keys() if "/" in key)
+
+
+def period_of(key: str) -> float | None:
+    """The seconds of a rate limit, or None for another quota."""
+    _, _, *per = key.split("/")
+    return float(per[0].split()[1]) if per else None
+
+
+@lru_cache(4096)  # as many as a node remembers members
+def node_of(actor: str) -> NodeId:
+    """The node that writes as ``actor``."""
+    return Origin.parse(actor).node
+
+
+class QuotaExtension(Extension):
+    """Answers other members' requests about quotas, from the start of a node to its stop."""
+
+    def __init__(self) -> None:
+        self._quotas: Quotas | None = None
+        self._ends: list[Callable[[], None]] = []
+
+    def open(self, context: Context) -> None:
+        super().open(context)
+        self._quotas = None
+        self._is_stopping = False
+        context.serve(SHARE, self._on_share)
+        context.serve(INHERIT, self._on_inherit)
+        context.serve(RELEASE, self._on_release)
+        context.serve(CLOCK, self._on_clock)
+        self._ends = [context.on_members(self._on_members), context.node.observe(self._on_fact)]
+        if context.has_space(SPACE) and context.space(SPACE).retired:
+            context.spawn(self._charge_rejected(), "quotas")  # writes may have been rejected during the start
+
+    def start(self) -> None:
+        # Other members would wait in vain for the reservations of an earlier run to expire.
+        if any("reserved" in self.context.space(SPACE).map(LEDGERS).map(key) for key in self._keys()):
+            _ = self.quotas
+
+    @property
+    def quotas(self) -> Quotas:
+        """All quotas of this node. Raises ``Closed``."""
+        if self._quotas is None:
+            from mesh.extensions.quotas.quota import Quotas
+
+            self._quotas = Quotas(self.context.node, self.context)
+        return self._quotas
+
+    @property
+    def has_data(self) -> bool:
+        return any(map(self._has_rights, self._keys())) or (self._quotas is not None and self._quotas.is_returning)
+
+    async def hand_over(self, deadline: float) -> None:
+        """Give this node's rights to a member that is not stopping. What it cannot hand over stays with this node."""
+        self._is_stopping = True
+        with suppress(MeshError):
+            if self._quotas is not None or self.has_data:
+                if self.quotas.is_returning:
+                    await self.context.catch_up(SPACE)
+                await self.quotas.hand_over.run(deadline)
+
+    def close(self) -> None:
+        """The node ends."""
+        self._is_stopping = True
+        for end in self._ends:
+            end()
+        if self._quotas is not None:
+            self._quotas.close()
+        super().close()
+
+    def _keys(self) -> Iterator[str]:
+        return keys_in(self.context.space(SPACE)) if self.context.has_space(SPACE) else iter(())
+
+    def _has_rights(self, key: str) -> bool:
+        return self.context.id in map(node_of, self.context.space(SPACE).bounded_counter(key).holders)
+
+    async def _on_share(self, request: Request[tuple[str, int, str]]) -> int:
+        key, wanted, actor = request.body
+        with suppress(MeshError):
+            if key in self._keys() and actor.startswith(str(request.sender)):
+                return await self.quotas.by_key(key).share(wanted, actor)
+        return 0
+
+    async def _on_inherit(self, request: Request[None]) -> bool:
+        with suppress(MeshError, TimeoutError):
+            if not self._is_stopping and self.context.peers[self.context.id].status == "":
+                await self.quotas.hand_over.inherit(request.sender)
+                return True
+        return False
+
+    async def _on_release(self, request: Request[str]) -> dict[str, int]:
+        with suppress(MeshError):
+            if self._is_stopping and request.body.startswith(str(request.sender)):
+                return await self.quotas.hand_over.release(request.body)
+        return {}
+
+    async def _on_clock(self, request: Request[tuple[str, list[str]]]) -> dict[str, int] | None:
+        key, actors = request.body
+        with suppress(MeshError):
+            if key not in self._keys():
+                return {}
+            quota = self.quotas.by_key(key)
+            quota.settle()
+            return quota.ledger.clock(actors)
+        return None
+
+    def _on_members(self) -> None:
+        """Units of a rate limit are free one period after they were reclaimed, so that does not wait for demand."""
+        for key in filter(period_of, self._keys()):
+            space = self.context.space(SPACE)
+            retired = [each for each in space.bounded_counter(key).holders if self.context.is_retired(node_of(each))]
+            if any(each not in space.map(LEDGERS).map(key).set("abandoned") for each in retired):
+                self.context.spawn(self._reclaim(key), "quotas")
+
+    async def _reclaim(self, key: str) -> None:
+        with suppress(MeshError):
+            if not self._is_stopping:
+                await self.quotas.by_key(key).reclaimer.run_soon()
+
+    def _on_fact(self, fact: Fact) -> None:
+        if isinstance(fact, WritesLost) and fact.stream == self.context.title(SPACE):
+            self.context.spawn(self._charge_rejected(), "quotas")
+
+    async def _charge_rejected(self) -> None:
+        with suppress(MeshError):
+            await self.context.store(SPACE).update({})  # an empty commit: the rejected writes are on disk after it
+            if writes := self.context.space(SPACE).rejected_writes():
+                for key in self._keys():
+                    quota = self.quotas.by_key(key)
+                    quota.ledger.charge(writes)
+                    quota.settle()

@@ -1,0 +1,395 @@
+"""Quotas: limits that all nodes enforce together, also during a network partition.
+
+Each node holds a part of the limit, as the rights of a bounded counter, and uses no more than that. If its part is too
+small, it requests rights from the others, largest holder first. The limit holds without any communication. A node that
+is cut off refuses what it has no rights for, even if other nodes have some left.
+
+A node that stops hands its rights over (``quota_hand_over.py``), and those of a retired node are reclaimed
+(``quota_reclaim.py``). ``quota_ledger.py`` has the accounts.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import Counter
+from collections.abc import AsyncIterator, Iterable
+from contextlib import aclosing, asynccontextmanager, nullcontext, suppress
+from datetime import timedelta
+from math import inf
+
+from crdt.core.errors import InvalidValue
+from crdt.types.counter import AMOUNT_MAX, whole
+from mesh.base.durations import positive_seconds
+from mesh.base.errors import Closed, MeshError
+from mesh.core.extension import Context, wait_while
+from mesh.core.node import CoreNode
+from mesh.core.stale_handles import require_current
+from mesh.extensions.agents.errors import QuotaExceeded
+from mesh.extensions.agents.waiting import without_slot
+from mesh.extensions.quotas.events import QuotaOverdrawn, QuotaRevoked
+from mesh.extensions.quotas.extension import LEDGERS, SHARE, SPACE, keys_in, node_of, period_of
+from mesh.extensions.quotas.hand_over import HandOver
+from mesh.extensions.quotas.ledger import UNITS_MAX, Ledger
+from mesh.extensions.quotas.reclaim import Reclaimer
+from mesh.extensions.quotas.reservations import Reservations
+from mesh.extensions.quotas.usage import Usage
+from mesh.extensions.quotas.waiters import Waiters
+from mesh.state.space import Space
+from mesh.transport.backoff import Backoff
+from mesh.transport.base import SECOND
+from mesh.transport.identity import NodeId
+
+ASK_S = 1.0  # how long one holder may take to answer, and the rights to arrive
+VAIN_MAX = 3  # one call asks at most this many holders that do not answer, or that had nothing to give lately
+LATELY_S = 5.0  # guess: a node that refuses call after call asks all holders about this often
+AGAIN_S, AGAIN_MAX_S = 0.05, 2.0  # a caller that waits for units looks again after this long, doubled each time
+RESTORED_S = 3.0  # a restored node that reaches all members has compared its writes by then
+FOREVER_NS = 1 << 62
+
+log = logging.getLogger("gossamer.agents")
+
+
+class Quota:
+    """A limit that all nodes share. Get one with ``node.namespace(…).quota(…)``.
+
+    The same name refers to the same limit on every node.
+
+    With ``per``, it is a rate limit: used units become free again after ``per`` seconds. With None, they stay used.
+
+    Internal: ``ledger``, ``reclaimer``.
+    """
+
+    def __init__(self, quotas: Quotas, key: str, per: float | None) -> None:
+        self.key, self.per = key, per
+        self._quotas, self._context = quotas, quotas.context
+        self.ledger = Ledger(quotas.space, key)
+        self.reclaimer = Reclaimer(quotas.node, quotas.context, key, self.ledger, self._count_as_used)
+        self._usage = Usage(FOREVER_NS if per is None else int(per * SECOND))
+        self._reservations = Reservations(quotas.context, self.ledger, self._usage, lambda: quotas.is_closed)
+        self._returning = 0  # units that were given back before this node knew what is taken
+        self._empty: dict[NodeId, float] = {}  # holders that had nothing to give lately, and when
+        self._waiters = Waiters()
+        self._overdraft = 0  # as last seen
+        if per is not None and (rights := self.ledger.counter.rights):
+            self._usage.use(rights, int(self._context.began * SECOND))  # its usage before the start is not known
+
+    @property
+    def limit(self) -> int:
+        """The units that all nodes together may still use, as far as this node knows.
+
+        For a rate limit, this is the number of units in any ``per`` seconds.
+        """
+        self._require_current()
+        return self.ledger.limit
+
+    @property
+    def free(self) -> int:
+        """The units that this node can use now, without asking another node."""
+        return self._usage.free(self.ledger.usable, self._now())
+
+    def grant(self, units: int) -> None:
+        """Raise the limit by ``units``. This node holds them at first, and other nodes request what they need.
+
+        To lower a limit, ``take`` units. A rate limit cannot be lowered: use a quota with a new name. A node that
+        restarts waits one period before it uses its share of a rate limit.
+        """
+        self._require_current()
+        self.ledger.grant(self._amount(units))
+
+    async def take(self, units: int = 1, *, wait: float | timedelta = 0.0) -> None:
+        """Use ``units``, and request them from other nodes if this node has too few.
+
+        If there are too few, wait for them for at most ``wait`` seconds; a task holds no slot meanwhile. Then raises
+        ``QuotaExceeded``, which lists the nodes that hold the rest. No unit is used in that case.
+
+        Callers wait in no fixed order. Once one has waited for 10 s, new calls with ``wait`` leave free units to it.
+        """
+        await self._wait_for(units, wait)
+        if self.per is None:
+            self.ledger.take(units)
+            await self._quotas.space.flush()  # else a power cut would give them back
+        else:
+            self._usage.use(units, self._now())
+
+    def give_back(self, units: int) -> None:
+        """Return unused units that were taken on any node. The units of a rate limit become free automatically.
+
+        Units beyond what this node knows to be taken are ignored, with a warning in the log. If several nodes give
+        back the same units at once, the excess is deducted when they have each other's changes.
+        """
+        if self.per is not None:
+            return
+        returned = self.ledger.give_back(self._amount(units))
+        if returned < units and self._context.is_new(SPACE):
+            if not self._returning:
+                self._context.spawn(self._catch_up(), "quotas")
+            self._returning += units - returned
+        elif returned < units:
+            text = "quota %r: %d units were given back, but only %d were taken. Use grant() to raise the limit"
+            log.warning(text, self.key, units, returned)
+
+    @asynccontextmanager
+    async def hold(
+        self, units: int = 1, *, wait: float | timedelta = 0.0, ttl: float | timedelta | None = None
+    ) -> AsyncIterator[None]:
+        """Use ``units`` for the duration of a block: ``async with quota.hold():``.
+
+        This can limit the number of concurrent calls, for example. If this node fails, the units become free when it
+        restarts or is retired. ``wait`` is as in ``take``. Raises ``QuotaExceeded``.
+
+        With ``ttl`` the units also become free when a majority has seen this node down for that long. The block itself
+        may run longer. It is not interrupted if the node is only cut off.
+
+        Units of a rate limit also count as taken when the block begins: they are free ``per`` seconds later, or at its
+        end if it runs longer.
+
+        ``ttl`` frees nothing while a member of 0.3 remains. A stopping node waits 2 s for running blocks, and then
+        keeps their units, so drain it first.
+        """
+        ttl_s = None if ttl is None else positive_seconds("ttl", ttl)
+        await self._wait_for(units, wait)
+        began = self._now()
+        self._usage.held += units
+        try:
+            async with nullcontext() if ttl_s is None else self._reservations.reserve(units, ttl_s):
+                yield
+        finally:
+            self._usage.held -= units
+            if self.per is not None:
+                self._usage.use(units, began)
+
+    def _amount(self, units: int) -> int:
+        if type(units) is int and not 0 <= units <= AMOUNT_MAX:
+            remedy = "a rate limit cannot be lowered: use a new name" if self.per else "take() lowers the limit"
+            raise InvalidValue(f"quota {self.key!r}: an amount is 0 to 2^63-1 units, not {units}; {remedy}")
+        return whole(units)
+
+    def _require_current(self) -> None:
+        require_current(self._context, self.key.partition("/")[0])
+
+    def _now(self) -> int:
+        return int(self._context.clock() * SECOND)
+
+    # -- getting rights ----------------------------------------------------------------------------------------------
+
+    async def _wait_for(self, units: int, wait: float | timedelta) -> None:
+        """``_need``, repeated for ``wait`` seconds. Until its last try, the caller yields to starving ones."""
+        seconds = wait.total_seconds() if isinstance(wait, timedelta) else wait
+        if isinstance(seconds, bool) or not isinstance(seconds, int | float) or not seconds >= 0:
+            raise ValueError(f"wait is a number of seconds from 0 or a timedelta, not {wait!r:.80}")
+        if not isinstance(units, int) or units < 0:
+            raise ValueError(f"a quota counts whole units from 0, not {units!r}")
+        backoff = Backoff(AGAIN_S, AGAIN_MAX_S, self._context.rng("backoff"))
+        clock = self._context.clock
+        began = clock()
+        deadline = began + seconds
+        with self._waiters.waiting(units, began) if seconds else nullcontext():
+            while True:
+                try:
+                    self._require_current()
+                    if clock() >= deadline or not self._must_yield(units, began):
+                        await self._need(units)
+                        return self._require_current()
+                except QuotaExceeded:
+                    if clock() >= deadline:
+                        raise
+                await without_slot(asyncio.sleep(min(backoff.next_s(), max(deadline - clock(), AGAIN_S))))
+                if self._quotas.is_closed:
+                    raise Closed("the wait for a quota", "the node stopped")
+
+    def _must_yield(self, units: int, since: float) -> bool:
+        free, now = self.free, self._context.clock()
+        if not 0 < units <= free:
+            return False
+        spare, rights = free - units, self.ledger.usable
+        kept = self._waiters.kept_for_larger(units, rights - self._usage.held, since, now)
+        return spare < kept or self._waiters.must_yield(spare, rights, since, now)
+
+    async def _need(self, units: int) -> None:
+        """Return when this node has ``units`` free. There is no await between that and their use."""
+        if self.free >= units and not self._returning:  # those must not undo a later take
+            return
+        if self._context.joining.insists():
+            await self._context.reach_mesh()
+        await self._catch_up()
+        if self._quotas.is_closed:
+            raise Closed("the wait for a quota", "the node stopped")
+        if not self._quotas.hand_over.has_begun:
+            with self._quotas.hand_over.expecting_rights():
+                await self._ask_holders(units)
+                if self.free < units and await self.reclaimer.run():
+                    await self._ask_holders(units)
+        if (free := self.free) < units:
+            error = QuotaExceeded(self.key, units, free, self._holders(), self._name_of)
+            if self._lacks_former_writes():
+                error.args = (f"{error}. This node was restored, and its share waits: see `gossamer doctor`",)
+            raise self._context.joining.explained(error)
+
+    async def _catch_up(self) -> None:
+        await self._context.catch_up(SPACE)
+        if self._lacks_former_writes():
+            await wait_while(self._lacks_former_writes, min(RESTORED_S, self._context.joining.unheard_wait_s))
+        self.settle()
+
+    def _name_of(self, node: NodeId) -> str:
+        return f"{peer.name!r} ({node.short})" if (peer := self._context.peers.get(node)) else node.short
+
+    def _holders(self) -> dict[NodeId, int]:
+        """Return the other nodes that hold rights, the largest holder first."""
+        by_node = Counter[NodeId]()
+        for actor, units in self.ledger.holders.items():
+            by_node[node_of(actor)] += units
+        del by_node[self._context.id]
+        return dict(sorted(by_node.items(), key=lambda each: (-each[1], each[0])))
+
+    async def _ask_holders(self, units: int) -> None:
+        """Request the missing units from each holder, the largest first. Those that had nothing to give lately follow
+        in turn, and then those that are down."""
+        context, asked, vain = self._context, set[NodeId](), 0
+        self._empty = {node: at for node, at in self._empty.items() if context.clock() < at + LATELY_S}
+        while vain < VAIN_MAX and self.free < units:
+            holders = [node for node in self._holders() if node not in asked and not context.is_retired(node)]
+            if not holders:
+                return
+            node = min(holders, key=lambda each: (not context.is_present(each), self._empty.get(each, -inf)))
+            asked.add(node)
+            if given := await self._ask(node, units):
+                self._empty.pop(node, None)
+            else:
+                vain += given is None or node in self._empty
+                self._empty[node] = context.clock()
+
+    async def _ask(self, node: NodeId, units: int) -> int | None:
+        """Request what is missing of ``units``. Returns how many have arrived, or None after an error or a timeout."""
+        space, had = self._quotas.space, self.free
+        with suppress(MeshError, TimeoutError):
+            async with aclosing(space.watch(self.key)) as changes, asyncio.timeout(ASK_S):
+                body = [self.key, units - had, space.actor]
+                given: int = await self._context.request(node, SHARE, body, timeout=ASK_S)
+                while given and self.free < had + given:
+                    await anext(changes)
+                return given
+        return None
+
+    # -- giving rights away ------------------------------------------------------------------------------------------
+
+    async def share(self, wanted: int, actor: str) -> int:
+        """Transfer at most ``wanted`` free units to ``actor``. Returns how many."""
+        balance = self.ledger.balance
+        self.settle()
+        if self.ledger.balance > max(0, balance):  # the caller can reclaim those of a former log, once it has seen this
+            with suppress(MeshError):
+                await self._quotas.space.confirm("all", timeout=ASK_S / 2)
+        units = self._waiters.share(actor, wanted, self.free, self._context.clock())
+        if units:
+            self.ledger.counter.transfer(units, to=actor)
+        return units
+
+    @property
+    def movable(self) -> int:
+        """The rights that a hand-over can move: all but those of running ``hold()`` blocks."""
+        return max(0, self.ledger.counter.rights - self._usage.held)
+
+    def release(self, heir: str) -> None:
+        """Transfer the movable rights to the actor ``heir``, which counts those that are not free as used."""
+        if units := min(self.movable, UNITS_MAX):
+            self.ledger.transfer(units, 0 if self.per is None else max(0, units - self.free), heir)
+
+    # -- keeping the accounts ----------------------------------------------------------------------------------------
+
+    def settle(self) -> None:
+        """Write this node's pending updates to the ledger. If the space is read-only now, the next call does it."""
+        with suppress(MeshError):
+            if self._returning and not self._context.is_new(SPACE):
+                self.give_back(self._returning)
+                self._returning = 0
+            self.ledger.book_excess()
+            self._count_as_used(self.ledger.take_used())
+            self._settle_own_actors()
+            if self.ledger.outdated_charges:
+                self.ledger.charge(self._quotas.space.rejected_writes())
+            self._settle_overdraft()
+
+    def _count_as_used(self, units: int) -> None:
+        """Another node may have used these rights of a rate limit until now."""
+        if self.per is not None and units:
+            self._usage.use(units, self._now())
+
+    def _settle_own_actors(self) -> None:
+        ledger, me = self.ledger, self._context.id
+        for actor in ledger.revoked:
+            if node_of(actor) == me:
+                units = ledger.counter.holders.get(actor, 0)
+                ledger.acknowledge(actor)
+                self._context.emit(QuotaRevoked(self.key, units))
+        for actor in ledger.claimants:
+            if node_of(actor) == me and not self.reclaimer.is_running:
+                ledger.claim(False, actor)  # left over from a crash
+        # A node gets a new log after a disk fault or a retirement. It may still be using the rights of its former one.
+        former = [actor for actor in ledger.holders if node_of(actor) == me and actor != self._quotas.space.actor]
+        if former and self._usage.held <= ledger.counter.rights and not self._lacks_former_writes():
+            ledger.abandon(former, revoke=False)
+
+    def _lacks_former_writes(self) -> bool:
+        """Whether this node was restored, and does not know yet what it has used since the backup."""
+        return self._context.restore is not None and not self._context.restore.has_former_writes
+
+    def _settle_overdraft(self) -> None:
+        before, self._overdraft = self._overdraft, max(0, -self.ledger.balance)
+        if self._overdraft > before:
+            self._context.emit(QuotaOverdrawn(self.key, self._overdraft))
+        if units := min(self._overdraft, self._usage.free(self.ledger.counter.rights, self._now())):
+            self.ledger.repay(units)
+            self._overdraft -= units
+
+
+class Quotas:
+    """All quotas of one node."""
+
+    def __init__(self, node: CoreNode, context: Context) -> None:
+        self.node, self.context = node, context
+        self.space: Space = context.space(SPACE)
+        self._quotas: dict[str, Quota] = {}
+        self.hand_over = HandOver(context, lambda: [self.by_key(key) for key in keys_in(self.space)])
+        self.is_closed = False
+        self._following = context.spawn(self._follow(), "quotas")
+
+    def quota(self, name: str, per: float | None) -> Quota:
+        """Return the quota ``name``. Each value of ``per`` is a separate quota."""
+        if per is not None and not per > 0:
+            raise ValueError(f"per is a number of seconds above 0, or None, not {per!r}")
+        key = name if per is None else f"{name}/per {per:g} s"  # no part of a name has a "/"
+        found = self._quotas.get(key)
+        if found is None:
+            found = self._quotas[key] = Quota(self, key, per)
+        return found
+
+    @property
+    def is_returning(self) -> bool:
+        """Whether a ``give_back`` waits until this node has caught up."""
+        return any(each._returning for each in self._quotas.values())
+
+    def by_key(self, key: str) -> Quota:
+        """The quota that is stored under ``key``."""
+        return self.quota("/".join(key.split("/")[:2]), period_of(key))
+
+    async def _follow(self) -> None:
+        """Settle the quotas that have a ledger, or need one, whenever they change."""
+        with suppress(MeshError):  # the node has stopped, or the space was dropped
+            changes, ledgers = self.space.watch(), self.space.map(LEDGERS)
+            self._settle([*keys_in(self.space), *ledgers.keys()])
+            async for first in changes:
+                changed = {first.key, *(event.key for event in changes.take_all())}
+                self._settle([*changed, *ledgers.keys()] if LEDGERS in changed else changed)
+
+    def _settle(self, keys: Iterable[str]) -> None:
+        ledgers = self.space.map(LEDGERS)
+        for key in sorted({*keys}):
+            if key in ledgers or ("/" in key and Ledger(self.space, key).has_new_excess):
+                self.by_key(key).settle()
+
+    def close(self) -> None:
+        """Stop watching the ledgers."""
+        self.is_closed = True
+        self._following.cancel()

@@ -1,0 +1,144 @@
+"""Reclaims the rights of retired nodes and of expired reservations, on one node at a time.
+
+A claimant writes its claim to the disks of a majority, and then reads from a majority. Two majorities share a member,
+so of two claimants at least one sees the other's claim or its result. A claimant proceeds only when it sees no other
+claim: it yields to one with a smaller name, and waits for the others.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+
+from mesh.base.errors import MeshError
+from mesh.core.extension import Context
+from mesh.core.node import CoreNode
+from mesh.extensions.quotas.events import QuotaReclaimed
+from mesh.extensions.quotas.extension import CLOCK, node_of
+from mesh.extensions.quotas.hand_over import covers, until
+from mesh.extensions.quotas.ledger import Ledger
+from mesh.extensions.quotas.reservations import overdue
+from mesh.transport.identity import NodeId
+
+RECLAIM_S = 4.0  # guess: for three commits and three round trips
+ANSWER_S = 1.0  # for one member to report its clock
+RETRY_S = 1.0  # after an attempt that failed; every attempt writes twice
+STAGGER_S = 1.0  # all members learn of a retirement at once, and one attempt is enough
+
+
+class Reclaimer:
+    """Reclaims rights of the quota ``key``. ``on_reclaimed`` is called with the units before they can be used."""
+
+    def __init__(
+        self, node: CoreNode, context: Context, key: str, ledger: Ledger, on_reclaimed: Callable[[int], None]
+    ) -> None:
+        self._node, self._context, self._key, self._ledger = node, context, key, ledger
+        self._space, self._on_reclaimed = ledger.space, on_reclaimed
+        self._lock = asyncio.Lock()
+        self._retry_at = 0.0
+        self._is_scheduled = False
+
+    @property
+    def is_running(self) -> bool:
+        """Whether this node is reclaiming now."""
+        return self._lock.locked()
+
+    async def run_soon(self) -> None:
+        """``run`` after a random delay, unless that is scheduled already."""
+        if not self._is_scheduled and self._is_due():
+            self._is_scheduled = True
+            try:
+                await asyncio.sleep(self._context.rng("quotas").uniform(0, STAGGER_S))
+            finally:
+                self._is_scheduled = False
+            if self._context.peers[self._context.id].status != "stopping":
+                await self.run()
+
+    async def run(self) -> bool:
+        """Reclaim all that is possible, or wait while another node does. Returns whether rights may have moved."""
+        if self.is_running:
+            async with self._lock:
+                return True
+        if not self._is_due() or not self._is_possible():
+            return False
+        async with self._lock:
+            try:
+                async with asyncio.timeout(RECLAIM_S):
+                    await self._reclaim()
+            except (MeshError, TimeoutError):
+                self._retry_at = self._context.clock() + RETRY_S
+                self._withdraw()
+            except asyncio.CancelledError:  # not ``finally``: that also runs when a closed loop's tasks are collected
+                self._withdraw()
+                raise
+        return True
+
+    def _withdraw(self) -> None:
+        with suppress(MeshError):  # then ``Quota.settle`` does it
+            if self._space.actor in self._ledger.claimants:
+                self._ledger.claim(False)
+
+    def _retired(self) -> list[str]:
+        return [actor for actor in self._ledger.holders if self._context.is_retired(node_of(actor))]
+
+    def _is_due(self) -> bool:
+        return self._ledger.balance > 0 or bool(self._retired() or overdue(self._context, self._ledger))
+
+    def _is_possible(self) -> bool:
+        is_present, members = self._context.is_present, self._context.voters()
+        return (
+            self._context.clock() >= self._retry_at
+            and _is_majority(sum(map(is_present, members)), members)
+            and all(is_present(node_of(actor)) for actor in self._rivals())
+        )
+
+    def _rivals(self) -> list[str]:
+        """The claims of other nodes. That of a node that failed counts until the node returns or is retired."""
+        closed = self._space.retired
+        others = (actor for actor in self._ledger.claimants if node_of(actor) != self._context.id)
+        return [actor for actor in others if actor not in closed and not self._context.is_retired(node_of(actor))]
+
+    async def _reclaim(self) -> None:
+        actor = self._space.actor
+        self._ledger.claim(True)
+        await self._space.confirm("quorum", timeout=RECLAIM_S)
+        await self._read_majority()
+        await until(lambda: not (rivals := self._rivals()) or min(rivals) < actor)
+        if self._rivals():
+            self._ledger.claim(False)
+            await until(lambda: not self._rivals())
+        elif self._space.actor == actor:  # else a write to disk failed, and the claim may be undone
+            self._ledger.abandon(self._retired(), revoke=True)
+            self._ledger.expire(overdue(self._context, self._ledger))
+            if units := self._ledger.reclaim():
+                self._on_reclaimed(units)
+                self._context.emit(QuotaReclaimed(self._key, units))
+
+    async def _read_majority(self) -> None:
+        """Wait until this node has what a majority has. Raises ``TimeoutError`` if too few members answer.
+
+        It asks all members that are present, as any of them may have the last writes of a retired node.
+        """
+        members = self._context.voters()
+        reserving = [reservation.actor for reservation in self._ledger.unexpired_reservations.values()]
+        actors = sorted({*self._retired(), *reserving})
+        asked = filter(self._context.is_present, members)
+        answers = await asyncio.gather(*(self._clock_of(member, actors) for member in asked))
+        clocks = [clock for clock in answers if clock is not None]
+        if not _is_majority(len(clocks), members):
+            raise TimeoutError
+        await until(lambda: all(covers(self._space, clock) for clock in clocks))
+
+    async def _clock_of(self, member: NodeId, actors: list[str]) -> dict[str, int] | None:
+        with suppress(MeshError):
+            clock: dict[str, int] | None = await self._context.request(
+                member, CLOCK, [self._key, actors], timeout=ANSWER_S
+            )
+            return clock
+        return None
+
+
+def _is_majority(count: int, others: list[NodeId]) -> bool:
+    """Whether this node and ``count`` of the ``others`` are more than half of all."""
+    return 2 * (count + 1) > len(others) + 1

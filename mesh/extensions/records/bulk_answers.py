@@ -1,0 +1,104 @@
+"""A keeper's side of ``bulk``: finds the copies that marks name, and asks the usual question for each."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+
+from mesh.base.errors import StorageFault
+from mesh.extensions.records.marks import Mark, content_sum, digest, unpack
+from mesh.extensions.records.store import RecordStore
+from mesh.extensions.records.wire import (
+    DIFFERENT,
+    OUT_OF_STEP,
+    Answer,
+    Append,
+    Claim,
+    Code,
+    Commit,
+    Config,
+    Fetch,
+    Header,
+    Kind,
+    Line,
+    Many,
+    Phase,
+    Question,
+    Row,
+    Tail,
+)
+
+TAIL_LINES_MAX = 6  # three changes of keepers
+TAILS_MAX = 64  # in one answer, so that it fits into a message
+
+
+class BulkAnswers:
+    """Answers ``Survey`` and ``Many``. The caller holds the lock of the keeper."""
+
+    def __init__(self, store: RecordStore) -> None:
+        self._store = store
+        self.on_out_of_step: Callable[[str], object] = lambda key: None  # this copy may lack a change of keepers
+        self.abstains: Callable[[Config], bool] = lambda config: False  # see ``Departure``
+
+    def _row(self, mark: Mark) -> Row | None:
+        """Return the copy here, unless it is missing or seen to have other entries."""
+        row = self._store.open.get(self._store.keys_by_sum.get(mark.key_sum, ""))
+        return row if row is not None and content_sum(row.header) == mark.content_sum else None
+
+    async def survey(self, marks: bytes) -> Answer:
+        tails: dict[Tail, int] = {}
+        results = []
+        for mark in unpack(marks):
+            row = self._row(mark)
+            if row is None or len(tails) == TAILS_MAX:
+                results.append(DIFFERENT)
+                continue
+            tail = await self._tail(row, mark)
+            results.append(OUT_OF_STEP if tail is None else tails.setdefault(tail, len(tails)))
+        return Answer(Code.DONE, results=tuple(results), tails=tuple(tails))
+
+    async def _tail(self, row: Row, mark: Mark) -> Tail | None:
+        """Return what this copy has beyond the marked one, if that is no more than changes of keepers."""
+        header = row.header
+        promised = header.promised if header.is_contested else 0
+        uncommitted = header.seq - header.committed
+        if digest(header, header.seq, header.term) == mark.digest:
+            return Tail((), promised, uncommitted)
+        lines: tuple[Line, ...] = ()
+        with suppress(StorageFault):
+            for seq in range(header.seq, 0, -1):
+                line = await self._store.line(row, seq)
+                if lines and digest(header, seq, line.term) == mark.digest:
+                    return Tail(lines, promised, uncommitted)
+                if line.kind not in (Kind.CONFIG, Kind.EMPTY) or len(lines) == TAIL_LINES_MAX:
+                    break
+                lines = (line, *lines)
+        return None
+
+    async def apply(self, many: Many, ask: Callable[[Question], Awaitable[Answer]]) -> Answer:
+        if many.phase is Phase.CLAIM and self.abstains(many.config):
+            return Answer(Code.REFUSED)
+        results: list[int] = []
+        for mark in unpack(many.marks):
+            row = self._row(mark)
+            if row is None:
+                results.append(DIFFERENT)
+            elif digest(row.header, row.header.seq, row.header.term) != mark.digest:
+                results.append(OUT_OF_STEP)
+                self.on_out_of_step(row.header.key)
+            else:
+                answer = await ask(_question_for(row.header, many))
+                results.append(answer.code)
+        return Answer(Code.DONE, results=tuple(results))
+
+
+def _question_for(header: Header, many: Many) -> Question:
+    match many.phase:
+        case Phase.PREPARE:
+            return Fetch(header.key, header.config.members, is_new=True)
+        case Phase.CLAIM:
+            return Claim(header.key, many.ballot)
+        case Phase.APPEND:
+            return Append(header.key, header.seq, header.term, [many.line])
+        case Phase.COMMIT:
+            return Commit(header.key, header.seq, header.term)

@@ -1,0 +1,143 @@
+"""The extension that keeps the records of tasks."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from mesh.base.errors import Closed
+from mesh.core.extension import Context, Extension
+from mesh.core.metrics import EMPTY
+from mesh.core.restore_extension import RestoreExtension, Wait
+from mesh.extensions.records import bystander
+from mesh.messaging.content.received import Request
+from mesh.transport.identity import NodeId
+
+if TYPE_CHECKING:
+    from mesh.extensions.records.keeper import Keeper
+    from mesh.extensions.records.records import Records
+
+ASK, LIST, STORE = "mesh/records/3", "mesh/records/3/list", "mesh.records.3"  # 3: the format that introduced them
+NOTICES = "mesh/records/notices"
+
+
+class RecordsExtension(Extension):
+    """Creates the records at first use, at the first request, or at the start if this node has stored some."""
+
+    def __init__(self) -> None:
+        self._records: Records | None = None
+        self.on_change: Callable[[str], object] = lambda key: None  # the copy under that key has changed here
+        self.has_old: Callable[[], bool] = lambda: False  # this node has tasks that wait for their import
+        self.on_keeper: Callable[[Keeper], object] = lambda keeper: None  # it was created, and has not run yet
+
+    def open(self, context: Context) -> None:
+        super().open(context)
+        self._is_stopping = False
+        context.serve(ASK, self._answer)
+        if context.namespace is None:
+            context.listen(NOTICES, self._on_notices)
+        if context.restore is not None:
+            RestoreExtension.of(context.node).waits.append(self._describe_held)
+        context.metrics.computed(
+            "counter",
+            "tasks_evicted_total",
+            "Finished tasks that this node has removed early.",
+            (),
+            lambda: {(): self._records.repair.retention.evicted if self._records else 0},
+        )
+        context.metrics.gauge(
+            "tasks_finished_bytes",
+            "Disk that finished tasks take on this node.",
+            lambda: self.finished_bytes,
+        )
+        context.metrics.queue(
+            "record_requests",
+            "bytes",
+            "Reads and writes of tasks for one keeper. At the limit they fail for that keeper.",
+            lambda: self._records.batcher.fill() if self._records else EMPTY,
+        )
+        context.metrics.queue(
+            "record_repair",
+            "items",
+            "Records of tasks that wait for a comparison with other keepers. At the limit those have to ask again.",
+            lambda: self._records.repair.fill() if self._records else EMPTY,
+        )
+
+    def start(self) -> None:
+        store = self.context.store(STORE)
+        if store.is_empty:
+            return
+        if bystander.has_only_successors(store):
+            work = bystander.forget_successors(self.context, store, lambda: self._is_stopping or bool(self._records))
+            self.context.spawn(work, "successors of records")
+        else:
+            _ = self.records
+
+    @property
+    def records(self) -> Records:
+        """Raises ``Closed``."""
+        if self._records is None:
+            from mesh.extensions.records.records import Records
+
+            context = self.context
+            self._records = Records(context, self.has_old)
+            self._records.on_change.add(self.on_change)
+            self.on_keeper(self._records.keeper)
+        return self._records
+
+    @property
+    def finished_bytes(self) -> int:
+        return self._records.keeper.store.index.size if self._records else 0
+
+    def explain(self) -> list[dict[str, Any]]:
+        """Return the row for ``node.explain()`` with the size of finished tasks, if the disk is almost full."""
+        context = self.context
+        if not context.is_disk_low():
+            return []
+        sizes = [inner.extension(RecordsExtension).finished_bytes for inner in (context, *context.private.values())]
+        # The limit applies to each private namespace by itself.
+        return [{"kind": "finished-tasks", "bytes": sum(sizes), "largest": max(sizes)}] if any(sizes) else []
+
+    def _describe_held(self) -> Wait | None:
+        if self._records is None:
+            return None
+        from mesh.extensions.records.restored import has_ended
+
+        headers = [row.header for row in self._records.keeper.store.open.values() if row.header.is_restored]
+        count = sum(self.context.id in header.config.voters and not has_ended(header) for header in headers)
+        if not count:
+            return None
+        return (
+            f"it holds open tasks ({count}), which may have continued after the backup",
+            "start the other members, check `gossamer task list --held`, then: gossamer task resolve --accept --all"
+            " (in Python, `node.task(id).resolve(accept=True)` for each of `node.tasks()` that is `held`)",
+        )
+
+    async def _answer(self, request: Request[bytes]) -> bytes:
+        with suppress(Closed):
+            return await self.records.answer(request)
+        return b""  # this node stops, as the asker sees soon
+
+    def _on_notices(self, sender: NodeId, body: bytes) -> None:
+        if self._records is not None:
+            self._records.on_notices(sender, body)
+
+    @property
+    def has_data(self) -> bool:
+        return self._records is not None and not self.context.store(STORE).is_empty
+
+    async def hand_over(self, deadline: float) -> None:
+        self._is_stopping = True
+        if self._records is None:
+            await bystander.remember_successors(self.context, self.context.store(STORE))
+        # A first record may have arrived during that write.
+        if self._records is not None:
+            self.context.announce("stopping")
+            await self._records.repair.hand_over(deadline)
+
+    def close(self) -> None:
+        records, self._records = self._records, None
+        if records is not None:
+            records.close()
+        super().close()

@@ -1,0 +1,13 @@
+"""The names of requests, stores and records that a node needs before it loads tasks."""
+
+from hashlib import blake2b
+
+FORWARD = "mesh/tasks/forward"  # see ``mesh/extensions/tasks/store/forwarding.py``
+IMPORT_ASK = "mesh/records"  # the request of format 2
+IMPORT_STORE = "mesh.records"  # and its store
+
+
+def id_of(namespace: str, name: str, key: str) -> str:
+    """Return the id of a task with a key. Every node computes the same id, so a repeated submission finds the task."""
+    identity = "\0".join((namespace, name, key)).encode(errors="surrogatepass")
+    return blake2b(identity, digest_size=10).hexdigest()

@@ -1,0 +1,490 @@
+"""``gossamer task``: commands for durable tasks. Slow imports are deferred, so that help answers at once."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import redirect_stdout, suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from mesh.cli.commands.dangers import dry_run_option, is_dry_run, yes_option
+from mesh.cli.input.group import Group
+from mesh.cli.input.options import F, client_of, join_arguments, node_options
+from mesh.cli.output.printer import Output, complain
+from mesh.extensions.agents.cli.files import read_input, value_parameters
+
+if TYPE_CHECKING:
+    from mesh.extensions.tasks.cli.task_list import Filters
+
+ENDS = {"completed": 0, "failed": 1, "canceled": 1, "rejected": 1}  # exit codes of a watcher
+
+task = Group(
+    name="task",
+    help="Long work that is submitted once and ends, whatever dies meanwhile.",
+    epilog="ID is the id of a task, the beginning of that, or its key.",
+    no_args_is_help=True,
+    lazy={},
+    sections={
+        "Tasks": (
+            "submit",
+            "list",
+            "show",
+            "watch",
+            "answer",
+            "signal",
+            "pause",
+            "resume",
+            "cancel",
+            "retry",
+            "resolve",
+            "check",
+        )
+    },
+)
+_id = click.argument("id")
+_by = click.option("--by", default="", help="Who wants it; the node's name by default.")
+_ids = click.argument("ids", metavar="[ID]...", nargs=-1)
+_FILTERS = (
+    click.option("--state", "states", multiple=True, help="Only those in this state. May be repeated."),
+    click.option("--held", "is_held", is_flag=True, help="Only those that are held after a deploy or a restore."),
+    click.option("--version", help="Only those that began with this version; '' for those without one."),
+    click.option("--name", help="Only tasks of this name."),
+    click.option("--namespace", help="Only tasks in this namespace."),
+    click.option("--key", help="Only those that were submitted with this key."),
+    click.option("--argument", metavar="TEXT", help="Only those with TEXT in an argument."),
+    click.option("--since", metavar="TIME", help="Only those submitted since: 15m, 2h, 1d, or 2026-01-31."),
+)
+_MANY = """
+
+Give IDs, or filters, or --all. With the last two it prints how many tasks match, and asks. For many tasks the JSON
+lists id, outcome (done, skipped or failed) and text, and the exit code is 1 if the command failed for one.
+"""
+
+
+def _filter_options(function: F) -> F:
+    for option in reversed(_FILTERS):
+        function = option(function)
+    return function
+
+
+def _selection_options(function: F) -> F:
+    """Add the options of a command that ``_command_many`` can give."""
+    every = click.option("--all", "is_all", is_flag=True, help="All tasks to which this applies.")
+    return every(_filter_options(yes_option(dry_run_option(function))))
+
+
+def _filters(*, states: tuple[str, ...], since: str | None, **others: Any) -> Filters:
+    from mesh.cli.input.times import read_since
+    from mesh.extensions.tasks.cli.task_list import Filters, read_state
+
+    since_ms = None if since is None else read_since(since)
+    return Filters(states=tuple(dict.fromkeys(map(read_state, states))), since_ms=since_ms, **others)
+
+
+def _is_for_many(ids: tuple[str, ...], selection: dict[str, Any]) -> bool:
+    for name in ("name", "namespace", "key", "argument"):
+        if selection[name] is not None and not selection[name].strip():  # a variable of the shell that is not set
+            raise click.UsageError(f"--{name} is empty. Give it a value, or use --all for all tasks")
+    has_selection = any(value not in (None, False, ()) for value in selection.values())
+    if ids and (has_selection or is_dry_run()):
+        raise click.UsageError("an ID cannot be combined with filters, --all or --dry-run")
+    if not ids and not has_selection:
+        raise click.UsageError("Missing argument 'ID'. For many tasks give a filter, or --all.")
+    return len(ids) != 1
+
+
+def _command_many(
+    want: str,
+    ids: tuple[str, ...],
+    selection: dict[str, Any],
+    by: str,
+    data: Path | None,
+    mesh: str | None,
+    as_json: bool,
+) -> int:
+    from mesh.extensions.tasks.cli import task_batch
+
+    filters = _filters(**{name: value for name, value in selection.items() if name != "is_all"})
+    with client_of(data, mesh) as client:
+        chosen = [*dict.fromkeys(ids)] or task_batch.select(client, want, filters)
+        return task_batch.send(client, Output(json=as_json), want, chosen, by)
+
+
+def _ask(client: Any, do: str, /, **fields: Any) -> Any:
+    from mesh.control.connection import TASK_WAIT_S
+
+    return client.ask(do, wait=TASK_WAIT_S, **fields)
+
+
+@task.command()
+@click.argument("name")
+@value_parameters
+@click.option("--key", default=None, help="Submitted again under the same key, it is the same task.")
+@click.option("--priority", type=click.Choice(("high", "normal", "low")), default="normal", show_default=True)
+@click.option("--ttl", type=click.FloatRange(min=0.001), default=None, help="Seconds in which it has to begin.")
+@click.option(
+    "--at", "--delay", "start", metavar="TIME", multiple=True, help="Begin not before: 90s, 2h, or 2026-01-31T14:00."
+)
+@click.option("--version", default=None, help="Only agents with this version of it.")
+@click.option("--agent", default=None, help="Only agents with this name.")
+@click.option("--namespace", default="default", show_default=True, help="Of which agents.")
+@click.option("--watch", "is_watched", is_flag=True, help="Show what happens, until it ends.")
+@node_options
+def submit(
+    name: str, words: tuple[str, ...], files: tuple[str, ...], key: str | None, priority: str, ttl: float | None,
+    start: tuple[str, ...], version: str | None, agent: str | None, namespace: str, is_watched: bool, data: Path | None,
+    mesh: str | None, as_json: bool,
+) -> int:  # fmt: skip
+    """Have the task NAME done by an agent that offers it, and print its id.
+
+    \b
+    Give the arguments by name, as JSON, in a file, or on standard input:
+      gossamer task submit report topic=tea pages=3
+      gossamer task submit report '{"topic": "tea", "pages": 3}'
+      gossamer task submit report --file arguments.json
+      cat arguments.json | gossamer task submit report -
+
+    A task that no agent offers yet is submitted with a warning, and waits for one.
+    """
+    from mesh.cli.input.times import read_start
+    from mesh.cli.output.values import to_json
+    from mesh.extensions.agents.cli.offers import Offers
+
+    if len(start) > 1:
+        raise click.UsageError("a task has one start time: give --at or --delay, and only once")
+    out, given, later = Output(json=as_json), read_input(words, files), read_start(*start) if start else {}
+    with client_of(data, mesh) as client:
+        offers = Offers.ask(client, "tasks", namespace)
+        chosen = offers.of_agent(agent)
+        expected = (chosen if chosen.has(name) else offers).expected(name, version)
+        arguments = given.as_arguments(expected, f"the task {name!r}")
+        found = _ask(
+            client, "task-submit", name=name, arguments=arguments.value, key=key,
+            priority=priority, ttl=ttl, version=version, namespace=namespace, agent=agent, **later,
+        )  # fmt: skip
+        out.value(found, found["id"])
+        for warning in arguments.warnings:
+            complain(*warning)
+        if not chosen.has(name, version) and found["state"] not in ENDS:
+            named, of = f" named {agent!r}" if agent else "", f" in version {version!r}" if version else ""
+            complain(f"no agent{named} offers the task {name!r}{of}, so it waits for one", chosen.remedy(name))
+        if arguments.is_guessed:
+            complain(
+                f"the types of its fields are not known, so the arguments are {to_json(arguments.value):.200}",
+                f"if that is wrong, give them as JSON, and cancel this one: gossamer task cancel {found['id']}",
+            )
+        if found.get("copies") == 1 and not as_json:
+            complain("only one member has this task on disk", "it is copied when other members are reached")
+        return _watch(client, out, found["id"], 0) if is_watched else 0
+
+
+@task.command(name="list")
+@click.option("--open", "is_open", is_flag=True, help="Only those that have not ended.")
+@_filter_options
+@click.option(
+    "--limit", metavar="N", type=click.IntRange(min=0, max=10**9), default=None,
+    help="Only the newest N; 0 for all. Without it a terminal gets 50, and a pipe or --json all.",
+)  # fmt: skip
+@node_options
+def list_(is_open: bool, limit: int | None, data: Path | None, mesh: str | None, as_json: bool, **given: Any) -> None:
+    """List tasks of all nodes, the newest first, and why they wait."""
+    from mesh.extensions.tasks.cli import task_list
+
+    if limit is None and not as_json and sys.stdout.isatty():
+        limit = task_list.TERMINAL_ROWS
+    filters = _filters(is_open=is_open, limit=limit or None, **given)
+    if is_open and (ended := [each for each in filters.states if each in ENDS]):
+        raise click.UsageError(f"a {ended[0]} task has ended, so it is never open: leave out --open or that --state")
+    with client_of(data, mesh) as client:
+        task_list.print_tasks(client, Output(json=as_json), filters)
+
+
+@task.command()
+@_id
+@node_options
+def show(id: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
+    """Show all that is known of a task.
+
+    This is why it waits, the running step with its stack, its result or its last traceback, its timeline, and the tree
+    of its children. ID may also be its key.
+
+    It prints at most 60 lines of the timeline and of the tree, and 2,000 characters of a value. The JSON has values of
+    up to 16 MiB, and {"$large": BYTES} for larger ones. Its "timeline" lists kind, name, at_ms, duration_ms, outcome,
+    node, text, traceback and task. Its "children" lists name, id, task, detached, state and children, which is null
+    beyond 200 descendants. "unresolved" names an uncertain `once`. "running" lists kind, name, at_ms, duration_ms and
+    stack of up to 32 steps, and is null if the task's node does not answer.
+    """
+    from mesh.extensions.tasks.cli.task_details import print_details
+
+    out = Output(json=as_json)
+    with client_of(data, mesh) as client:
+        found = _ask(client, "task-show", id=id, history=True)
+    if as_json:
+        out.value(found)
+    else:
+        print_details(out, found, _node_arguments(data, mesh))
+
+
+def _node_arguments(data: Path | None, mesh: str | None) -> list[str]:
+    """The options with which a suggested command reaches the same node."""
+    return [
+        word for name, each in (("--data", data), ("--mesh", mesh)) if each for word in (name, str(each))
+    ] + join_arguments()
+
+
+@task.command()
+@_id
+@click.option("--after", type=click.IntRange(min=0), default=0, help="Only events after this number.")
+@node_options
+def watch(id: str, after: int, data: Path | None, mesh: str | None, as_json: bool) -> int:
+    """Show what happens to a task, from its first event until it ends. Exit 0 if it completed, else 1.
+
+    It prints results and questions whole, up to 256 MiB. Each JSON object has the keys id, seq, state, progress, text,
+    epoch, node, value, is_parts and provisional.
+    """
+    with client_of(data, mesh) as client:
+        return _watch(client, Output(json=as_json), id, after)
+
+
+def _watch(client: Any, out: Output, id: str, after: int) -> int:
+    from mesh.extensions.tasks.cli.task_view import TaskView
+
+    state = ""
+    with suppress(KeyboardInterrupt), TaskView(out) as view:
+        for item in client.stream("task-watch", id=id, after=after, reasons=not out.json):
+            if "reason" in item:
+                view.reason(item["reason"])
+            else:
+                state = item["state"]
+                view.event(item)
+    return ENDS.get(state, 0)
+
+
+@task.command()
+@_id
+@value_parameters
+@click.option("--question", metavar="NAME", default=None, help="Which one, if several are open; by default the first.")
+@_by
+@node_options
+def answer(
+    id: str, words: tuple[str, ...], files: tuple[str, ...], question: str | None, by: str, data: Path | None,
+    mesh: str | None, as_json: bool,
+) -> None:  # fmt: skip
+    """Answer what a task asks: gossamer task answer ID true. The first answer counts.
+
+    An answer with fields can be given as approved=yes note="looks good".
+
+    Without a majority of the task's keepers it fails after 10 s. When you repeat it, name the question, so that you
+    cannot answer the next one.
+    """
+    from mesh.base.escaping import escape
+    from mesh.cli.input.spelling import choices
+    from mesh.control.errors import Refused
+    from mesh.extensions.agents.cli.schemas import Expected
+    from mesh.extensions.tasks.cli.task_details import open_questions
+
+    if not words and not files:
+        raise click.UsageError("Missing argument 'VALUE'.")
+    given = read_input(words, files)
+    with client_of(data, mesh) as client:
+        shown = _ask(client, "task-show", id=id)
+        questions = open_questions(shown)
+        asked = next((each for each in questions if question in (None, each["name"], each.get("text"))), {})
+        reading = given.as_answer(Expected.of(asked.get("schema")), f"the question {asked.get('name', question)!r}")
+        name = asked["name"] if "schema" in asked else question  # the value was read for this question
+        try:
+            found = _ask(client, "task-answer", id=shown["id"], value=reading.value, question=name, by=by)
+        except Refused as refused:
+            if questions and not asked:
+                refused.remedy = choices(question or "", (each["name"] for each in questions), "open questions")
+            raise
+    for warning in reading.warnings:
+        complain(*warning)
+    text = "answered"
+    if found.get("questions"):
+        text += f" {found['answered']!r}; still open: {', '.join(repr(each['name']) for each in found['questions'])}"
+    Output(json=as_json).value(found, escape(text))
+
+
+@task.command()
+@_id
+@click.argument("name")
+@value_parameters
+@click.option("--key", default=None, help="Sent again with the same name and key, it counts once.")
+@_by
+@node_options
+def signal(
+    id: str,
+    name: str,
+    words: tuple[str, ...],
+    files: tuple[str, ...],
+    key: str | None,
+    by: str,
+    data: Path | None,
+    mesh: str | None,
+    as_json: bool,
+) -> None:
+    """Send a signal to a task: gossamer task signal ID shipped A17.
+
+    The task keeps it until it calls ctx.receive(NAME). VALUE is given as for an answer, and is null by default.
+    """
+    from mesh.extensions.agents.cli.arguments import Reading
+    from mesh.extensions.agents.cli.schemas import Expected
+
+    given = read_input(words, files) if words or files else None
+    with client_of(data, mesh) as client:
+        shown = _ask(client, "task-show", id=id)
+        awaited = shown.get("awaited_signals", {})
+        reading = (
+            Reading(None) if given is None else given.as_answer(Expected.of(awaited.get(name)), f"the signal {name!r}")
+        )
+        others = [] if given is None or name in awaited else given.other_readings()
+        found = _ask(
+            client, "task-signal", id=shown["id"], name=name, value=reading.value, key=key, by=by, readings=others
+        )
+    for warning in reading.warnings:
+        complain(*warning)
+    Output(json=as_json).value(found, "sent" if name in awaited else "sent; the task does not wait for it yet")
+
+
+@task.command()
+@click.argument("id", required=False)
+@click.argument("step", required=False)
+@click.option("--result", metavar="VALUE", default=None, help="It had its effect: continue with this as its result.")
+@click.option("--run-again", is_flag=True, help="It had no effect: run it again.")
+@click.option("--accept", is_flag=True, help="Continue a held task with its recorded results. This needs no STEP.")
+@_selection_options
+@_by
+@node_options
+def resolve(
+    id: str | None,
+    step: str | None,
+    result: str | None,
+    run_again: bool,
+    accept: bool,
+    by: str,
+    data: Path | None,
+    mesh: str | None,
+    as_json: bool,
+    **selection: Any,
+) -> int:
+    """Settle an uncertain `once` of a failed task, or continue a held task.
+
+    STEP began, and has no recorded result. Check first whether it had its effect. `gossamer task show ID` names it.
+    VALUE is read as the type that the step returns.
+
+    After --accept, recorded calls keep their outcomes and new ones run, also a `once` that was only renamed. In place
+    of ID it takes filters or --all, and then asks before it continues the held tasks that match.
+    """
+    from mesh.extensions.agents.cli.arguments import Reading, read_result
+
+    is_for_many = _is_for_many(() if id is None else (id,), selection)
+    if accept:
+        if result is not None or run_again:
+            raise click.UsageError("--accept continues a held task, and takes neither --result nor --run-again")
+        if is_for_many:
+            return _command_many("accept", (), selection, by, data, mesh, as_json)
+        with client_of(data, mesh) as client:
+            found = _ask(client, "task-accept", id=id, by=by)
+        Output(json=as_json).value(found, "the task continues with the code that its nodes have")
+        return 0
+    if is_for_many:
+        raise click.UsageError("only --accept applies to many tasks: give ID and STEP")
+    if step is None:
+        raise click.UsageError("Missing argument 'STEP'. Only --accept needs none.")
+    if (result is not None) == run_again:
+        raise click.UsageError("give either --result VALUE or --run-again")
+    with client_of(data, mesh) as client:
+        reading = Reading(None)
+        if result is not None:
+            schemas = _ask(client, "task-show", id=id).get("result_schemas", {})
+            reading = read_result(result, schemas.get(step), step)
+        found = _ask(client, "task-resolve", id=id, step=step, result=reading.value, run_again=run_again, by=by)
+    for warning in reading.warnings:
+        complain(*warning)
+    Output(json=as_json).value(found, "the step runs again" if run_again else "the task continues with this result")
+    return 0
+
+
+@task.command(
+    help=f"Send failed tasks again; their finished steps stay.{_MANY}\nA parent retries the children that it needs, so "
+    "filters select a child only with --name."
+)
+@_ids
+@click.option("--from-step", metavar="STEP", default=None, help="Also run this step again, and those after it.")
+@_selection_options
+@_by
+@node_options
+def retry(
+    ids: tuple[str, ...],
+    from_step: str | None,
+    by: str,
+    data: Path | None,
+    mesh: str | None,
+    as_json: bool,
+    **selection: Any,
+) -> int:
+    if _is_for_many(ids, selection):
+        if from_step is not None:
+            raise click.UsageError("--from-step applies to one task: give one ID")
+        return _command_many("retry", ids, selection, by, data, mesh, as_json)
+    (id,) = ids
+    with client_of(data, mesh) as client:
+        if from_step is None:
+            found = _ask(client, "task-wish", id=id, want="retry", by=by)
+        else:
+            found = _ask(client, "task-retry-from", id=id, step=from_step, by=by)
+    if warning := found.pop("warning", ""):
+        complain(warning)
+    Output(json=as_json).value(found, "it is sent again")
+    return 0
+
+
+@task.command()
+@click.argument("file", type=click.Path(path_type=Path))
+@node_options
+def check(file: Path, data: Path | None, mesh: str | None, as_json: bool) -> int:
+    """Replay the open tasks against the code in FILE, before you deploy it.
+
+    It runs no step and writes nothing. Code outside of steps does run, in this process.
+    Exit 0 if all tasks fit the code, and 1 if one would or may be held.
+
+    It also exits with 1 if a task would end without a recorded `once` or child. A task "may be held" if that depends on
+    a new step, or on `agent.node` outside of steps.
+    """
+    import asyncio
+
+    from mesh.cli.input.own_client import own_client
+    from mesh.extensions.agents.cli.program import agents_in
+    from mesh.extensions.tasks.cli import task_check
+
+    # What the application prints must not get into the report.
+    with redirect_stdout(sys.stderr):
+        agents = agents_in(file)
+        with own_client(data, mesh) as client:
+            report = asyncio.run(task_check.check_open_tasks(client, agents))
+    return task_check.print_report(Output(json=as_json), report)
+
+
+def _add_command(name: str, text: str, done: str) -> None:
+    @task.command(name=name, help=text + _MANY)
+    @_ids
+    @_selection_options
+    @_by
+    @node_options
+    def send(
+        ids: tuple[str, ...], by: str, data: Path | None, mesh: str | None, as_json: bool, **selection: Any
+    ) -> int:
+        if _is_for_many(ids, selection):
+            return _command_many(name, ids, selection, by, data, mesh, as_json)
+        with client_of(data, mesh) as client:
+            found = _ask(client, "task-wish", id=ids[0], want=name, by=by)
+        Output(json=as_json).value(found, done)
+        return 0
+
+
+_add_command("pause", "Let a task stop at its next step, and stay so.", "it pauses at its next step")
+_add_command("resume", "Let a paused task go on.", "it goes on")
+_add_command("cancel", "End a task where it stands.", "it is canceled")

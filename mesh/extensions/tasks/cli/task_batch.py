@@ -1,0 +1,74 @@
+"""Gives one command to many tasks: those with the given ids, or all that match the filters."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Any
+
+from mesh.cli.commands.dangers import announce, is_dry_run
+from mesh.cli.output.printer import Output, complain
+from mesh.control.connection import TASK_WAIT_S
+from mesh.extensions.tasks.cli.task_list import Filters, fetch
+
+BATCH = 50  # tasks in one request
+NAMES_SHOWN = 5
+DONE = {"retry": "retried", "cancel": "canceled", "pause": "paused", "resume": "resumed", "accept": "continued"}
+RISKS = {"cancel": ", which cannot be undone", "accept": ", and may repeat a `once`"}
+
+
+def select(client: Any, want: str, filters: Filters) -> list[str]:
+    """Return the ids of the matching tasks that can take the command, the oldest first, once a person has agreed."""
+    if want == "retry":
+        rows = _without_children(fetch(client, replace(filters, states=filters.states or ("failed",))), filters)
+    elif want == "resume":
+        rows = [row for row in fetch(client, replace(filters, is_open=True)) if _is_paused(row)]
+    else:
+        rows = fetch(client, replace(filters, is_open=True, is_held=filters.is_held or want == "accept"))
+    if rows:
+        names = Counter(row["name"] for row in rows)
+        shown = ", ".join(f"{count} of {name!r}" for name, count in names.most_common(NAMES_SHOWN))
+        text = f"{_tasks(len(rows))} would be {DONE[want]} ({shown}{', …' if len(names) > NAMES_SHOWN else ''})"
+        announce([text + RISKS.get(want, "")], "this changes each task that matches")
+    elif is_dry_run():
+        announce([])
+    return [row["id"] for row in reversed(rows)]
+
+
+def _is_paused(row: dict[str, Any]) -> bool:
+    return bool(row["state"] == "paused" or row.get("pause_requested"))
+
+
+def _without_children(rows: list[dict[str, Any]], filters: Filters) -> list[dict[str, Any]]:
+    """A parent retries the children that it needs. It may have handled the failure of any other one."""
+    ids = {row["id"] for row in rows}
+    tops = [row for row in rows if row.get("parent") not in ids]
+    if filters.name is not None:
+        return tops
+    roots = [row for row in tops if not row.get("parent")]
+    if len(roots) < len(tops):
+        complain(f"left out: {_tasks(len(tops) - len(roots))} whose parent is not retried", "--name includes them")
+    return roots
+
+
+def send(client: Any, out: Output, want: str, ids: Sequence[str], by: str) -> int:
+    """Give the command to each task, and report the outcomes. Return the exit code."""
+    outcomes: list[dict[str, str]] = []
+    try:
+        for first in range(0, len(ids), BATCH):
+            outcomes += client.ask("task-batch", wait=TASK_WAIT_S, ids=ids[first : first + BATCH], want=want, by=by)
+    finally:
+        # After Ctrl-C or the loss of the node, the operator still has to know how far it got.
+        for row in outcomes:
+            if row["text"] and row["outcome"] != "skipped":
+                complain(f"{row['id']}: {row['text']}")
+        counts = Counter(row["outcome"] for row in outcomes)
+        counts["unconfirmed"] = len(ids) - len(outcomes)
+        others = [f"{count} {outcome}" for outcome, count in counts.items() if count and outcome != "done"]
+        out.value(outcomes, ", ".join([f"{_tasks(counts['done'])} {DONE[want]}", *others]))
+    return 1 if counts["failed"] else 0
+
+
+def _tasks(count: int) -> str:
+    return "1 task" if count == 1 else f"{count} tasks"

@@ -1,0 +1,71 @@
+"""Shows a watched task: one line per event and, on a terminal, a progress bar below them."""
+
+from __future__ import annotations
+
+import sys
+from types import TracebackType
+from typing import TYPE_CHECKING, Any
+
+from mesh.base.escaping import escape
+from mesh.cli.output.printer import Output
+from mesh.cli.output.values import show_lines
+from mesh.extensions.tasks.cli.task_details import PROVISIONAL
+
+if TYPE_CHECKING:
+    from typing import Self
+
+
+class TaskView:
+    """Shows the progress of a task, and prints what it emits as it arrives."""
+
+    def __init__(self, out: Output) -> None:
+        self._out, self._shown = out, ("", "", "")
+        self._bar: Any = None
+        self._is_mid_line = False
+
+    def __enter__(self) -> Self:
+        if not self._out.json and sys.stdout.isatty():
+            from rich.progress import BarColumn, Progress, TaskProgressColumn, TextColumn
+
+            self._bar = Progress(TextColumn("{task.fields[state]}"), BarColumn(), TaskProgressColumn(),
+                                 TextColumn("{task.fields[text]}", markup=False))  # fmt: skip
+            self._bar.start()
+            self._bar.add_task("", total=1.0, state="", text="")
+        return self
+
+    def event(self, event: dict[str, Any]) -> None:
+        """Show one event."""
+        if self._out.json:
+            self._out.value(event)
+            return
+        state, node = event["state"], escape(event["node"])
+        text = show_lines(str(event.get("question") or event["text"])).replace("\n", "\n  ")
+        if self._bar is not None:
+            self._bar.update(0, completed=event["progress"], state=state, text=text.partition("\n")[0])
+        if event["value"] is not None and state == "processing":
+            self._say(show_lines(event["value"]))
+        elif (state, text, node) != self._shown:
+            percent = f" {event['progress']:.0%}" if event["progress"] else ""
+            where = f" on {node}" if node else ""
+            self._say(f"{state}{where}{percent}{f': {text}' if text else ''}")
+            if event["value"] is not None:
+                self._say(show_lines(event["value"]))
+        if event.get("provisional"):
+            self._say(f"provisional: {PROVISIONAL}")
+        self._shown = state, text, node
+
+    def reason(self, text: str) -> None:
+        """Show why the task waits."""
+        self._say(f"({show_lines(text)})".replace("\n", "\n  "))
+
+    def _say(self, text: str) -> None:
+        if self._bar is not None:
+            self._bar.console.print(text, markup=False, highlight=False, emoji=False)
+        else:
+            self._out.note(text)
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if self._bar is not None:
+            self._bar.stop()

@@ -1,0 +1,394 @@
+"""The tasks of one node: submits them, finds them, coordinates some and runs some."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from msgspec import Raw
+from msgspec.structs import replace
+
+from mesh.core.extension import Context
+from mesh.core.node import CoreNode
+from mesh.extensions.agents.directory import Directory
+from mesh.extensions.agents.runner import Runner
+from mesh.extensions.consensus.extension import ConsensusExtension
+from mesh.extensions.records.records import Records
+from mesh.extensions.records.wire import Config
+from mesh.extensions.tasks.api.handle import TaskHandle
+from mesh.extensions.tasks.execution.children import cancel_children
+from mesh.extensions.tasks.execution.worker import Worker
+from mesh.extensions.tasks.journal import values
+from mesh.extensions.tasks.journal.audit_entries import caller_fields
+from mesh.extensions.tasks.journal.entries import Ended, Submitted
+from mesh.extensions.tasks.journal.errors import KeyTaken
+from mesh.extensions.tasks.journal.interface import Source
+from mesh.extensions.tasks.journal.status import Status
+from mesh.extensions.tasks.journal.submission import Plan, Submission, prepare
+from mesh.extensions.tasks.journal.wire import id_of
+from mesh.extensions.tasks.scheduling.assigner import Assigner
+from mesh.extensions.tasks.scheduling.metrics import TaskMetrics
+from mesh.extensions.tasks.scheduling.pending_count import PendingCount
+from mesh.extensions.tasks.scheduling.reasons import Reasons
+from mesh.extensions.tasks.scheduling.schedule import Schedule
+from mesh.extensions.tasks.store import forwarding
+from mesh.extensions.tasks.store.listing import TaskList, list_tasks
+from mesh.extensions.tasks.store.store import TaskImporter, TaskStore
+from mesh.transport.identity import NodeId
+from mesh.trust.policy import WRITE_RECORDS, Need
+
+if TYPE_CHECKING:
+    from mesh.extensions.tasks.store.key_registry import KeyRegistry
+
+CLOCK_S = 0.5  # how long a task without `delay`, `at` or `ttl` waits for the shared clock; a guess, above a round trip
+
+
+class _Times(NamedTuple):
+    """The times of a new task, by the shared clock."""
+
+    at_ms: int  # when it was submitted
+    start_ms: int | None  # when it may start, if not at once
+    until_ms: int | None  # when it expires unless it has started
+
+
+class Engine(Reasons):
+    """Creates tasks, and connects the store, the assigner and the worker of a node.
+
+    Each private namespace has an engine of its own, to which the public one passes its tasks. ``engine_of`` returns
+    the engine of a context.
+    """
+
+    def __init__(
+        self,
+        node: CoreNode,
+        context: Context,
+        records: Records,
+        directory: Directory,
+        metrics: TaskMetrics,
+        engine_of: Callable[[Context], Engine],
+    ) -> None:
+        super().__init__(self._state_of_member, directory.records, context.now_ms)
+        self._node = node
+        self._context = context
+        self.metrics = metrics
+        self.readers: dict[str, Any] = {}  # of clients: see ``client_requests``
+        self.spawn = context.spawn
+        self.name = node.name
+        self.now_ms = records.clock.now_ms
+        self.is_running = True
+        self._rng = context.rng("tasks")
+        self.store = TaskStore(node, context, records, lambda private: engine_of(private).store, self._new_importer)
+        self._engine_of = engine_of
+        self.worker = Worker(node, context, self)
+        self.assigner = Assigner(node, context, self.store, directory, self.cancel_children, metrics)
+        self.pending = PendingCount(context, records.members, self.assigner.queue.by_namespace.__getitem__)
+        self.delayed = PendingCount(
+            context, records.members, lambda namespace: self.assigner.delayed()[namespace], is_delayed=True
+        )
+        self._assigning = context.spawn(self.assigner.run(), "tasks")
+        self._schedules: dict[Any, str] = {}  # the background work of each schedule, and its namespace
+        self._directory = directory
+        self._registry: KeyRegistry | None = None
+
+    def _state_of_member(self, member: NodeId) -> str | None:
+        peer = self._context.peers.get(member)
+        return None if peer is None else peer.state
+
+    def _new_importer(self) -> TaskImporter:
+        # Most nodes never meet a task of format 2, and need not load this code.
+        from mesh.extensions.tasks.importer.importer import Importer
+
+        return Importer(self._context, self.store)
+
+    def within(self, namespace: str) -> Engine:
+        """Return the engine for the tasks of that namespace. Raises ``AccessDenied``."""
+        context = self._context.within(namespace)
+        return self if context is self._context else self._engine_of(context)
+
+    def serves(self, namespace: str) -> bool:
+        """Return whether the tasks of that namespace belong to this engine."""
+        if self._context.is_private(namespace):
+            return self._context.namespace == namespace
+        return self._context.namespace is None
+
+    def add(self, runner: Runner) -> None:
+        """Run the tasks of an agent here, and submit those that have a schedule."""
+        namespace = runner.agent.namespace
+        for function in self.worker.add(runner):
+            if function.cron is not None and not self._context.is_copy:
+                schedule = Schedule(self._context, self.store.records.clock, namespace, function, self)
+                work = self.spawn(schedule.run(), f"schedule of {function.name}")
+                self._schedules[work] = namespace
+
+    def remove(self, namespace: str) -> None:
+        """Undo ``add`` for the agents of a namespace: it has become private, or this node is revoked."""
+        self.worker.remove(namespace)
+        for work in [*self._schedules]:
+            if self._schedules[work] == namespace:
+                work.cancel()
+                del self._schedules[work]
+
+    def drain(self) -> None:
+        """Let other nodes continue the tasks that run here."""
+        self.worker.drain()
+
+    async def stop(self, grace_s: float) -> None:
+        """Begin nothing new, let running steps finish within ``grace_s``, and release the tasks that run here."""
+        for work in self._schedules:
+            work.cancel()
+        await self.worker.stop(grace_s)
+
+    def close(self) -> None:
+        """Cancel all background work, since the node stops."""
+        self.is_running = False
+        for work in (self._assigning, *self._schedules):
+            work.cancel()
+        self.assigner.close()
+        self.worker.close()
+        self.store.close()
+
+    def require_right(self, namespace: str) -> None:
+        """Raises ``AccessDenied`` if this node may not read that namespace."""
+        self._context.within(namespace)
+
+    def new_id(self) -> str:
+        """Return an id that no other task or command has."""
+        return f"{self._rng.getrandbits(80):020x}"
+
+    async def submit(self, name: str | Callable[..., Any], arguments: Any, **options: Any) -> TaskHandle:
+        """Create a task on a majority of its keepers. ``options`` are those of ``submission.prepare``."""
+        submission, returns = prepare(name, arguments, **options)
+        return await self.create(submission, returns)
+
+    @property
+    def is_for_reader(self) -> bool:
+        """Whether this node, or the caller for which it acts now, has no right to write records."""
+        guard = self._context.guard
+        if guard is None:
+            return False
+        return not all(self._context.allows(member, WRITE_RECORDS) for member in (self._context.id, guard.actor))
+
+    def admit(self, submission: Submission, id: str) -> None:
+        """Count a task that is about to be created. Raises ``TasksFull``."""
+        if submission.delay_ms or submission.start_ms is not None:
+            self.delayed.check(submission.namespace, id)
+        self.pending.check(submission.namespace, id)
+
+    async def create(
+        self,
+        submission: Submission,
+        returns: Any = None,
+        *,
+        is_first: bool = False,
+        is_admitted: bool = False,
+        keepers: tuple[bytes, ...] = (),
+        unread: bool = False,
+    ) -> TaskHandle:
+        """Store a task on a majority of its keepers. With a key or a given id, this may be repeated on any node.
+
+        - ``is_first``: the given id was never sent before, so no member that is down can have it.
+        - ``is_admitted``: the caller has already called ``admit``.
+        - ``keepers``: the members that store it, instead of the usual ones.
+        - ``unread``: the handle of a new task does not read its journal, but leaves that to the caller.
+
+        Raises ``KeyTaken``, ``TasksFull``, ``UnfitValue`` and ``KeepersUnreachable``.
+        """
+        if self._context.trust is not None:
+            # This node may not know yet that the namespace is private, and would store the task where all can read it.
+            await self._context.wait_for_mesh()
+        engine = self.within(submission.namespace)
+        if engine is not self:
+            return await engine.create(submission, returns, is_first=is_first, unread=unread)
+        guard = self._context.guard
+        if guard is not None:
+            guard.require(Need("task", submission.name, submission.namespace))
+            # Any write to a record could change all of it. So a writer creates the task of a reader, and first removes
+            # what could reach another task.
+            if not self._context.allows(self._context.id, WRITE_RECORDS):
+                return await self._forward(submission, returns, is_first)
+            if self.is_for_reader:
+                submission = forwarding.confined(submission, str(guard.actor))
+        id = _given_id(submission) or self.new_id()
+        if not is_admitted:
+            self.admit(submission, id)
+        key = submission.key
+        plan = submission.plan
+        times = await self._times(submission) if plan is None else plan
+        entry = self._first_entry(submission, times)
+        # A repeat must find the task of the first try. With a plan it needs no search, since it makes the same record.
+        may_exist = key is not None or (submission.id is not None and plan is None)
+        # A member that is down may hold the task, which normally stops the creation. It cannot hold a run that has only
+        # now become due, or an id that was never sent.
+        is_due_now = submission.at_ms is not None and not submission.is_made_up
+        has_unused_id = is_first and key is None
+        source, copies, is_new = await self.store.create(
+            id,
+            entry,
+            is_unique=may_exist,
+            place=None if plan is None else plan.place,
+            is_scheduled=is_due_now or has_unused_id,
+            is_made_up=submission.is_made_up,
+            registry=self._registry_for(submission),
+            keepers=keepers,
+        )
+        if is_new:
+            self._report_submitted(id, entry)
+        handle: TaskHandle = TaskHandle(self, id, source, copies, returns)
+        if not (unread and is_new):
+            await handle.read_on()
+        if key is not None and not is_new:
+            # The caller would otherwise take the result of different work for its own.
+            existing = handle.known.task
+            both_name_an_agent = submission.agent is not None and existing.agent is not None
+            if both_name_an_agent and submission.agent != existing.agent:
+                raise KeyTaken(key, id, "another agent")
+            if not await _has_same_arguments(submission, existing, source):
+                raise KeyTaken(key, id)
+        return handle
+
+    def _first_entry(self, submission: Submission, times: _Times | Plan) -> Submitted:
+        guard = self._context.guard
+        return Submitted(
+            name=submission.name,
+            namespace=submission.namespace,
+            stored=Raw(submission.stored),
+            at_ms=times.at_ms,
+            by=submission.by or self.name,
+            priority=submission.priority,
+            version=submission.version,
+            until_ms=times.until_ms,
+            stored_about=Raw(submission.stored_about),
+            ttl_ms=submission.ttl_ms,
+            fingerprint=submission.fingerprint,
+            start_ms=times.start_ms,
+            start_delay_ms=submission.delay_ms,
+            agent=submission.agent,
+            preference=submission.preference,
+            parent=submission.parent,
+            trace=submission.trace,
+            caller=None if guard is None else guard.caller,
+        )
+
+    def _report_submitted(self, id: str, entry: Submitted) -> None:
+        self.metrics.submitted.add()
+        audit = self.store.audit
+        audit.record(
+            "task.submitted", task=id, name=entry.name, namespace=entry.namespace, by=entry.by, **caller_fields(audit)
+        )
+
+    async def _forward(self, submission: Submission, returns: Any, is_first: bool) -> TaskHandle:
+        """Let a member with the role writer create the task."""
+        # The id is chosen here, so that a second writer finds the task if the answer of the first one is lost.
+        identified = replace(submission, id=submission.id or self.new_id(), by=submission.by or self.name)
+        request = forwarding.Submit(identified, is_first or not submission.id)
+        id, copies = await forwarding.forward(self._context, request)
+        source = await self.store.find(id)
+        handle: TaskHandle = TaskHandle(self, id, source, copies, returns)
+        await handle.read_on()
+        return handle
+
+    def agents_for(self, namespace: str, name: str) -> set[str]:
+        """Return the names of the agents that offer a task."""
+        agents = (agent for agent in self._directory.records() if agent.namespace == namespace)
+        return {agent.name for agent in agents if any(offer.name == name for offer in agent.tasks)}
+
+    def _may_be_exclusive(self, submission: Submission) -> bool:
+        agents = (agent for agent in self._directory.records() if agent.namespace == submission.namespace)
+        declared = {offer.exclusive for agent in agents for offer in agent.tasks if offer.name == submission.name}
+        known = {*declared, submission.is_exclusive} - {None}
+        # If nothing is known, the agent that comes later may declare the task exclusive.
+        return not known or True in known
+
+    def _registry_for(self, submission: Submission) -> KeyRegistry | None:
+        """Return the registry for the key of an exclusive task, in a mesh with consensus.
+
+        Without it, one key that is submitted on both sides of a cut gives two tasks.
+        """
+        if submission.key is None:
+            return None
+        consensus = ConsensusExtension.of(self._node)
+        if not consensus.has_consensus or not self._may_be_exclusive(submission):
+            return None
+        if self._registry is None:
+            from mesh.extensions.consensus.coordination import CoordinationExtension
+            from mesh.extensions.tasks.store.key_registry import KeyRegistry
+
+            backend = CoordinationExtension.of(self._node).service.backend
+            self._registry = KeyRegistry(self._context, self.store.records, backend, self._rough_now_ms)
+        return self._registry
+
+    async def plan(self, submission: Submission) -> Plan:
+        """Choose the keepers and the times of a task, without creating it. The submission has a key or an id."""
+        times = await self._times(submission)
+        place = self.store.records.place(_given_id(submission))
+        return Plan(place, times.at_ms, times.start_ms, times.until_ms)
+
+    async def _times(self, submission: Submission) -> _Times:
+        # Until this node has met the other members, the shared clock is only its own.
+        await self._context.wait_for_mesh()
+        is_timed = submission.ttl_ms or submission.delay_ms or submission.start_ms is not None
+        if is_timed:
+            # Another node acts on these times. A wrong clock here would start or expire the task at the wrong moment.
+            now_ms = await self.now_ms()
+        else:
+            now_ms = await self._rough_now_ms()
+        start_ms = max(now_ms + submission.delay_ms, submission.start_ms or 0)
+        return _Times(
+            at_ms=now_ms if submission.at_ms is None else submission.at_ms,
+            start_ms=start_ms if start_ms > now_ms else None,
+            until_ms=start_ms + submission.ttl_ms if submission.ttl_ms else None,
+        )
+
+    async def _rough_now_ms(self) -> int:
+        """Return the shared time, or this node's own if the others are slow. That suffices for lists and the queue."""
+        if self.store.records.clock.is_fresh:
+            # This does not wait, so most submissions save the cost of a timer.
+            return await self.now_ms()
+        try:
+            async with asyncio.timeout(CLOCK_S):
+                return await self.now_ms()
+        except TimeoutError:
+            return self._context.now_ms()
+
+    def task(self, id: str, returns: Any = None) -> TaskHandle:
+        """Return a handle for the task of that id, without looking for it yet."""
+        return TaskHandle(self, id, returns=returns)
+
+    async def cancel_children(self, parent: Status, end: Ended) -> None:
+        """Cancel the open children of a task that is about to end, unless they are detached."""
+        await cancel_children(self, self._context, parent, end)
+
+    def are_cut_off(self, keepers: tuple[bytes, ...]) -> bool:
+        """Return whether a majority of these members may hold a record behind a cut."""
+        members = self.store.records.members
+        for keeper in members.missing(Config(keepers)):
+            if members.is_retired(keeper):
+                continue
+            peer = members.peer(keeper)
+            # A member that fell silent may still be running, unlike one whose process was seen to end.
+            if peer is not None and not peer.is_present and peer.cause == "timeout":
+                return True
+        return False
+
+    async def list(self, **filters: Any) -> TaskList:
+        """Return the tasks that match, the newest first."""
+        return await list_tasks(self.store, self._node.members, self._state, self.short_reasons(), **filters)
+
+
+def _given_id(submission: Submission) -> str:
+    """Return the id that follows from the key or was given, or "" if there is neither."""
+    if submission.key is not None:
+        return id_of(submission.namespace, submission.name, submission.key)
+    return submission.id or ""
+
+
+async def _has_same_arguments(submission: Submission, existing: Submitted, source: Source) -> bool:
+    if submission.fingerprint == existing.fingerprint:
+        return True
+    if existing.fingerprint:
+        return False
+    # A task of an earlier release may have no fingerprint.
+    submitted = values.decode(submission.stored)
+    stored = values.decode(await source.load(existing.stored))
+    return values.fingerprint(submitted) == values.fingerprint(stored)

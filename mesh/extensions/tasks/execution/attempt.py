@@ -1,0 +1,1041 @@
+"""An attempt: one call of a task's function. Its operations begin in it, and end with it.
+
+An *operation* is one call of the context, such as a step or a sleep. A *branch* is an asyncio task that makes such a
+call. An operation with a name passes through these methods of ``Attempt``:
+
+1. ``admit`` and ``check`` refuse it if the attempt is ending, and ``operation`` opens it.
+2. ``outcome`` finds its outcome in the journal, or waits for a ``safe_point`` and performs it.
+3. ``deliver`` waits until the function may see that outcome, which must be in the same order in every run.
+4. ``recorded`` encloses the last two, and records the cancel if the function cancels the call.
+
+The engine ends an attempt early with ``interrupt``. After a cancel of the task, or the timeout of its last attempt, the
+function may still run steps in its ``finally`` and ``except`` blocks: the *clean-up*. A new owner of such a task first
+replays the function up to where it stood, so that it is inside the same ``try`` blocks, and interrupts it there.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import weakref
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, contextmanager, suppress
+from contextvars import ContextVar, Token, copy_context
+from dataclasses import dataclass
+from math import inf
+from typing import TYPE_CHECKING, Any, Generic, TypeVar
+
+from msgspec import Raw
+
+from mesh.core import function_threads as threads
+from mesh.extensions.agents.waiting import HOLDER
+from mesh.extensions.tasks.execution.call_order import CallOrder
+from mesh.extensions.tasks.execution.detour import Detour
+from mesh.extensions.tasks.execution.forgotten import ForgottenCalls
+from mesh.extensions.tasks.execution.name_reuse import NameReuse
+from mesh.extensions.tasks.execution.new_calls import admit_call
+from mesh.extensions.tasks.execution.ownership import Ownership
+from mesh.extensions.tasks.execution.pace import SAME_MS
+from mesh.extensions.tasks.execution.replay import STEP_CHARS_MAX, Activity, Errors, Interruption, Names, Operation
+from mesh.extensions.tasks.execution.replay_check import ReplayCheck
+from mesh.extensions.tasks.execution.scheduler import Scheduler, Scope
+from mesh.extensions.tasks.execution.time_limits import TimeLimits
+from mesh.extensions.tasks.execution.turnstile import Ticket, Turnstile
+from mesh.extensions.tasks.journal import failures
+from mesh.extensions.tasks.journal.entries import (
+    TIMER,
+    AnyEntry,
+    BackingOff,
+    Busy,
+    Cleared,
+    Overdue,
+    StateChanged,
+    large_of,
+)
+from mesh.extensions.tasks.journal.errors import TookTooLong
+from mesh.extensions.tasks.journal.status import Outcome, Status
+from mesh.transport.tasks import OBSERVER, start_later
+
+if TYPE_CHECKING:
+    from mesh.extensions.consensus.recipes.lease import Claim
+    from mesh.extensions.consensus.recipes.lock import Lock
+    from mesh.extensions.tasks.execution.leases import Leases
+
+CLEANUP_S = 10.0  # for ``finally`` blocks after a cancel or a timeout, and for a ``once`` that outlives its attempt
+UNWIND_S = 1.0  # for a function that may run no further step
+ONCE_S = 3600.0  # a replay waits this long for a running ``once``, which may need a branch that is blocked; a guess
+SUSPEND_S = 0.002  # a slot is given back when nothing has computed for this long
+SLOW_WRITE_S = 1.0  # a write that takes longer counts as a wait
+CATCH_UP_S = 60.0  # a canceled task is replayed up to its last recorded operation, for at most this long,
+REPLAY_S = 1.0  # and from there until it has called nothing for this long,
+STANDING_S = 0.1  # or for this long once a branch has come to new work
+WITH_CLEANUP = ("canceled", "timeout")  # the interruptions after which the function gets ``CLEANUP_S``
+
+T = TypeVar("T")
+
+STEP: ContextVar[Operation | None] = ContextVar("gossamer.step", default=None)
+"""The step whose function is running."""
+
+BEGAN_AFTER: ContextVar[Attempt | None] = ContextVar("gossamer.cleanup", default=None)
+"""Set in branches that the function began after this attempt was interrupted."""
+
+
+@dataclass(frozen=True, slots=True)
+class Finally(Generic[T]):
+    """A context manager that returns ``value``, and calls ``end`` on exit.
+
+    ``contextmanager`` cannot be used: it assigns to an error that passes through, which fails if that error is frozen.
+    """
+
+    value: T
+    end: Callable[[], None]
+
+    def __enter__(self) -> T:
+        return self.value
+
+    def __exit__(self, *_: object) -> None:
+        self.end()
+
+
+class Attempt:
+    """Runs a task's function once. ``retries`` are those of the task, and the default for its steps.
+
+    ``code`` is the fingerprint of the function.
+    """
+
+    def __init__(
+        self, own: Ownership, timeout: float | None, stalled: float | None, *, retries: int, code: bytes
+    ) -> None:
+        status = own.journal.status
+        self.own = own
+        self.journal = own.journal
+        self.add = own.add
+        self.retries = retries
+        self._loop = asyncio.get_running_loop()
+        began = self._loop.time()
+
+        # The function.
+        self.is_plain = False  # it runs in a thread
+        self.is_closed = False  # it has ended, or its time after an interruption is over
+        self.limits = TimeLimits(timeout, stalled, self._on_timeout if timeout or stalled else None)
+        self._is_last = status.tries >= retries  # no attempt follows if this one takes too long
+        self._context = copy_context()
+        self._main: asyncio.Task[Any] | None = None
+        self._over: asyncio.Future[None] = self._loop.create_future()
+        self._end_timer: asyncio.TimerHandle | None = None  # limits a clean-up, a replay, or the wait for a ``once``
+
+        # Its operations.
+        self.names = Names()
+        self.errors = Errors()
+        self.activity = Activity()
+        self.reuse = NameReuse(self.names)
+        self.forgotten = ForgottenCalls()
+        self.leases: Leases | None = None  # from the first lock that the function asks for
+        self.receivers: dict[str, str] = {}  # the open calls of ``receive`` in their order, each with its signal
+        self.backoffs = 0  # steps that pause before their next try, or as a ``once`` until there is a majority
+        self._decisions = 0  # open writes that only a majority can finish
+        self._branches: dict[Operation, asyncio.Task[Any]] = {}  # the open operations, each with its caller
+        self._cancel_write: asyncio.Future[int] | None = None  # the write of the last ``Cancelled``
+
+        # The order of their outcomes.
+        self.scheduler = Scheduler(status.id)
+        self._turnstile = self._new_turnstile()
+        self._inner_turnstile: Turnstile | None = None  # for operations inside steps
+        self._tickets: dict[Operation, Ticket] = {}
+        self._order = CallOrder(self.journal, self.add, Scope(self.scheduler, ""))
+
+        # The state of the task, as this attempt last wrote it.
+        self._is_busy = False
+        self._is_backing_off = False
+        self._is_paused = False
+        self.on_suspended: Callable[[Attempt], object] = lambda attempt: None
+        self._update_timer: asyncio.TimerHandle | None = None
+
+        # How it has ended, for ``Run`` to judge.
+        self.why: Interruption | None = None  # once it is interrupted, what the function returns is no result
+        self.error: Exception | None = None  # what the function raised
+        self.too_long: TookTooLong | None = None
+        self.running_step = ""  # the step that ran when it took too long
+        self.unfit = ""  # why the code here cannot continue the task
+        self.cleanups: list[str] = []  # the operations that its clean-up has begun
+        self.left_out: list[str] = []  # steps that were refused after a cancel
+        self.cut_short = ""  # the last call of the clean-up that the function has cancelled
+        self.is_out_of_time = False  # the function did not end in its time after an interruption
+        self.unsure = status.begun - status.outcomes.keys()  # each ``once`` that has begun and has no outcome
+
+        # Replay.
+        self.replay_check = ReplayCheck(self.journal, code)
+        self._detour = Detour(status, code)
+        self.is_replaying = bool(status.outcomes) or status.checkpoint is not None  # until new work begins
+        self.unreached = status.frontier  # the last recorded operation; "" once the function has called it again
+        self.is_standing = False  # a branch of a replay for the clean-up has come to new work
+        self._once_timer: asyncio.TimerHandle | None = None  # see ``_spares_once``
+        self._must_replay = False  # see ``_replay_soon``
+        self._canceled_at: float | None = None  # from this loop time on, it only replays and cleans up
+        self._after_replay: Interruption = "canceled"
+        if status.overdue is not None:
+            self.too_long = TookTooLong(status.overdue.error)
+            self.running_step = status.overdue.step
+            self._after_replay = "timeout"
+            self._canceled_at = began
+        elif status.request.do == "cancel":
+            self._canceled_at = began
+
+    @property
+    def status(self) -> Status:
+        return self.journal.status
+
+    @property
+    def open_operations(self) -> list[Operation]:
+        return list(self._branches)
+
+    @property
+    def only_waits(self) -> bool:
+        """Whether all of the function is in waits that the journal shows."""
+        if self.why is not None or self.is_closed or not self.activity.is_suspended or self.has_own_work:
+            return False
+        # Outside of a call it may be waiting for anything, such as a socket.
+        is_in_call = self.is_plain or self._main in self._branches.values()
+        has_other_waits = self.activity.waiting != len(self._branches)
+        return is_in_call and not has_other_waits and all(call.name in self.status.waits for call in self._branches)
+
+    @property
+    def has_own_work(self) -> bool:
+        """Whether the function has a timer of asyncio, or has started a branch that is in no call of the context."""
+        in_calls = set(self._branches.values())
+        scopes = [order.scope for order in self._open_orders()]
+        return any(scope.next_timer() < inf or scope.branches.keys() - in_calls for scope in scopes)
+
+    # -- the function ------------------------------------------------------------------------------------------------
+
+    async def run(self, function: Callable[..., Any], named: Mapping[str, Any]) -> asyncio.Task[Any]:
+        """Call the function, and return when it and its operations have ended, or their time is over.
+
+        The asyncio task that is returned has the function's result, unless ``why`` or ``error`` is set.
+        """
+        self.is_plain = not threads.is_async(function)
+        main = start_later(self._call(function, named), "attempt of a task", context=self._context)
+        self._main = main
+        main.add_done_callback(self._end)
+        self.limits.resume()
+        self._extend_replay()
+        try:
+            await self._over
+            # A result must not count if the function may have reached it only because a pause used up its timeout.
+            if self._was_held_up(None):
+                self._replay_soon()
+            if self._must_replay:
+                await self.own.wait(lambda: self.why is not None)
+            # ``gather`` raises as soon as one branch does, so the function can end while others still clean up.
+            while self._is_cleaning():
+                await self.own.wait(lambda: not self._is_cleaning())
+            self._close()
+            if self._branches:
+                await self._end_branches()
+        finally:
+            self._close()
+            if self.leases is not None:
+                self.leases.close()
+            self._order.scope.close()
+            for task in (main, *self._branches.values()):
+                task.cancel()
+            if not main.done():
+                # A function that ignores its cancel still computes, so it counts towards ``max_concurrency``.
+                self.own.hold_slot("", main)
+        return main
+
+    async def _call(self, function: Callable[..., Any], named: Mapping[str, Any]) -> Any:
+        STEP.set(None)
+        # Asyncio tasks that the function starts inherit this variable. They must not keep the attempt in memory.
+        HOLDER.set(weakref.ref(self))
+        if self._is_held(None):
+            with self.operation("", is_cleanup=False) as operation:
+                await self.safe_point(operation)
+        OBSERVER.set(self._order.scope)
+        try:
+            return await self.call("", function, (), named)
+        except Exception as error:  # noqa: BLE001 - it is the attempt's outcome
+            self.error = error
+            self.clear_timeout(self._order, error)
+
+    def clear_timeout(self, order: CallOrder | None, error: Exception) -> None:
+        """Give work outside of steps its time again in the next run, if its timeout has led to ``error``."""
+        if order is not None and self.errors.is_own_timeout(error):
+            order.clear_timeout(failures.chain(error))
+
+    @property
+    def main(self) -> asyncio.Task[Any] | None:
+        """The asyncio task that has called the function."""
+        return self._main
+
+    @property
+    def branches(self) -> Mapping[Operation, asyncio.Task[Any]]:
+        """The open operations, each with the asyncio task that has called it."""
+        return self._branches
+
+    async def call(
+        self, name: str, function: Callable[..., Any], arguments: Sequence[Any], named: Mapping[str, Any]
+    ) -> Any:
+        """Call the function of the step ``name``, or that of the task if ``name`` is empty."""
+        thread_ends: list[asyncio.Future[None]] = []
+        on_awaitable = None if name else self._on_awaitable
+        stopwatch = self.scheduler.stopwatch
+
+        def on_thread(ended: asyncio.Future[None]) -> None:
+            thread_ends.append(ended)
+            if name:
+                stopwatch.in_threads[name] = None
+                ended.add_done_callback(lambda _: stopwatch.in_threads.pop(name, None))
+
+        try:
+            work = threads.call(function, arguments, named, on_thread, on_awaitable)
+            return await stopwatch.timed(name, work)
+        finally:
+            if thread_ends and not thread_ends[0].done():
+                # A cancel does not stop a thread, so it counts towards ``max_concurrency`` until it returns.
+                self.own.hold_slot(name, thread_ends[0])
+
+    def _on_awaitable(self) -> None:
+        """Note that the function is async after all, as under a plain decorator."""
+        self.is_plain = False
+
+    def _end(self, main: asyncio.Task[Any] | None = None) -> None:
+        if main is not None and not main.cancelled():
+            # If the attempt is over already, nothing else retrieves the exception, and asyncio would log that.
+            main.exception()
+        if not self._over.done():
+            self._over.set_result(None)
+
+    def _is_cleaning(self) -> bool:
+        has_time = self.why in WITH_CLEANUP and not self.is_out_of_time
+        return has_time and any(operation.is_cleanup and operation.name for operation in self._branches)
+
+    def _lacks_majority_to_clean_up(self) -> bool:
+        is_waiting = any(operation.is_cleanup and operation.waits for operation in self._branches)
+        return is_waiting and (self.journal.lacks_majority() or bool(self.status.key_obstacle))
+
+    def _on_time_over(self, was_cut_off: bool = False) -> None:
+        """Stop waiting for an interrupted function, unless its clean-up was waiting for a majority."""
+        is_cut_off = self.why in WITH_CLEANUP and self._lacks_majority_to_clean_up()
+        if is_cut_off or was_cut_off:
+            # Without a majority the task cannot end, so giving up would only lose the clean-up. It gets one whole
+            # period after the majority has returned.
+            self._end_timer = self._loop.call_later(CLEANUP_S, self._on_time_over, is_cut_off)
+        else:
+            self.is_out_of_time = True
+            self.own.notify()
+            self._end()
+
+    def _close(self) -> None:
+        self.is_closed = True
+        self.limits.pause()
+        for timer in (self._end_timer, self._update_timer, self._once_timer):
+            if timer is not None:
+                timer.cancel()
+
+    async def _end_branches(self) -> None:
+        """Cancel the operations that are still open after the function has ended."""
+        # A ``once`` that is cut short is uncertain, so it gets time to finish.
+        spared = {task for operation, task in self._branches.items() if operation.is_in_once and self.why is None}
+        # Nested operations share a branch, which is cancelled once. Unlike a set, a dict has a reproducible order.
+        for task in dict.fromkeys(self._branches.values()):
+            if task not in spared:
+                task.cancel()
+        await self.own.wait(lambda: not self._has_once(), CLEANUP_S if spared else 0.0)
+        for task in dict.fromkeys(self._branches.values()):
+            if task in spared:
+                task.cancel()
+        await self.own.wait(lambda: not self._branches, UNWIND_S)
+
+    def _has_once(self) -> bool:
+        return any(operation.is_once for operation in self._branches)
+
+    def has_once_below(self, step: Operation) -> bool:
+        """Return whether a ``once`` is running that ``step`` has called."""
+        return any(operation.is_once and operation.is_below(step) for operation in self._branches)
+
+    async def end_calls(self, step: Operation, error: Exception) -> None:
+        """End the calls that a failed try of ``step`` has left open, so that the next try does not run beside them.
+
+        A ``once`` among them finishes first.
+        """
+
+        def open_calls() -> list[Operation]:
+            return [operation for operation in self._branches if operation.is_below(step)]
+
+        while step.children and open_calls():
+            await self.own.wait(lambda: not self.has_once_below(step))
+            # Another ``once`` may have begun before this branch woke up.
+            if self.has_once_below(step):
+                continue
+            abandoned = open_calls()
+            for operation in abandoned:
+                operation.is_abandoned = True
+            for task in dict.fromkeys(self._branches[operation] for operation in abandoned):
+                task.cancel()
+            await self.own.wait(lambda: not open_calls(), UNWIND_S)
+        # If the cancels that ended the try stayed on record, the next try would wait for them instead of running.
+        for name in self.errors.last_cancels(step, error):
+            await self.write(step, Cleared(name, "cancel"))
+
+    # -- interruptions -----------------------------------------------------------------------------------------------
+
+    def interrupt(self, why: Interruption) -> None:
+        """Raise ``CancelledError`` in the function, and limit the time that it has left."""
+        if self.is_closed or self._main is None:
+            return
+        # A second cancel would end the clean-up. Only a change of owner may do that, since the next one continues it.
+        if self.why is not None and why in WITH_CLEANUP:
+            return
+        self.why = why
+        if self._end_timer is not None:
+            self._end_timer.cancel()
+        self.limits.pause()
+        # The function now leaves its recorded path, so an outcome would wait in vain for the calls on that path.
+        for order in self._open_orders():
+            order.release_all()
+        seconds = CLEANUP_S if why in WITH_CLEANUP else UNWIND_S
+        if self.is_plain:
+            # A thread can be interrupted only in its calls of the context. If it is in none, only a canceled task
+            # waits for the next one.
+            if not self._branches and why != "canceled":
+                seconds = 0.0
+            for operation, task in self._branches.items():
+                if operation.parent is None:
+                    task.cancel()
+        else:
+            # The function itself may be the caller, and its context cannot be entered while it runs.
+            self._loop.call_soon(self._cancel_main)
+            self.scheduler.on_callback()
+        self._end_timer = self._loop.call_later(seconds, self._on_time_over)
+        self.own.notify()
+
+    def _cancel_main(self) -> None:
+        assert self._main is not None
+        # A branch copies the context when it begins, so only branches that begin from now on see this.
+        self._context.run(BEGAN_AFTER.set, self)
+        self._main.cancel()
+
+    def _on_timeout(self, error: TookTooLong) -> None:
+        if self.why is not None:
+            return
+        self.too_long = error
+        self.running_step = self._newest_running_step()
+        if self._is_last and self.status.overdue is None:
+            # The clean-up may undo the work, so a later owner must not continue the task as if it still had time.
+            self.add(Overdue(str(error), self.running_step[:STEP_CHARS_MAX]))
+        self.interrupt("timeout")
+
+    def _newest_running_step(self) -> str:
+        for operation in reversed(self._branches):
+            if not operation.waits and not operation.name.startswith(TIMER):
+                return operation.name
+        return ""
+
+    async def stop_here(self, why: Interruption) -> None:
+        """Interrupt the attempt from one of its operations. This never returns: it waits until it is cancelled."""
+        self.interrupt(why)
+        await self._loop.create_future()
+
+    # -- a replay after the engine has used up a timeout -------------------------------------------------------------
+    #
+    # Timers of asyncio keep running while a pause or a stop holds a call back. If one fires, the function takes its
+    # path for a timeout although the call was not late. So the attempt ends, and a replay starts the timer anew.
+
+    def _was_held_up(self, step: Operation | None) -> bool:
+        """Return whether a timer may have woken the function of ``step`` while one of its calls is held back.
+
+        ``asyncio.wait`` cancels nothing at its timeout. The only sign is that the function continues although it has
+        not just seen an outcome.
+        """
+        order = self._order if step is None else step.inner_order
+        if order is None or not self._is_held(None):
+            return False
+        if order.since_outcome_ms() < SAME_MS:
+            return False
+        return any(operation.was_paused and operation.order is order for operation in self._branches)
+
+    def _replay_soon(self) -> None:
+        """End the attempt as soon as no ``once`` runs, which would become uncertain.
+
+        The function may be on a path that a replay does not take. So its calls and cancels block until then, and are
+        not recorded.
+        """
+        if not self._has_once():
+            self.interrupt("moved")
+        elif not self._must_replay:
+            self._must_replay = True
+            if self._end_timer is None:
+                self._end_timer = self._loop.call_later(ONCE_S, self.interrupt, "moved")
+
+    async def _block_until_end(self, operation: Operation) -> None:
+        """Return when the end of the attempt has cancelled ``operation``. Cancels by the function are ignored."""
+        while self.why is None and not self.is_closed:
+            with self.waiting(operation), suppress(asyncio.CancelledError):
+                await self._loop.create_future()
+
+    async def admit(self, *, is_named: bool) -> None:
+        """Let the function make a call. Raises ``CancelledError`` if it has to be replayed first."""
+        if self.why is not None:
+            return
+        step = STEP.get()
+        # The replay waits for a running ``once``, so blocking its calls would be a deadlock.
+        if step is not None and step.is_in_once:
+            return
+        if self._must_replay or (is_named and self._was_held_up(step)):
+            self._replay_soon()
+            with self.operation("", is_cleanup=False) as operation:
+                await self._block_until_end(operation)
+            raise asyncio.CancelledError("the attempt has ended")
+
+    # -- a replay for the clean-up -----------------------------------------------------------------------------------
+
+    @property
+    def is_catching_up(self) -> bool:
+        """Whether the task is canceled or overdue, and the function has not yet come back to where it stood."""
+        return self._canceled_at is not None and self.why is None and bool(self.unreached)
+
+    def _extend_replay(self) -> None:
+        """Restart the timer that ends a replay for the clean-up, if this is one.
+
+        It takes a timer, since the function may have stood in code of its own, which the journal does not show.
+        """
+        if self._canceled_at is None or self.why is not None:
+            return
+        if self._end_timer is not None:
+            self._end_timer.cancel()
+        if self.is_standing:
+            seconds = STANDING_S
+        elif self.unreached or any(operation.is_detour for operation in self._branches):
+            seconds = self._canceled_at + CATCH_UP_S - self._loop.time()
+        else:
+            seconds = REPLAY_S
+        self._end_timer = self._loop.call_later(seconds, self._end_replay)
+
+    def _end_replay(self) -> None:
+        assert self._canceled_at is not None
+        is_replaying = any(
+            operation.name in self.status.outcomes or operation.is_held_back or operation.is_detour
+            for operation in self._branches
+            if not self._is_withheld(operation)
+        )
+        has_time = self._loop.time() < self._canceled_at + CATCH_UP_S
+        if self.is_standing and is_replaying and has_time:
+            # One branch has arrived, but another may not have entered its ``try`` yet.
+            self._extend_replay()
+        else:
+            self.interrupt(self._after_replay)
+
+    def _is_withheld(self, operation: Operation) -> bool:
+        """Return whether the replay must stop before this outcome, which the function never saw.
+
+        With the outcome it could leave a ``try``, and the cancel would then end its ``finally`` block.
+        """
+        return (
+            self.why is None and self.status.is_withheld(operation.name) and not self._detour.leads_past(operation.name)
+        )
+
+    # -- the state of the task ---------------------------------------------------------------------------------------
+
+    def update(self) -> None:
+        """React to a change: a request came, the node wants to stop, or an operation began or ceased to wait."""
+        if self.is_closed:
+            return
+        if self.status.request.do == "cancel" and self._canceled_at is None and not self._spares_once():
+            self._canceled_at = self._loop.time()
+            if self.unreached:
+                # A cancel now would miss the ``finally`` blocks of each ``try`` that the replay has yet to enter.
+                self._extend_replay()
+            else:
+                self.interrupt("canceled")
+        may_change = self.activity.waiting or self._is_busy or self._is_backing_off or self.own.must_stop
+        if self._update_timer is None and (may_change or self._must_replay):
+            # Between two steps nothing computes for a moment. That should neither cost the slot nor write entries.
+            self._update_timer = self._loop.call_later(SUSPEND_S, self._update)
+
+    def _spares_once(self) -> bool:
+        """Return whether a cancel has to wait for a running ``once``, which would be uncertain after a retry."""
+        if not self.status.request.is_resumable or not self._has_once():
+            return False
+        if self._once_timer is None:
+            self._once_timer = self._loop.call_later(CLEANUP_S, self.interrupt, "canceled")
+        return True
+
+    def _update(self) -> None:
+        self._update_timer = None
+        own = self.own
+        is_suspended = self.activity.is_suspended
+        must_end = own.must_stop or self._must_replay or (own.is_leaving and is_suspended)
+        # A move would make a running ``once`` uncertain. Its end leads here again.
+        if self.why is None and must_end and not self._has_once():
+            self.interrupt("moved")
+            return
+        if is_suspended and own.has_slot:
+            # Tasks that wait could otherwise hold all slots, also those that their own children need.
+            own.give_slot()
+            self.limits.pause()
+        self._record_state(is_suspended)
+        if is_suspended:
+            self.on_suspended(self)
+
+    def _record_state(self, is_suspended: bool) -> None:
+        status = self.status
+        # If this node dies, these two entries show whether the task was computing, and so may have been the cause.
+        is_busy = bool(status.waits) and not is_suspended
+        if is_busy != self._is_busy:
+            self._is_busy = is_busy
+            self.add(Busy(is_busy))
+        # The majority can also be lost after a ``once`` has checked for it.
+        awaits_majority = self._decisions > 0 and self.journal.lacks_majority()
+        is_backing_off = (self.backoffs > 0 or awaits_majority) and is_suspended
+        if is_backing_off != self._is_backing_off:
+            self._is_backing_off = is_backing_off
+            self.add(BackingOff(is_backing_off))
+        if status.request.do == "pause" and is_suspended and not self._is_paused and self.why is None:
+            self._is_paused = True
+            self.add(StateChanged("paused", status.request.by))
+        self._unpause()
+
+    def _unpause(self) -> None:
+        if self._is_paused and self.status.request.do == "resume":
+            self._is_paused = False
+            self.add(StateChanged(self.status.waiting_state, self.status.request.by))
+
+    # -- beginning and ending operations -----------------------------------------------------------------------------
+
+    def is_cleanup(self, handled: BaseException | None) -> bool:
+        """Return whether a call after an interruption belongs to the clean-up.
+
+        ``handled`` is the exception that the caller is handling. A function that has swallowed its cancel handles
+        none, and must not continue its work.
+        """
+        while handled is not None:
+            if isinstance(handled, asyncio.CancelledError):
+                return True
+            handled = handled.__context__
+        step = STEP.get()
+        if step is not None and step.is_cleanup:
+            return True
+        # A branch that a ``finally`` block starts, as with ``gather``, handles no exception itself.
+        is_new_branch = BEGAN_AFTER.get() is self and asyncio._get_running_loop() is not None
+        return is_new_branch and asyncio.current_task() is not self._main
+
+    def operation(self, name: str, *, is_cleanup: bool) -> AbstractContextManager[Operation]:
+        """Begin an operation, which ends with the block. Raises ``CancelledError`` if the attempt takes no more."""
+        operation = Operation(name, STEP.get(), is_cleanup)
+        task = asyncio.current_task()
+        assert task is not None
+        self._check(operation)
+        self.errors.begin(operation)
+        self._branches[operation] = task
+        if is_cleanup and name:
+            self.cleanups.append(name)
+        self.activity.change(operation, is_open=True)
+        self._detour.on_call(name)
+        if name == self.unreached:
+            self.unreached = ""
+        self._extend_replay()
+        # The timers that the engine starts in this call are not the function's.
+        scope = OBSERVER.set(self.scheduler)
+        if name:
+            operation.order = self._order_in(operation.parent)
+            # A replay makes the calls of a clean-up only after its own interruption, so it must not wait for them.
+            operation.order.begin(operation, is_recorded=self.why is None)
+        return Finally(operation, lambda: self._end_operation(operation, scope))
+
+    def _end_operation(self, operation: Operation, scope: Token[object]) -> None:
+        if operation.order is not None:
+            operation.order.end(operation)
+        self._leave_turnstile(operation)
+        if self.leases is not None and operation.name:
+            self.leases.on_outcome(operation)
+        del self._branches[operation]
+        self.activity.change(operation, is_open=False)
+        self.update()
+        # ``notify`` tests every waiter, and only in these cases can one be waiting for the end of an operation.
+        if self.is_closed or operation.parent is not None or self.why is not None:
+            self.own.notify()
+        # The garbage collector may close the coroutine, in a context to which the token does not belong.
+        with suppress(ValueError):
+            OBSERVER.reset(scope)
+
+    def _order_in(self, step: Operation | None) -> CallOrder:
+        if step is None:
+            return self._order
+        if step.inner_order is None:
+            assert step.scope is not None
+            step.inner_order = CallOrder(self.journal, self.add, step.scope)
+            if self.why is not None:
+                step.inner_order.release_all()
+        return step.inner_order
+
+    def _open_orders(self) -> list[CallOrder]:
+        """Return the call order of the task's function, and that of each step with an open call."""
+        orders = [operation.order for operation in self._branches if operation.order is not None]
+        return list(dict.fromkeys([self._order, *orders]))
+
+    async def check(self, operation: Operation) -> None:
+        """Raise ``CancelledError`` unless ``operation`` may begin."""
+        if self.why is not None:
+            await self._let_cancel_arrive(operation)
+        self._check(operation)
+
+    async def _let_cancel_arrive(self, operation: Operation) -> None:
+        """Give the cancel of an interruption time to reach this branch while it is still in ``operation``.
+
+        A refusal or an outcome may lead the branch into a ``finally`` block, which a later cancel would end.
+        """
+        if not self.is_closed and not operation.is_cleanup:
+            await self.scheduler.idle()
+
+    def _check(self, operation: Operation) -> None:
+        # The thread of a plain step outlives its timeout, and must not begin new work.
+        if operation.is_in_ended_try:
+            raise asyncio.CancelledError("the step that makes this call was cut short")
+        # A ``once`` gets time to finish after the function has returned, and may need further calls for that.
+        if self.why is None and (not self.is_closed or operation.is_in_once):
+            return
+        # If another attempt or owner continues the task, a clean-up would undo work that its replay takes for done.
+        is_task_ending = self.why == "canceled" or (self.why == "timeout" and self._is_last)
+        if is_task_ending and operation.is_cleanup and not self.is_closed:
+            return
+        if self.why == "canceled" and self.is_closed and operation.name:
+            self.left_out.append(operation.name)
+        raise asyncio.CancelledError(f"the attempt has ended: {self.why or 'its function returned'}")
+
+    # -- waiting, and the slot ---------------------------------------------------------------------------------------
+
+    @contextmanager
+    def waiting(self, operation: Operation) -> Iterator[None]:
+        """Mark a block in which ``operation`` needs no slot, and its time does not count."""
+        self.activity.change(operation, waits=1)
+        self.update()
+        try:
+            yield
+        finally:
+            self.activity.change(operation, waits=-1)
+            self.update()
+
+    async def wait(self, operation: Operation, holds: Callable[[], object], seconds: float | None = None) -> bool:
+        """Wait at most ``seconds`` until the condition ``holds``, and return whether it does."""
+        with self.waiting(operation):
+            return await self.own.wait(holds, seconds)
+
+    async def back_off(self, operation: Operation, holds: Callable[[], object], seconds: float | None = None) -> None:
+        """``wait``, and record that the task does not compute meanwhile."""
+        self.backoffs += 1
+        try:
+            await self.wait(operation, holds, seconds)
+        finally:
+            self.backoffs -= 1
+
+    async def wait_for_key(self, operation: Operation) -> None:
+        """Return when no other task with the same key can run a ``once``, or submit a child."""
+        while self.status.may_lose_key:
+            self.own.settle_key()
+            await self.back_off(operation, lambda: not self.status.may_lose_key)
+            await self.safe_point(operation)
+
+    async def without_slot(self, work: Coroutine[Any, Any, T]) -> T:
+        """Let the function wait without a slot for ``work``, which is no call of its context and is not recorded."""
+        if self.is_closed or asyncio._get_running_loop() is not self._loop:
+            return await work
+        try:
+            with self._unrecorded() as operation:
+                try:
+                    with self.waiting(operation):
+                        value = await work
+                except (Exception, asyncio.CancelledError):
+                    # This is no ``finally``, since a coroutine must not wait after ``GeneratorExit``.
+                    await self.resume(operation)
+                    raise
+                await self.resume(operation)
+                return value
+        finally:
+            # If the operation was refused, Python would warn that ``work`` was never awaited.
+            work.close()
+
+    async def acquire_lock(self, lock: Lock) -> Claim:
+        """Acquire ``lock`` for the function, or give it the lease that it had at this place."""
+        from mesh.extensions.tasks.execution.leases import Leases
+
+        if self.is_closed or asyncio._get_running_loop() is not self._loop:
+            return await lock._claim()
+        self.leases = self.leases or Leases(self)
+        return await self.leases.acquire(lock, STEP.get())
+
+    @contextmanager
+    def _unrecorded(self) -> Iterator[Operation]:
+        if threads.waiting_thread() is not None:
+            # A thread cannot be cancelled, so its wait becomes a branch, which ends with the attempt.
+            with self.operation("", is_cleanup=True) as operation:
+                yield operation
+            return
+        # A coroutine does not become a branch, since it may be meant to outlive the task.
+        operation = Operation("", STEP.get())
+        self.activity.change(operation, is_open=True)
+        try:
+            yield operation
+        finally:
+            self.activity.change(operation, is_open=False)
+            self.update()
+
+    async def resume(self, operation: Operation) -> None:
+        """Return when the task has a slot, or the attempt is closed."""
+        while not self.own.has_slot and not self.is_closed:
+            # The time for a clean-up would run out in the queue, so it takes a slot beyond the limit.
+            self.own.request_slot(force=self.why is not None)
+            with self.waiting(operation):
+                await self.own.wait_for_slot(lambda: self.is_closed)
+        if self.why is None and not self.is_closed:
+            self.limits.resume()
+
+    def _is_held(self, operation: Operation | None) -> bool:
+        """Return whether new work must wait, since the task is paused or about to move."""
+        # A clean-up has little time, and a move waits for a running ``once``. So neither is held.
+        if self.why is not None or (operation is not None and operation.is_in_once):
+            return False
+        return self.status.request.do == "pause" or self.own.is_leaving
+
+    def _is_held_by_pause(self, operation: Operation) -> bool:
+        return self.status.request.do == "pause" and self._is_held(operation)
+
+    async def _stop_for_differences(self, operation: Operation) -> None:
+        """End the attempt before any work follows from an outcome that was recorded for another call."""
+        if self.why in WITH_CLEANUP:
+            self.interrupt("moved")
+        elif self.why is None:
+            self._replay_soon()
+            await self._block_until_end(operation)
+        raise asyncio.CancelledError("the attempt has ended")
+
+    async def safe_point(self, operation: Operation) -> None:
+        """Return when new work may begin. Raises ``CancelledError`` if the attempt ends first."""
+        if self.replay_check.differences and not operation.is_in_once:
+            await self._stop_for_differences(operation)
+        if self._canceled_at is not None and self.why is None and not operation.is_detour:
+            # A replay for the clean-up must do no new work. The branch stays here until it is interrupted.
+            self.is_standing = True
+            self._extend_replay()
+            await self._loop.create_future()
+        if self._cancel_write is not None and not self._cancel_write.done():
+            # This work may follow from that cancel. If a crash lost the entry, a replay would take the other path too.
+            await self.written(operation, self._cancel_write)
+        # A pause can come during the wait for a slot, and the slot is given back during a pause.
+        while self._is_held(operation) or not self.own.has_slot:
+            if self._is_held(operation):
+                operation.was_paused = True
+            await self.wait(operation, lambda: not self._is_held(operation))
+            await self.resume(operation)
+            await self.check(operation)
+        self._unpause()
+        await self.check(operation)
+        self.errors.unused_cancels.clear()
+
+    # -- the journal -------------------------------------------------------------------------------------------------
+
+    async def write(
+        self, operation: Operation, entry: AnyEntry | None, *, decision: bool = False, with_grace: bool = False
+    ) -> int:
+        """Write an entry, and return its number of copies. See ``Journal.write``."""
+        self.own.flush_reports()
+        write = self.journal.write(entry, decision=decision, with_grace=with_grace)
+        self._decisions += decision
+        try:
+            copies = await self.written(operation, write)
+        finally:
+            self._decisions -= decision
+        self.limits.heartbeat()
+        return copies
+
+    async def written(self, operation: Operation, write: asyncio.Future[T]) -> T:
+        """Return the result of a write. The write continues if this is cancelled."""
+        if not write.done():
+            await asyncio.wait((write,), timeout=SLOW_WRITE_S)
+        if not write.done():
+            # Unreachable keepers should neither block a slot nor use up the task's timeout.
+            with self.waiting(operation):
+                await asyncio.wait((write,))
+        return write.result()
+
+    async def load(self, operation: Operation, stored: Raw) -> bytes:
+        """Return a recorded value. Raises ``Fatal`` for an imported one whose blob has expired."""
+        if large_of(stored) is None:
+            return bytes(stored)
+        with self.waiting(operation):
+            return await self.own.load(stored)
+
+    def on_checkpoint(self) -> None:
+        """Note that a new checkpoint is recorded."""
+        if self.leases is not None:
+            self.leases.on_checkpoint()
+        for order in self._open_orders():
+            order.pace.checkpoint()
+
+    # -- outcomes ----------------------------------------------------------------------------------------------------
+
+    async def outcome(
+        self, operation: Operation, perform: Callable[[], Awaitable[Outcome]], *, is_repeated: bool = False
+    ) -> Outcome:
+        """Return the recorded outcome of ``operation``, or else the one that ``perform`` records.
+
+        With ``is_repeated`` it is performed even if it has an outcome.
+        """
+        assert operation.order is not None
+        self.replay_check.compare(operation)
+        if self.replay_check.differences and operation.parent is not None and not operation.is_in_once:
+            # The rest of the enclosing step is new work.
+            await self._stop_for_differences(operation)
+        cancelled = self.status.cancelled.get(operation.name)
+        if cancelled is not None:
+            # An earlier run cancelled this call, so any other outcome would change the path. The wait returns only if
+            # the function does not cancel it again.
+            await self._hold_back(operation, operation.order.wait_for_cancel(cancelled))
+            await self.write(operation, Cleared(operation.name, "cancel"))
+        # After a refused answer the operation still has that ticket, which would block all later outcomes.
+        self._leave_turnstile(operation)
+        is_new = is_repeated or operation.name not in self.status.outcomes
+        if is_new:
+            if self._canceled_at is not None and self.why is None and self.status.call_records.last_waits:
+                operation.is_detour = self._detour.admit(operation.name, operation.passable_as)
+                self._extend_replay()
+            await self.safe_point(operation)
+            await admit_call(self, operation)
+            if self.leases is not None:
+                await self.leases.guard(operation)
+            self.is_replaying = False
+            # In a clean-up it stays, so that the task's error can report that the replay fell short.
+            if not operation.is_cleanup and not operation.is_detour:
+                self.unreached = ""
+            outcome = await perform()
+        else:
+            if self._is_withheld(operation):
+                self.is_standing = True
+                self._extend_replay()
+                await self.own.wait(lambda: self.why is not None)
+            outcome = self.status.outcomes[operation.name]
+        self._tickets[operation] = self._turnstile_of(operation).join(outcome.position)
+        if is_new and self._is_held_by_pause(operation):
+            # With the outcome the function could enter a ``finally`` block, which a cancel in the pause would end.
+            operation.was_paused = True
+            await self.wait(operation, lambda: not self._is_held_by_pause(operation))
+        return outcome
+
+    async def deliver(self, operation: Operation, outcome: Outcome) -> None:
+        """Return when the function may see ``outcome``.
+
+        It has to follow the same calls (``call_order``), timers (``pace``) and outcomes (``turnstile``) in every run.
+        """
+        order = operation.order
+        assert order is not None
+        if order.holds(outcome.position):
+            await self._hold_back(operation, order.wait(outcome.position))
+        if order.pace.is_replaying:
+            await self._hold_back(operation, self._let_timers_fire(operation, order))
+        # The slot comes first, since branches that waited for it behind the turnstile could overtake each other.
+        await self.resume(operation)
+        self._unpause()
+        branch = None if self.is_plain else asyncio.current_task()
+        is_alone = operation.parent is None and order.has_one_call
+        await self._turnstile_of(operation).enter(self._tickets[operation], branch, is_alone=is_alone)
+        if self.why is not None:
+            await self._let_cancel_arrive(operation)
+        order.saw(operation)
+        self.errors.saw(operation)
+
+    async def _let_timers_fire(self, operation: Operation, order: CallOrder) -> None:
+        while True:
+            # The function may start or cancel timers after each earlier outcome.
+            await self._turnstile_of(operation).reach_front(self._tickets[operation])
+            if order.next_timer() is None:
+                return
+            order.advance()
+
+    async def _hold_back(self, operation: Operation, wait: Awaitable[None]) -> None:
+        operation.is_held_back = True
+        with self.waiting(operation):
+            await wait
+        # This is no ``finally``: after a cancel, ``_on_own_cancel`` needs to know that the call was held back.
+        operation.is_held_back = False
+
+    def _new_turnstile(self) -> Turnstile:
+        return Turnstile(self.scheduler, (outcome.position for outcome in self.status.outcomes.values()))
+
+    def _turnstile_of(self, operation: Operation) -> Turnstile:
+        if operation.parent is None:
+            return self._turnstile
+        if self._inner_turnstile is None:
+            self._inner_turnstile = self._new_turnstile()
+        return self._inner_turnstile
+
+    def _leave_turnstile(self, operation: Operation) -> None:
+        ticket = self._tickets.pop(operation, None)
+        if ticket is not None:
+            self._turnstile_of(operation).leave(ticket)
+
+    # -- cancels by the function -------------------------------------------------------------------------------------
+
+    async def recorded(self, operation: Operation, work: Coroutine[Any, Any, T]) -> T:
+        """Return the result of ``work``. If the function cancels it, that is the outcome of ``operation``."""
+        try:
+            return await work
+        except asyncio.CancelledError as error:
+            branch = asyncio.current_task()
+            was_cancelled = branch is not None and branch.cancelling() > 0
+            # A cancel by the engine is no outcome: the next run would wait for the function to repeat it.
+            if was_cancelled and not self._is_cancelled_by_engine(operation):
+                await self._on_own_cancel(operation, error)
+            raise
+
+    def _is_cancelled_by_engine(self, operation: Operation) -> bool:
+        if self.is_closed:
+            return True
+        if self.why in WITH_CLEANUP:
+            return not operation.is_cleanup
+        return self.why is not None
+
+    async def _on_own_cancel(self, operation: Operation, error: asyncio.CancelledError) -> None:
+        """Record that the function has cancelled ``operation``, unless a delay by the engine may have caused that."""
+        order = operation.order
+        assert order is not None
+        has_held_outcome = operation.is_held_back and operation in self._tickets
+        self._leave_turnstile(operation)
+        if has_held_outcome and operation.is_abandoned:
+            # A recorded cancel would override the outcome, which the next try of the step has to get.
+            return
+        is_off_path = self._must_replay or bool(self.replay_check.differences)
+        was_held_up = (operation.was_paused or is_off_path) and not operation.is_in_once
+        # The engine may have used up the time of a ``wait_for``. A replay gives the function all of it again.
+        needs_replay = self.why is None and (has_held_outcome or was_held_up)
+        if not needs_replay:
+            await self._record_cancel(operation, order, error)
+            return
+        if has_held_outcome and self.status.releases:
+            # The first time, an error that does not recur may be the cause. But the task was released already without
+            # progress, and with the same order it could be replayed for ever.
+            order.give_up()
+        if operation.is_in_once:
+            # The ``once`` cannot end while this call blocks, so waiting for it would be a deadlock.
+            self.interrupt("moved")
+        else:
+            self._replay_soon()
+            await self._block_until_end(operation)
+
+    async def _record_cancel(self, operation: Operation, order: CallOrder, error: asyncio.CancelledError) -> None:
+        branch = asyncio.current_task()
+        if self.why is not None and operation.parent is None and not operation.name.startswith(TIMER):
+            self.cut_short = operation.name
+        self.errors.add(operation, error, "cancel")
+        if operation.name not in self.status.cancelled:
+            self.own.flush_reports()
+            # The cancel need not wait for this write, since ``safe_point`` does before any work follows from it.
+            self._cancel_write = self.journal.write(order.cancel(operation, self.own.wall_ms()))
+            # The entry may put a signal back, for which another branch waits.
+            self._cancel_write.add_done_callback(lambda _: self.own.notify())
+            self.errors.unused_cancels.add(operation.name)
+        self._extend_replay()
+        try:
+            await self.resume(operation)
+        finally:
+            # The outcomes that waited for this cancel must not overtake the function's reaction to it.
+            self._turnstile_of(operation).react(branch)
+            order.pass_cancel(operation.name)

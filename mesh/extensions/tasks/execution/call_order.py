@@ -1,0 +1,351 @@
+"""Keeps the order between what a function does by itself and the outcomes that it sees.
+
+A function may call B while A is open, as after ``asyncio.wait([a], timeout=1)`` has given up. On replay A's outcome
+is there at once, so the function would take the other branch. Therefore such calls are recorded, each with the last
+outcome that came before it. On replay an outcome is held back until the calls that came before it were made again.
+A cancel beside other open calls counts as such a call, and the cancelled one waits until it is cancelled again.
+
+The timers that led to them are on record too (see ``pace``), and fire as soon as it is their turn.
+
+A call may never come again: the code has changed, or an error did not recur. It may also take its time, if it follows
+a timer that is not on record. So a wait lasts while the function has a timer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import partial
+from heapq import heapify, heappop, heappush
+from itertools import count
+from math import inf
+from typing import Any, NamedTuple
+
+from mesh.base.loggers import escaping_logger
+from mesh.extensions.tasks.execution.pace import Pace
+from mesh.extensions.tasks.execution.replay import POLL_S, Operation, ReplayDeadline
+from mesh.extensions.tasks.execution.scheduler import Scope, Timer
+from mesh.extensions.tasks.journal.entries import CANCEL, AnyEntry, Called, Cancelled, Cleared, Paced
+from mesh.extensions.tasks.journal.interface import Journal
+
+BRANCHES_MAX = 1000  # whose last timer is remembered
+CLEANUP_TIMERS_MAX = 8  # of each of them
+LOGGED_S = 60.0  # a longer wait is logged, since the task seems to hang meanwhile
+
+log = escaping_logger("gossamer.tasks")
+
+
+class ExpectedCall(NamedTuple):
+    """A recorded call. ``after`` is the position of the last outcome before it, or 0. Later outcomes wait for it."""
+
+    after: int
+    name: str
+
+
+class HeldOutcome(NamedTuple):
+    """An outcome that waits for a call. ``number`` breaks ties in the heap, since futures cannot be compared."""
+
+    position: int
+    number: int
+    released: asyncio.Future[None]
+
+
+class CallOrder:
+    """Records and replays the order of the calls and timers of ``scope``. ``add`` writes an entry."""
+
+    def __init__(self, journal: Journal, add: Callable[[AnyEntry], object], scope: Scope) -> None:
+        status = journal.status
+        step = scope.step
+        scope.listener = self
+        self.scope = scope
+        self._journal = journal
+        self._add = add
+        self._step = step
+        self._loop = asyncio.get_running_loop()
+        self.pace = Pace(step, scope.clock, status.paces.get(step), partial(_has_ended, journal))
+
+        # Timers.
+        self._is_advancing = False
+        self._just_fired: dict[int, None] = {}  # the times of the recorded timers to which the function still reacts
+        self._cancelled_by: dict[Operation, tuple[int, ...]] = {}  # the same for calls that are slow to end
+        self._last_timers: dict[asyncio.Task[Any], list[int]] = {}  # the times of those that may end each branch
+
+        # This run.
+        self._last_outcome = ""  # the operation whose outcome the function saw last
+        self._last_outcome_at = self._loop.time() - self._age_ms() / 1000
+        self._open: dict[Operation, asyncio.Task[Any] | None] = {}  # each call with its branch
+        self._alone: Called | None = None  # the only open call, while it is not recorded
+
+        # The recorded calls that this run has not repeated yet.
+        self._missing: dict[str, Called] = {}
+        self._expected: list[ExpectedCall] = []  # a heap of them, from which ``holds`` drops the repeated ones
+        for name, call in status.calls.get(step, {}).items():
+            # The outcome that led to this call was cleared, as by a retry. So the call need not come again.
+            if call.after and call.after not in status.outcomes:
+                continue
+            position = status.outcomes[call.after].position if call.after else 0
+            self._missing[name] = call
+            self._expected.append(ExpectedCall(position, name))
+        heapify(self._expected)
+
+        # The outcomes that wait for them.
+        self._held: list[HeldOutcome] = []  # a heap, in which cancelled waits remain
+        self._waiters = 0
+        self._numbers = count()
+        self._timer: asyncio.TimerHandle | None = None
+        self._polled_at = -inf
+        self._next_event = inf  # when the function continues, as found at that time
+
+    @property
+    def has_one_call(self) -> bool:
+        """Whether the function is in one call only."""
+        return len(self._open) == 1
+
+    def since_outcome_ms(self) -> int:
+        """Return how long ago the function saw its last outcome, or began if it has seen none."""
+        return round((self._loop.time() - self._last_outcome_at) * 1000)
+
+    def _age_ms(self) -> int:
+        return self.scope.clock.read(self._loop.time())
+
+    def begin(self, operation: Operation, *, is_recorded: bool) -> None:
+        """Note that the function calls ``operation``. Without ``is_recorded`` nothing is written."""
+        name = operation.name
+        after_ms = self.since_outcome_ms()
+        is_expected = name in self._missing
+        is_overlapping = bool(self._open)
+        call = None if is_expected else Called(name, self._last_outcome, after_ms, self._age_ms(), self._step)
+        self._open[operation] = asyncio.current_task()
+        if is_expected:
+            del self._missing[name]
+            self._release()
+        if is_recorded:
+            # The call may follow from a timer.
+            self._record_pace()
+        self.pace.begin(name, self._loop.time())
+        self.advance()
+        if not is_overlapping:
+            # One call at a time has only one order, so it costs no entry unless another call joins it.
+            self._alone = call
+            return
+        # Calls that overlap can end in any order, so a replay needs their order on record.
+        overlapping = (self._alone, call)
+        self._alone = None
+        for entry in overlapping:
+            if is_recorded and entry is not None and not self._is_in_journal(entry):
+                self._add(entry)
+
+    def _is_in_journal(self, call: Called) -> bool:
+        recorded = self._journal.status.calls.get(self._step, {}).get(call.operation)
+        return recorded is not None and recorded.after == call.after
+
+    def _record_pace(self) -> None:
+        for entry in self.pace.entries():
+            self._add(entry)
+
+    def end(self, operation: Operation) -> None:
+        """Note that the call is over, with or without an outcome."""
+        self._open.pop(operation, None)
+        self._cancelled_by.pop(operation, None)
+        self.pace.end(operation.name, self._loop.time())
+        self.advance()
+
+    def cancel(self, operation: Operation, at_ms: int) -> Cancelled:
+        """Record the pace so far, and return the entry for a call that the function cancels now."""
+        # With no other call open, no outcome can overtake the cancel on replay.
+        after = None if self.has_one_call else self._last_outcome
+        timers = self._cancelled_by.get(operation, tuple(self._just_fired))
+        entry = Cancelled(operation.name, self._age_ms(), at_ms, self.since_outcome_ms(), after, self._step, timers)
+        self._record_pace()
+        return entry
+
+    def saw(self, operation: Operation) -> None:
+        """Note that the function gets the outcome of ``operation``."""
+        self._last_outcome = operation.name
+        self._last_outcome_at = self._loop.time()
+        self.pace.saw(operation.name, self._last_outcome_at)
+
+    def has_won_race(self, operation: str) -> bool:
+        """Return whether ``operation`` has an outcome, and a call that was open then has a later one."""
+        status = self._journal.status
+        calls = status.calls.get(self._step, {})
+        if operation not in calls or operation not in status.outcomes:
+            return False
+
+        def position(name: str) -> int:
+            return status.outcomes[name].position if name in status.outcomes else 0
+
+        return any(position(call.after) < position(operation) < position(name) for name, call in calls.items())
+
+    # -- timers ------------------------------------------------------------------------------------------------------
+
+    def on_timer_started(self) -> None:
+        self.advance()
+
+    def on_timer_fired(self, timer: Timer) -> None:
+        at_ms = self.pace.fired(timer.start, timer.branch, self._loop.time())
+        if at_ms is not None:
+            if not self._just_fired:
+                self.scope.scheduler.when_idle(self._after_timers)
+            self._just_fired[at_ms] = None
+        if timer.branch is not None:
+            earlier = self._last_timers.pop(timer.branch, [])
+            # A sleep in a ``finally`` block must not hide the timeout that has led there.
+            times = earlier if timer.is_cleanup else []
+            if at_ms is not None and len(times) < CLEANUP_TIMERS_MAX:
+                times.append(at_ms)
+            if times:
+                self._last_timers[timer.branch] = times
+            if len(self._last_timers) > BRANCHES_MAX:
+                del self._last_timers[next(iter(self._last_timers))]
+        self.advance()
+
+    def _after_timers(self) -> None:
+        for operation, branch in self._open.items():
+            if branch is not None and branch.cancelling():
+                self._cancelled_by.setdefault(operation, tuple(self._just_fired))
+        self._just_fired.clear()
+
+    def next_timer(self) -> Timer | None:
+        """Return the timer that has to fire before the next outcome, if there is one."""
+        return self.pace.next_timer(self.scope.timers)
+
+    def advance(self) -> None:
+        """Fire that timer when the function is idle."""
+        if self.pace.is_replaying and not self._is_advancing:
+            self._is_advancing = True
+            self.scope.scheduler.when_idle(self._advance)
+
+    def _advance(self) -> None:
+        self._is_advancing = False
+        timer = self.next_timer()
+        if timer is not None:
+            self.scope.fire_early(timer)
+
+    def clear_timeout(self, errors: list[BaseException]) -> None:
+        """Clear the last timer of each branch that has raised one of ``errors``, which end the function.
+
+        It has limited work outside of steps. If it fired at once in the next run, that work could never succeed.
+        """
+
+        def has_raised(branch: asyncio.Task[Any]) -> bool:
+            if not branch.done() or branch.cancelled():
+                return branch is asyncio.current_task()
+            return any(branch.exception() is error for error in errors)
+
+        cleared = [at_ms for branch, times in self._last_timers.items() if has_raised(branch) for at_ms in times]
+        if cleared:
+            self._record_pace()
+            self._add(Paced(self._step, calls={}, timers=[], fired=[], cleared=cleared))
+
+    # -- outcomes that wait for a call -------------------------------------------------------------------------------
+
+    def holds(self, position: float) -> bool:
+        """Return whether the outcome at ``position`` has to wait for a call."""
+        expected = self._expected
+        while expected and expected[0].name not in self._missing:
+            heappop(expected)
+        return bool(expected) and expected[0].after < position
+
+    async def wait(self, position: int) -> None:
+        """Return when the calls before the outcome at ``position`` were repeated, or are no longer expected."""
+        released: asyncio.Future[None] = self._loop.create_future()
+        heappush(self._held, HeldOutcome(position, next(self._numbers), released))
+        self._waiters += 1
+        if self._timer is None:
+            self._timer = self._loop.call_later(POLL_S, self._watch, None, None)
+        try:
+            await released
+        finally:
+            self._waiters -= 1
+            if not self._waiters and self._timer is not None:
+                self._timer.cancel()
+                self._timer = None
+
+    def _watch(self, awaited: Called | None, deadline: ReplayDeadline | None) -> None:
+        """Give up if the first expected call is overdue. The arguments are those of the last poll."""
+        self._timer = None
+        if not self._held or not self.holds(self._held[0].position):
+            return
+        call = self._missing[self._expected[0].name]
+        if call is not awaited or deadline is None:
+            deadline = self._deadline_for(call)
+        verb, operation = _verb_and_operation(call.operation)
+        seconds = self._poll(deadline, verb, operation)
+        if seconds is None:
+            self.give_up()
+        else:
+            self._timer = self._loop.call_later(seconds, self._watch, call, deadline)
+
+    def give_up(self) -> None:
+        """Stop expecting the recorded calls, since the function has taken another path."""
+        if self.holds(inf):
+            verb, operation = _verb_and_operation(self._expected[0].name)
+            log.warning(
+                "the task %s did not %s %.200r again on replay: its code has changed, or it may take another path",
+                self._journal.status.id,
+                verb,
+                operation,
+            )
+        # Without this entry each later replay would wait for the old path again.
+        self._add(Cleared(self._step, "calls"))
+        self.release_all()
+
+    def release_all(self) -> None:
+        """Stop holding outcomes back in this run."""
+        self._missing.clear()
+        self.pace.forget()
+        self._release()
+
+    def _release(self) -> None:
+        while self._held and not self.holds(self._held[0].position):
+            held = heappop(self._held)
+            if not held.released.done():
+                held.released.set_result(None)
+
+    # -- calls that wait for a cancel --------------------------------------------------------------------------------
+
+    async def wait_for_cancel(self, cancelled: Cancelled) -> None:
+        """Wait for the function to cancel this call again. This returns only if it does not."""
+        deadline = self._deadline_for(cancelled)
+        seconds: float | None = POLL_S
+        while seconds is not None:
+            await asyncio.sleep(seconds)
+            seconds = self._poll(deadline, "cancel", cancelled.operation)
+        self.pass_cancel(cancelled.operation)
+
+    def pass_cancel(self, operation: str) -> None:
+        """Release the outcomes that wait for the cancel of ``operation``."""
+        if self._missing.pop(CANCEL + operation, None):
+            self._release()
+
+    # -- how long both wait ------------------------------------------------------------------------------------------
+
+    def _deadline_for(self, entry: Called | Cancelled) -> ReplayDeadline:
+        return ReplayDeadline(self._loop.time(), entry.after_ms / 1000, entry.age_ms / 1000)
+
+    def _poll(self, deadline: ReplayDeadline, verb: str, operation: str) -> float | None:
+        """Return the seconds until the next poll, or None if the call or cancel is no longer expected."""
+        now = self._loop.time()
+        status = self._journal.status
+        # Thousands of calls may wait at once, so they share one search through the timers.
+        if now - self._polled_at >= POLL_S / 2:
+            self._polled_at = now
+            has_outcome_coming = any(call.name in status.outcomes and not call.is_held_back for call in self._open)
+            self._next_event = 0.0 if has_outcome_coming else self.scope.next_timer()
+        if not deadline.is_logged and now - deadline.began >= LOGGED_S:
+            deadline.is_logged = True
+            text = "the replay of the task %s waits for the function to %s %.200r again, for at most another %.0f s"
+            log.warning(text, status.id, verb, operation, deadline.ends - now)
+        return deadline.poll(now, self._last_outcome_at, self._next_event)
+
+
+def _has_ended(journal: Journal, operation: str) -> bool:
+    return operation in journal.status.outcomes or operation in journal.status.cancelled
+
+
+def _verb_and_operation(name: str) -> tuple[str, str]:
+    """Split the name of an expected call into what the function has to do, and with which operation."""
+    if name.startswith(CANCEL):
+        return "cancel", name.removeprefix(CANCEL)
+    return "call", name

@@ -1,0 +1,721 @@
+"""The context of a task's function: recorded steps, questions, timers, progress."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from typing import Any, ParamSpec, TypeVar, cast, overload
+from uuid import UUID
+
+from msgspec.structs import replace
+
+from mesh.base import durations
+from mesh.base.loggers import escaping_logger
+from mesh.core import function_threads as threads
+from mesh.core.blocking import Blocking
+from mesh.extensions.agents.task_function import BaseTaskContext
+from mesh.extensions.tasks.api.handle import TaskHandle
+from mesh.extensions.tasks.execution import operations
+from mesh.extensions.tasks.execution.attempt import STEP, Attempt
+from mesh.extensions.tasks.execution.call_digests import child_call, once_call, question_call
+from mesh.extensions.tasks.execution.child_handle import ChildHandle
+from mesh.extensions.tasks.execution.children import Children
+from mesh.extensions.tasks.execution.name_reuse import digest_of
+from mesh.extensions.tasks.execution.operations import Step
+from mesh.extensions.tasks.execution.progress import ProgressReports
+from mesh.extensions.tasks.execution.replay import Operation
+from mesh.extensions.tasks.execution.sample_sites import site_of
+from mesh.extensions.tasks.execution.signals import Receive
+from mesh.extensions.tasks.execution.step_options import DEFAULT, Policy, StepOptions, policy_of
+from mesh.extensions.tasks.journal import submission, values
+from mesh.extensions.tasks.journal.entries import (
+    EMPTY_NAME,
+    INLINE_BYTES_MAX,
+    PRIORITIES,
+    TIMER,
+    CallDigested,
+    Priority,
+)
+from mesh.extensions.tasks.journal.errors import NotAwaited, TooFewCopies, UnfitValue
+from mesh.extensions.tasks.journal.interface import BACKLOG_BYTES_MAX
+from mesh.extensions.tasks.journal.status import Status
+from mesh.extensions.tasks.journal.submission import Submission, encoded
+from mesh.messaging.content.part import is_parts
+from mesh.trust.principal import Principal
+
+STEPS_WARNED = 10_000  # a task with this number of operations gets the advice to use checkpoints
+
+P = ParamSpec("P")
+T = TypeVar("T")
+Pending = Coroutine[Any, Any, Any]
+
+log = escaping_logger("gossamer.tasks")
+
+
+class TaskContext(BaseTaskContext):
+    """Gives a running task its steps, timers, questions and children.
+
+    Annotate a parameter with this class to receive it. In a plain ``def``, the methods block and need no ``await``;
+    type checkers know that if the annotation is ``gossamer.blocking.BlockingTaskContext``.
+
+    After a restart, the function runs again from its first line. Each step, question and sleep that has already
+    finished returns or raises what it did before. They are identified by name, so use each name only once in a run.
+
+    ``id`` is the id of the task. ``attempt`` counts from 1. ``epoch`` increases with each new owner; with
+    ``exclusive=True`` it is a fencing token.
+    ``parent`` is the id of the task that submitted this one as its child, or None.
+    ``caller`` has the name and the role of its submitter in a mesh by invitation, and is None otherwise.
+    """
+
+    def __init__(self, attempt: Attempt, children: Callable[[], Children], restored: Any = None) -> None:
+        self._children = children
+        self._attempt = attempt
+        self._loop = asyncio.get_running_loop()
+        status = attempt.status
+        self.id: str = status.id
+        self.parent: str | None = status.task.parent
+        self.caller: Principal | None = status.task.caller
+        self.attempt: int = len(status.attempts) + 1
+        self.epoch: int = attempt.own.epoch
+        self._restored = restored
+        self._is_restored_read = False
+
+    @property
+    def restored(self) -> Any:
+        """The last checkpoint as plain values, or None."""
+        if not self._is_restored_read:
+            self._attempt.names.signals.restore(self._attempt.status.inbox.saved_counts)
+        self._is_restored_read = True
+        return self._restored
+
+    @restored.setter
+    def restored(self, value: Any) -> None:
+        self._restored = value
+
+    # -- recorded ----------------------------------------------------------------------------------------------------
+
+    @overload
+    def step(
+        self, name: str, function: Callable[P, Awaitable[T]], /, *arguments: P.args, **named: P.kwargs
+    ) -> Coroutine[Any, Any, T]: ...
+
+    @overload
+    def step(
+        self, name: str, function: Callable[P, T], /, *arguments: P.args, **named: P.kwargs
+    ) -> Coroutine[Any, Any, T]: ...
+
+    def step(self, name: str, function: Callable[..., Any], /, *arguments: Any, **named: Any) -> Pending:
+        """Call ``function(*arguments, **named)``, record its result and return it. A finished step does not run again.
+
+        A step that raises is tried again as often as the task's ``retries``, unless it raises ``Fatal``; see
+        ``options``. Then its error is recorded. A step that is interrupted runs again. A plain function runs in a
+        thread.
+
+        The result has the type of the function's return annotation, or consists of plain values if there is none,
+        or if it does not fit. Raises ``UnfitValue`` if the result cannot be recorded.
+        """
+        return self._step(name, function, arguments, named, DEFAULT, is_once=False)
+
+    @overload
+    def once(
+        self, name: str, function: Callable[P, Awaitable[T]], /, *arguments: P.args, **named: P.kwargs
+    ) -> Coroutine[Any, Any, T]: ...
+
+    @overload
+    def once(
+        self, name: str, function: Callable[P, T], /, *arguments: P.args, **named: P.kwargs
+    ) -> Coroutine[Any, Any, T]: ...
+
+    def once(self, name: str, function: Callable[..., Any], /, *arguments: Any, **named: Any) -> Pending:
+        """Like ``step``, but the function runs at most once and is never retried.
+
+        It starts only after a majority of the task's keepers has recorded the start. If it was interrupted, this call
+        raises ``Uncertain`` from then on.
+        """
+        return self._step(name, function, arguments, named, DEFAULT, is_once=True)
+
+    def options(
+        self,
+        *,
+        retries: int | None = None,
+        timeout: float | timedelta | None = None,
+        backoff: float | timedelta = 1.0,
+        fatal: type[BaseException] | Iterable[type[BaseException]] = (),
+        process: bool = False,
+    ) -> StepOptions:
+        """Options for steps: ``await ctx.options(retries=5, timeout=30).step("fetch", fetch, url)``.
+
+        - ``retries``: the number of tries after the first one. The default is the task's ``retries``.
+        - ``timeout``: the time limit of one try, in seconds. A try that takes longer fails with ``TookTooLong``.
+        - ``backoff``: the pause before the second try, in seconds. It is doubled for each further one, up to 5 minutes.
+          A longer one stays as it is.
+        - ``fatal``: classes of errors after which the step is not tried again.
+        - ``process``: run each try in a new process, which is killed at the ``timeout``, at a cancel, and with the
+          node. The function and its arguments are pickled, and can use neither ``ctx`` nor the node.
+
+        The ``timeout`` includes waits and pauses, and begins anew after a restart. A ``once`` that exceeds it is
+        ``Uncertain``. A thread cannot be interrupted, so without ``process`` the next try waits until it has returned.
+
+        A process first imports the function's module, which does not count for ``timeout``. It prints to the node's
+        standard error. In the simulator, the function shares the program's memory.
+        """
+        return StepOptions(self._step, policy_of(retries, timeout, backoff, fatal, process))
+
+    @overload
+    def submit(
+        self,
+        task: Callable[..., Awaitable[T]],
+        /,
+        arguments: Any = None,
+        *,
+        name: str | None = None,
+        detached: bool = False,
+        delay: float | timedelta | None = None,
+        at: datetime | None = None,
+        agent: str | None = None,
+        namespace: str | None = None,
+        priority: Priority | None = None,
+        ttl: float | timedelta | None = None,
+        version: str | int | None = None,
+        about: Any = None,
+        returns: None = None,
+    ) -> Coroutine[Any, Any, TaskHandle[T]]: ...
+
+    @overload
+    def submit(
+        self,
+        task: Callable[..., T],
+        /,
+        arguments: Any = None,
+        *,
+        name: str | None = None,
+        detached: bool = False,
+        delay: float | timedelta | None = None,
+        at: datetime | None = None,
+        agent: str | None = None,
+        namespace: str | None = None,
+        priority: Priority | None = None,
+        ttl: float | timedelta | None = None,
+        version: str | int | None = None,
+        about: Any = None,
+        returns: None = None,
+    ) -> Coroutine[Any, Any, TaskHandle[T]]: ...
+
+    @overload
+    def submit(
+        self,
+        task: str | Callable[..., Any],
+        /,
+        arguments: Any = None,
+        *,
+        name: str | None = None,
+        detached: bool = False,
+        delay: float | timedelta | None = None,
+        at: datetime | None = None,
+        agent: str | None = None,
+        namespace: str | None = None,
+        priority: Priority | None = None,
+        ttl: float | timedelta | None = None,
+        version: str | int | None = None,
+        about: Any = None,
+        returns: type[T],
+    ) -> Coroutine[Any, Any, TaskHandle[T]]: ...
+
+    @overload
+    def submit(
+        self,
+        task: str | Callable[..., Any],
+        /,
+        arguments: Any = None,
+        *,
+        name: str | None = None,
+        detached: bool = False,
+        delay: float | timedelta | None = None,
+        at: datetime | None = None,
+        agent: str | None = None,
+        namespace: str | None = None,
+        priority: Priority | None = None,
+        ttl: float | timedelta | None = None,
+        version: str | int | None = None,
+        about: Any = None,
+        returns: Any = None,
+    ) -> Coroutine[Any, Any, TaskHandle[Any]]: ...
+
+    def submit(
+        self,
+        task: str | Callable[..., Any],
+        /,
+        arguments: Any = None,
+        *,
+        name: str | None = None,
+        detached: bool = False,
+        delay: float | timedelta | None = None,
+        at: datetime | None = None,
+        agent: str | None = None,
+        namespace: str | None = None,
+        priority: Priority | None = None,
+        ttl: float | timedelta | None = None,
+        version: str | int | None = None,
+        about: Any = None,
+        returns: Any = None,
+    ) -> Coroutine[Any, Any, TaskHandle[Any]]:
+        """Submit a child task, and return its handle. Await that for the result; the parent holds no slot meanwhile.
+
+        A replay gets the same child, and the same result or ``TaskFailed``. The submission waits while the parent
+        lacks a majority of its keepers, and while too many tasks are pending.
+
+        - ``task``: a name, or a function with ``@agent.task``.
+        - ``name``: identifies the child in this task, like the name of a step. The default is the name of ``task``.
+        - ``detached``: let it continue after this task has ended. Otherwise it is canceled then.
+        - ``namespace``, ``priority``: by default those of this task; for a function, the namespace of its agent.
+
+        The other options are those of ``node.submit``.
+
+        A child's status is not recorded, so read it in a step. Answer its questions in a step too. The parent cannot
+        ``retry`` or ``resolve`` a child: submit another one with a new ``name``.
+        """
+        attempt = self._attempt
+        parent = attempt.status.task
+        # For a function, ``prepare`` replaces "default" by the namespace of its agent.
+        default_namespace = "default" if callable(task) else parent.namespace
+        prepared, returns = submission.prepare(
+            task,
+            arguments,
+            namespace=namespace or default_namespace,
+            priority=priority or cast(Priority, [*PRIORITIES][parent.priority]),
+            ttl=ttl,
+            version=version,
+            about=about,
+            delay=delay,
+            at=at,
+            agent=agent,
+            returns=returns,
+            is_checked_later=True,
+        )
+        is_in_thread = attempt.is_plain and asyncio._get_running_loop() is not self._loop
+        refusal: Exception | None = None
+        try:
+            # They are checked now, since the caller may change them before it awaits the call.
+            submission.check_arguments(task, arguments, prepared)
+        except Exception as error:  # noqa: BLE001 - validators of the application raise anything
+            refusal = error
+
+        async def submit(operation: Operation) -> Any:
+            # Older code may have created the child. To refuse it now would send the replay down another branch.
+            if refusal is not None and operation.name not in attempt.status.child_records:
+                raise refusal
+            children = self._children()
+            await children.submit(attempt, operation, prepared, detached=bool(detached))
+            join = partial(self._join, operation.name, prepared)
+            record = partial(self._command, operation.name)
+            record_signal = partial(self._signal, operation.name)
+            handle = ChildHandle[Any](children, operation.name, returns, join, record, record_signal)
+            return Blocking(handle, threads.RunningLoop()) if is_in_thread else handle
+
+        call = child_call(prepared.name, arguments)
+        return self._operate(prepared.name if name is None else name, submit, arguments, call)
+
+    def _join(self, child: str, prepared: Submission, returns: Any) -> Pending:
+        def work(operation: Operation) -> Pending:
+            return self._children().join(self._attempt, operation, child, prepared, returns)
+
+        return self._operate_on_child(partial(self._attempt.names.join, child), work)
+
+    def _command(self, child: str, command: str, send: Callable[[], Awaitable[None]]) -> Pending:
+        def work(operation: Operation) -> Pending:
+            return operations.command(self._attempt, operation, send)
+
+        return self._operate_on_child(partial(self._attempt.names.join, f"{child}/{TIMER}{command}"), work)
+
+    def _signal(self, child: str, name: str, send: Callable[[str], Awaitable[None]]) -> Pending:
+        def work(operation: Operation) -> Pending:
+            # With this key the child ignores the repeat of an owner that follows a crash.
+            return operations.command(self._attempt, operation, partial(send, self.id + operation.name))
+
+        return self._operate_on_child(partial(self._attempt.names.signal, name, child=child), work)
+
+    def _operate_on_child(
+        self, name_in: Callable[[Operation | None], str], work: Callable[[Operation], Pending]
+    ) -> Pending:
+        """Begin an operation for a ``ChildHandle``. This runs on the event loop, also for a plain function."""
+        attempt = self._attempt
+        # The exception that a plain function is handling is in its thread, where ``sys.exception`` does not look.
+        thread = threads.waiting_thread()
+        handled = thread.handled if thread else sys.exception()
+        is_cleanup = attempt.why is not None and attempt.is_cleanup(handled)
+        return self._run(lambda: name_in(STEP.get()), work, is_cleanup)
+
+    def now(self, name: str | None = None) -> Coroutine[Any, Any, datetime]:
+        """Return the current time in UTC, and record it. A replay gets the same time.
+
+        Calls without a ``name`` are identified by the words on their line, and then by their order. Give one in a
+        parallel branch, and between reading ``restored`` and a loop with checkpoints.
+        """
+
+        async def read_clock() -> str:
+            now_ms = await self._attempt.own.clock.now_ms()
+            return datetime.fromtimestamp(now_ms / 1000, UTC).isoformat()
+
+        return self._sample("now", name, read_clock, datetime.fromisoformat)
+
+    def uuid(self, name: str | None = None) -> Coroutine[Any, Any, UUID]:
+        """Return a random UUID, and record it. A replay gets the same one. ``name`` is as for ``now``."""
+
+        async def make_id() -> str:
+            return UUID(bytes=self._attempt.own.entropy(16), version=4).hex
+
+        return self._sample("uuid", name, make_id, UUID)
+
+    def _sample(
+        self, kind: str, name: str | None, make: Callable[[], Awaitable[str]], parse: Callable[[str], Any]
+    ) -> Pending:
+        attempt = self._attempt
+        # Until it reads its checkpoint, a function makes the same calls in every run.
+        is_lasting = not self._is_restored_read
+        site = site_of(sys._getframe(2) if name is None else None)
+
+        def make_name() -> str:
+            if name is not None:
+                return attempt.names.use(f"{kind}({name})", STEP.get(), is_timer=True)
+            return attempt.names.sample(kind, STEP.get(), site, attempt.status, is_lasting=is_lasting)
+
+        async def work(operation: Operation) -> Any:
+            return parse(await operations.sample(attempt, operation, make, site.lines))
+
+        return self._operate(make_name, work)
+
+    def checkpoint(self, value: Any, replicas: int = 2, *, strict: bool = False) -> Coroutine[Any, Any, int]:
+        """Save ``value`` as the point from which a long loop continues. ``restored`` has the last saved value.
+
+        Returns the number of members that have stored it. With ``strict``, raises ``TooFewCopies`` if that is fewer
+        than ``replicas``.
+        """
+
+        async def save(operation: Operation) -> int:
+            raw = encoded(value, "the checkpoint")
+            copies = await operations.checkpoint(self._attempt, operation, raw)
+            # The function gets a decoded copy, as it would after a restart.
+            self.restored = values.decode(raw)
+            if strict and 0 < copies < replicas:
+                raise TooFewCopies(self.id, copies, replicas)
+            return copies
+
+        return self._operate(_unnamed, save)
+
+    def safe_point(self) -> Coroutine[Any, Any, None]:
+        """Allow the task to be paused or moved to another node here. Each step, checkpoint and wait also does that."""
+
+        async def work(operation: Operation) -> None:
+            # The replay of a canceled task must get to where the task stood, or it would miss ``finally`` blocks.
+            if not self._attempt.is_catching_up:
+                await self._attempt.safe_point(operation)
+
+        return self._operate(_unnamed, work)
+
+    # -- waiting -----------------------------------------------------------------------------------------------------
+
+    def sleep(self, seconds: float | timedelta, name: str | None = None) -> Coroutine[Any, Any, None]:
+        """Wait for ``seconds`` without holding a slot. After a restart, wait only for the remaining time.
+
+        A sleep without a ``name`` is identified by its enclosing step, its duration, and its position among equal
+        sleeps since the last checkpoint.
+        """
+        attempt = self._attempt
+        duration = durations.seconds("a sleep", seconds)
+        place = ""
+        if name is None:
+            # The line is counted from the start of the function, so that an edit above the function does not change it.
+            caller = sys._getframe(1)
+            place = f"{caller.f_code.co_name}:{caller.f_lineno - caller.f_code.co_firstlineno}"
+
+        def make_name() -> str:
+            if name is not None:
+                return attempt.names.use(name, STEP.get(), is_timer=True)
+            return attempt.names.sleep(round(duration * 1000), STEP.get(), place, attempt.status)
+
+        return self._operate(make_name, lambda operation: operations.sleep(attempt, operation, duration, place))
+
+    @overload
+    def ask(
+        self,
+        question: str,
+        data: Any,
+        returns: type[T],
+        timeout: float | timedelta | None = None,
+        *,
+        name: str | None = None,
+    ) -> Coroutine[Any, Any, T]: ...
+
+    @overload
+    def ask(
+        self,
+        question: str,
+        data: Any = None,
+        *,
+        returns: type[T],
+        timeout: float | timedelta | None = None,
+        name: str | None = None,
+    ) -> Coroutine[Any, Any, T]: ...
+
+    @overload
+    def ask(
+        self,
+        question: str,
+        data: Any = None,
+        returns: Any = None,
+        timeout: float | timedelta | None = None,
+        *,
+        name: str | None = None,
+    ) -> Coroutine[Any, Any, Any]: ...
+
+    def ask(
+        self,
+        question: str,
+        data: Any = None,
+        returns: Any = None,
+        timeout: float | timedelta | None = None,
+        *,
+        name: str | None = None,
+    ) -> Pending:
+        """Ask a person ``question``, wait for the answer, and return it.
+
+        Answer with ``gossamer task answer ID VALUE`` or ``TaskHandle.answer``. ``data`` is stored with the question.
+        ``returns`` is the type of the answer; answers of other types are rejected. Give a ``name`` if the same question
+        is asked twice.
+
+        By default there is no time limit. Raises ``TimeoutError`` after ``timeout`` seconds without an answer, and a
+        later answer is rejected.
+        """
+        seconds = None if timeout is None else durations.seconds("a timeout", timeout)
+
+        def work(operation: Operation) -> Pending:
+            return operations.ask(self._attempt, operation, question, data, returns, seconds)
+
+        answer = self._operate(name or question, work, data, question_call(question, data))
+        return answer if self._attempt.is_plain else _Answer(answer, "ask")
+
+    @overload
+    def receive(
+        self, name: str, timeout: float | timedelta | None = None, *, returns: type[T]
+    ) -> Coroutine[Any, Any, T]: ...
+
+    @overload
+    def receive(
+        self, name: str, timeout: float | timedelta | None = None, returns: Any = None
+    ) -> Coroutine[Any, Any, Any]: ...
+
+    def receive(self, name: str, timeout: float | timedelta | None = None, returns: Any = None) -> Pending:
+        """Return the value of the next signal named ``name``. Wait for one without a slot, unless it has come already.
+
+        Send it with ``TaskHandle.signal`` or ``gossamer task signal``. Each signal is received once, in the order in
+        which they were sent. One that does not have the type ``returns`` is dropped with a warning.
+
+        Raises ``TimeoutError`` after ``timeout`` seconds. A later signal stays for the next call.
+
+        A replay counts the calls with each name, so use different names in parallel branches. Received signals stay in
+        the task's record, so use a topic for a stream of events.
+        """
+        attempt = self._attempt
+        submission.check_signal_name(name)
+        seconds = None if timeout is None else durations.seconds("a timeout", timeout)
+
+        async def work(operation: Operation) -> Any:
+            try:
+                return await Receive(attempt, operation, name, seconds, returns).result()
+            finally:
+                attempt.names.wake(operation.name)
+
+        value = self._operate(lambda: attempt.names.signal(name, STEP.get()), work)
+        return value if attempt.is_plain else _Answer(value, "receive")
+
+    # -- for watchers ------------------------------------------------------------------------------------------------
+
+    def progress(self, fraction: float, text: str | None = None) -> None:
+        """Report the task's progress, from 0 to 1, with an optional ``text``. Reports in quick succession are combined.
+
+        Raises ``ValueError`` if ``fraction`` is out of range, and ``UnfitValue`` for a text above 96 KiB.
+        """
+        if not 0.0 <= fraction <= 1.0:
+            raise ValueError(f"progress is a number from 0 to 1, not {fraction!r}")
+        if text is not None and len(encoded(text, "the progress text", str)) > INLINE_BYTES_MAX:
+            raise UnfitValue("the progress text", f"it has more than {INLINE_BYTES_MAX} bytes; use `ctx.emit`")
+
+        def report(reports: ProgressReports) -> None:
+            status = self._attempt.status
+            is_repeated = fraction == status.progress and text in (None, status.text)
+            is_old = is_repeated or fraction < status.progress
+            # A replay passes its earlier reports again. Watchers would see the progress jump back.
+            if not (self._attempt.is_replaying and is_old):
+                reports.progress(float(fraction), text)
+
+        self._report(report)
+
+    def emit(self, value: Any) -> None:
+        """Send a partial result to watchers, as an event with this ``value``. Texts within 50 ms are concatenated.
+
+        Raises ``UnfitValue`` for a value above 96 KiB, and ``BufferError`` while 64 MiB wait to be written.
+        """
+        raw = encoded(value, "the emitted value")
+        if len(raw) > INLINE_BYTES_MAX:
+            why = f"an event has at most {INLINE_BYTES_MAX} bytes; put it into node.blobs, and emit str(ref)"
+            raise UnfitValue("the emitted value", why)
+        # This call cannot wait for the keepers, so only an error bounds the memory.
+        if self._attempt.journal.backlog > BACKLOG_BYTES_MAX:
+            raise BufferError(
+                f"{BACKLOG_BYTES_MAX} bytes of the task {self.id} wait for its keepers, so nothing was emitted; "
+                "`await ctx.checkpoint(…)` now and then waits for them"
+            )
+
+        def report(reports: ProgressReports) -> None:
+            if type(value) is str:
+                reports.emit_text(value)
+            else:
+                reports.emit(raw, is_parts(value))
+
+        self._report(report)
+
+    def _report(self, report: Callable[[ProgressReports], None]) -> None:
+        attempt = self._attempt
+        if asyncio._get_running_loop() is not self._loop:
+            # This is the thread of a plain function or step, and the journal is not thread-safe.
+            if not attempt.is_closed:
+                threads.run_on(self._loop, self._report_on_loop(report))
+            return
+        if attempt.is_closed:
+            # Code that outlives its attempt must not report into the next one. Only a ``once`` is allowed to finish.
+            step = STEP.get()
+            if step is None or not step.is_in_once:
+                return
+        attempt.limits.heartbeat()
+        report(attempt.own.reports)
+
+    async def _report_on_loop(self, report: Callable[[ProgressReports], None]) -> None:
+        self._report(report)
+
+    # -- operations --------------------------------------------------------------------------------------------------
+
+    def _step(
+        self, name: str, function: Callable[..., Any], arguments: Any, named: Any, policy: Policy, *, is_once: bool
+    ) -> Pending:
+        if not isinstance(name, str) or not callable(function):
+            raise TypeError(
+                f'a step is a name, a function and its arguments, as in `ctx.step("search", search, topic)`; '
+                f"not {name!r:.80}, {function!r:.80}"
+            )
+
+        def work(operation: Operation) -> Pending:
+            return Step(self._attempt, operation, function, arguments, named, policy).result(is_once=is_once)
+
+        call = once_call(function, arguments, named) if is_once else None
+        return self._operate(name, work, (arguments, named), call)
+
+    def _operate(
+        self,
+        name: str | Callable[[], str],
+        work: Callable[[Operation], Pending],
+        arguments: Any = None,
+        call: CallDigested | None = None,
+    ) -> Pending:
+        """Return the coroutine of an operation. In the thread of a plain task, run it and return its result.
+
+        ``name`` may be a function, which makes the name when the operation begins. A replay compares ``call``.
+        """
+        attempt = self._attempt
+        loop = asyncio._get_running_loop()
+        # Only a function that has read its checkpoint can skip the first use of a name: see ``name_reuse``.
+        digest = digest_of(arguments) if self._is_restored_read else None
+        if call is not None and sys.exception() is not None:
+            call = replace(call, handles_error=True)
+        run = partial(self._run, name, work, digest=digest, call=call)
+        # This is decided now: the coroutine may run in another asyncio task, which sees no exception being handled.
+        is_cleanup = attempt.why is not None and attempt.is_cleanup(sys.exception())
+        if not attempt.is_plain:
+            pending = run(is_cleanup)
+            step = STEP.get()
+            # A call without ``await`` would be skipped in silence, so it is checked when its step or task returns.
+            if loop is None and step is not None:
+                step.to_await.append(pending)
+            elif loop is self._loop and name is not _unnamed:
+                attempt.forgotten.add(pending)
+            return pending
+        if loop is self._loop:
+            # The caller is an async step of a plain function. To block here would stop the event loop.
+            return run(attempt.is_cleanup(sys.exception()))
+        if attempt.is_closed and STEP.get() is None:
+            # A thread can be interrupted only in its calls of the context.
+            raise asyncio.CancelledError("the attempt has ended")
+        return cast(Pending, threads.run_on(self._loop, run(is_cleanup)))
+
+    async def _run(
+        self,
+        name: str | Callable[[], str],
+        work: Callable[[Operation], Pending],
+        is_cleanup: bool,
+        digest: int | None = None,
+        call: CallDigested | None = None,
+    ) -> Any:
+        """Give an operation its name in the journal, and return the result of ``work``."""
+        attempt = self._attempt
+        if name == "":
+            # Programs for 0.2 may call a step "", which here stands for the function of the task.
+            name = EMPTY_NAME
+        await attempt.admit(is_named=name is not _unnamed)
+        # The check comes first, so that a call that is refused does not use up its name.
+        await attempt.check(Operation(name if isinstance(name, str) else "", STEP.get(), is_cleanup))
+        if name is _unnamed:
+            with attempt.operation("", is_cleanup=is_cleanup) as operation:
+                return await work(operation)
+        if callable(name):
+            key = name()
+        elif digest is not None and STEP.get() is None:
+            key = attempt.reuse.use(name, digest, attempt.status, is_child=call is not None and call.kind == "child")
+        else:
+            key = attempt.names.use(name, STEP.get())
+        if len(attempt.names) == STEPS_WARNED:
+            log.warning("the task %s has %d steps: a checkpoint now and then costs less", self.id, STEPS_WARNED)
+        with attempt.operation(key, is_cleanup=is_cleanup) as operation:
+            operation.call = call
+            try:
+                return await attempt.recorded(operation, work(operation))
+            except BaseException:
+                # The name of a failed call may be used again, except that of a ``once``, which would then run twice.
+                if key not in attempt.status.begun:
+                    attempt.names.fail(key)
+                raise
+
+
+class _Answer(Coroutine[Any, Any, Any]):
+    """The coroutine of a question. A plain coroutine would count as a yes in ``if ctx.ask(…)`` without ``await``."""
+
+    def __init__(self, pending: Pending, method: str) -> None:
+        self._method = method
+        self._pending = pending
+
+    def __bool__(self) -> bool:
+        self.close()
+        raise NotAwaited(f"`ctx.{self._method}` was called")
+
+    def __await__(self) -> Generator[Any, None, Any]:
+        return self._pending.__await__()
+
+    def send(self, value: Any) -> Any:
+        return self._pending.send(value)
+
+    def throw(self, *error: Any) -> Any:
+        return self._pending.throw(*error)
+
+    def close(self) -> None:
+        self._pending.close()
+
+
+def status_of(context: TaskContext) -> Status:
+    """Return the status of a running task, as its owner has it. The caller must not change it."""
+    return context._attempt.status
+
+
+def _unnamed() -> str:
+    """Stands for the name of an operation that has no outcome."""
+    return ""

@@ -1,0 +1,742 @@
+"""The operations of a task's function: what each one records, and what it returns on replay."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import lru_cache, partial
+from math import inf
+from typing import Any
+
+from msgspec import Raw
+from msgspec.structs import replace
+
+from crdt.typed.hints import Unresolved
+from mesh.base.loggers import escaping_logger
+from mesh.core.function_threads import call_as_simulated_process
+from mesh.extensions.tasks.execution.attempt import STEP, Attempt
+from mesh.extensions.tasks.execution.forgotten import is_unstarted
+from mesh.extensions.tasks.execution.replay import Operation, bounded_names
+from mesh.extensions.tasks.execution.scheduler import Scope
+from mesh.extensions.tasks.execution.step_options import Policy
+from mesh.extensions.tasks.execution.step_process import StepProcess, pack
+from mesh.extensions.tasks.execution.tracebacks import log_fields, traceback_of
+from mesh.extensions.tasks.journal import failures, values
+from mesh.extensions.tasks.journal.entries import (
+    TIMER,
+    Answered,
+    AnswerSeen,
+    Asked,
+    Checkpoint,
+    Cleared,
+    Filled,
+    OnceStarted,
+    Reading,
+    Sampled,
+    StepCompleted,
+    StepFailed,
+    TimedOut,
+    TimerFired,
+    TimerStarted,
+    TryFailed,
+)
+from mesh.extensions.tasks.journal.errors import NotAwaited, TookTooLong, Uncertain, UnfitValue
+from mesh.extensions.tasks.journal.spans import step_span
+from mesh.extensions.tasks.journal.status import Outcome
+from mesh.extensions.tasks.journal.submission import encoded
+from mesh.messaging.content.part import is_parts
+from mesh.messaging.content.spans import Span
+from mesh.transport.tasks import OBSERVER, start_later
+
+QUESTION_CHARS_MAX = 16_000  # a longer question with a name is cut
+SCHEMA_BYTES_MAX = 16 << 10  # what fits beside the error of a ``once``; a larger schema is left out
+REFUSAL_CHARS_MAX = 1000  # of the reason why an answer or a given result was refused
+CLOCK_RECHECK_S = 30.0  # a resumed wait reads the clock again after this time, which doubles
+SLEEP_RECORDED_S = 1.0  # a shorter sleep that is cut short begins anew
+CALL_MODULES = (
+    "mesh.shared_methods",
+    "mesh.node",
+    "mesh.extensions.namespaces.namespace",
+)  # their methods return the type of ``returns=``
+CONFIRM_AFTER_S = (0.1, 1.0, 1.0)  # a ``once`` whose start was committed longer ago asks the majority again
+KINDS = {StepCompleted: "step", StepFailed: "step", Answered: "question", TimedOut: "question"}
+
+log = escaping_logger("gossamer.tasks")
+
+
+@lru_cache(256)
+def _warn_unresolved(function: str) -> None:
+    log.warning(
+        "the return annotation of %s is not defined at run time, so its result comes back as plain values; "
+        "import the type where the module begins",
+        function,
+    )
+
+
+@lru_cache(256)
+def _warn_of_annotation(function: str, complaint: str) -> None:
+    log.warning("the result of %s is recorded, although its return annotation is wrong: %s", function, complaint)
+
+
+class Step:
+    """One call of ``step`` or ``once``."""
+
+    def __init__(
+        self,
+        attempt: Attempt,
+        operation: Operation,
+        function: Callable[..., Any],
+        arguments: Sequence[Any],
+        named: Mapping[str, Any],
+        policy: Policy,
+    ) -> None:
+        self._attempt = attempt
+        self._operation = operation
+        self._name = operation.name
+        self._policy = policy
+        self._arguments = arguments
+        self._named = named
+        self._wanted = values.result_type(function)
+        if named.get("returns") is not None and getattr(function, "__module__", None) in CALL_MODULES:
+            self._wanted = named["returns"]
+        if self._wanted is Unresolved:
+            _warn_unresolved(getattr(function, "__qualname__", "a step"))
+        self._function = function
+        self._reading: Reading = "strict"
+        self._raw: bytes | None = None  # what the function returned in this call
+        self._error: Exception | None = None  # or raised
+        self._span: Span | None = None  # of its last try
+        self._note = ""  # for ``Uncertain``
+        self._stale_cancels = 0  # before Python 3.13 a failed ``TaskGroup`` may leave its cancel counted
+        self._began_ms = 0  # of its last try
+        self._duration_ms = 0
+
+    async def result(self, *, is_once: bool) -> Any:
+        """Run the step or replay it, and return its result or raise its error."""
+        attempt = self._attempt
+        operation = self._operation
+        await require_kind(attempt, self._name, "step")
+        # What has begun as a ``once`` must not run again, even if a deploy has made it a step since.
+        is_once = is_once or self._name in attempt.status.begun
+        operation.passable_as = None if is_once else "step"
+        outcome = await attempt.outcome(operation, self._run_once if is_once else self._run)
+        entry = outcome.entry
+        if isinstance(entry, StepCompleted | StepFailed) and not operation.names:
+            attempt.names.replayed(operation, entry.inner, attempt.status)
+        if isinstance(entry, StepCompleted):
+            try:
+                value = await self._read(entry)
+            except values.ValueUnfit as wrong:
+                if self._name in attempt.status.resolved:
+                    # A person gave this result. The ``once`` becomes uncertain again, so that they can give another.
+                    self._note = f"The result that was given for it was refused: {wrong}"[:REFUSAL_CHARS_MAX]
+                    await attempt.write(operation, Cleared(self._name, "answer", self._note))
+                    return await self.result(is_once=True)
+                # An error would send the function down another path than before. So the task waits for other code.
+                attempt.unfit = f"the recorded result of the step {self._name!r} does not fit the code here: {wrong}"
+                await attempt.stop_here("moved")
+            await attempt.deliver(operation, outcome)
+            return value
+        error = self._error_of(outcome)
+        try:
+            await attempt.deliver(operation, outcome)
+        finally:
+            # A retry has to find this failure also if the branch is cancelled before it sees it.
+            attempt.errors.add(operation, error, "step")
+        raise error
+
+    async def _read(self, entry: StepCompleted) -> Any:
+        """Decode the result, also in the first run, so that each run gets the same value. Raises ``ValueUnfit``."""
+        attempt = self._attempt
+        is_resolved = self._name in attempt.status.resolved
+        reading = entry.reading
+        if not entry.at_ms and not is_resolved:
+            # Only 0.2 recorded no time, and it recorded a result whatever its annotation.
+            reading = "unchecked"
+        # A field with a default factory may be missing: a person has left it out, or a deploy has added it.
+        if is_resolved or (self._raw is None and values.has_factories(self._wanted)):
+            return await _read_value(attempt, self._operation, entry.stored, self._wanted, reading)
+        raw = self._raw
+        if raw is None:
+            raw = await attempt.load(self._operation, entry.stored)
+        return values.decode_result(raw, self._wanted, reading)
+
+    def _error_of(self, outcome: Outcome) -> BaseException:
+        if self._error:
+            return self._error
+        if isinstance(outcome.entry, StepFailed):
+            return failures.rebuild(outcome.entry.failure)
+        return TimeoutError()
+
+    async def _run(self) -> Outcome:
+        """Try the function until it returns or has no try left, and record the outcome."""
+        attempt = self._attempt
+        operation = self._operation
+        failed, last_try = attempt.status.failed_tries.get(self._name, (0, None))
+        if last_try is not None:
+            # An earlier attempt was interrupted, perhaps in its pause. The clock of its node may have been ahead, so
+            # the rest is at most the whole pause.
+            pause_ends_ms = last_try.at_ms + last_try.duration_ms + last_try.pause_ms
+            left_ms = min(last_try.pause_ms, pause_ends_ms - attempt.own.wall_ms())
+            await self._pause(left_ms / 1000)
+        while True:
+            # The thread of an earlier try or attempt cannot be stopped, and a step must not run beside itself.
+            if self._name in attempt.own.threads:
+                await attempt.own.wait(lambda: self._name not in attempt.own.threads)
+            if attempt.journal.is_exclusive:
+                # Another node may have taken over unnoticed. An empty write proves that the majority follows this one.
+                await attempt.write(operation, None)
+                await attempt.safe_point(operation)
+            await self._try()
+            error = self._error
+            if error is None:
+                return await self._record()
+            pause_s = self._policy.pause_s(error, failed, attempt.retries)
+            if pause_s is None:
+                return await self._record()
+            failed += 1
+            await self._record_failed_try(error, pause_s)
+            await attempt.end_calls(operation, error)
+            attempt.names.release(operation)
+            await self._pause(pause_s)
+
+    async def _record_failed_try(self, error: Exception, pause_s: float) -> None:
+        """Record a try, so that a restart resets neither the count of tries nor the pause."""
+        self._log(error, f", and is tried again in {pause_s:g} s")
+        entry = TryFailed(
+            name=self._name,
+            error=failures.describe(error).text,
+            traceback=traceback_of(error),
+            at_ms=self._began_ms,
+            duration_ms=self._duration_ms,
+            pause_ms=round(pause_s * 1000),
+        )
+        await self._attempt.written(self._operation, self._attempt.journal.write(entry))
+
+    async def _pause(self, seconds: float) -> None:
+        await self._attempt.back_off(self._operation, lambda: False, seconds)
+        await self._attempt.safe_point(self._operation)
+
+    def _log(self, error: Exception, suffix: str) -> None:
+        task_id = self._attempt.status.id
+        text = failures.describe(error).text
+        trace = traceback_of(error).rstrip()
+        extra = log_fields(error, text, trace, self._span)
+        log.warning(
+            "the step %.200r of the task %s raised %.300r%s\n%s", self._name, task_id, text, suffix, trace, extra=extra
+        )
+
+    async def _run_once(self) -> Outcome:
+        """Call the function unless it may have run before, and record the outcome."""
+        attempt = self._attempt
+        operation = self._operation
+        await attempt.wait_for_key(operation)
+        # Only a majority can commit the start. And the timeout of an enclosing step waits for each running ``once``,
+        # so new ones could put it off for ever.
+        await attempt.back_off(operation, lambda: not attempt.journal.lacks_majority() and not operation.is_in_overdue)
+        if self._name in attempt.status.begun:
+            # A majority may hold a result that this node has not seen. Only without one is the step uncertain.
+            await attempt.write(operation, None, decision=True)
+            if self._name in attempt.status.outcomes:
+                return attempt.status.outcomes[self._name]
+            self._error = Uncertain(self._name, self._note)
+            return await self._record()
+        await attempt.safe_point(operation)
+        try:
+            await self._commit_start()
+        except asyncio.CancelledError:
+            # The function was not called. If the start stayed on record, the next run would be uncertain for nothing.
+            attempt.journal.write(Cleared(self._name, "start"))
+            raise
+        operation.is_once = True
+        attempt.unsure.add(self._name)
+        await self._try()
+        return await self._record()
+
+    async def _commit_start(self) -> None:
+        """Return when a majority holds the start, no later owner can miss it, and no cancel came before it."""
+        attempt = self._attempt
+        operation = self._operation
+        loop = asyncio.get_running_loop()
+        entry: OnceStarted | None = OnceStarted(self._name, attempt.own.wall_ms())
+        for recent_s in CONFIRM_AFTER_S:
+            began = loop.time()
+            await attempt.write(operation, entry, decision=True)
+            await attempt.resume(operation)
+            if loop.time() - began < recent_s:
+                break
+            # During a freeze or a wait for a slot, another owner may have found the step uncertain and acted on that.
+            # An empty write detects it. The rounds are limited, so that a slow link cannot prevent the step.
+            entry = None
+        if attempt.status.request.do == "cancel" and not operation.is_cleanup:
+            await attempt.stop_here("canceled")
+        await attempt.check(operation)
+
+    async def _try(self) -> None:
+        """Call the function once, and set ``_raw`` or ``_error``. Raises ``CancelledError`` if it has no outcome."""
+        attempt = self._attempt
+        operation = self._operation
+        task = asyncio.current_task()
+        assert task is not None
+        loop = task.get_loop()
+        cancels_before = task.cancelling()
+        self._error = None
+        self._began_ms = attempt.own.wall_ms()
+        operation.try_began = loop.time()
+        operation.inner_order = None
+        operation.is_cut_short = False
+        step_token = STEP.set(operation)
+        scope = Scope(attempt.scheduler, self._name)
+        operation.scope = scope
+        scope_token = OBSERVER.set(scope)
+        try:
+            with step_span(self._name, is_once=operation.is_once) as self._span:
+                value = await self._call()
+            if operation.to_await:
+                await self._check_awaited()
+            self._encode(value)
+        except Exception as error:  # noqa: BLE001 - it is the step's outcome
+            self._error = error
+            attempt.clear_timeout(operation.inner_order, error)
+            if cancels_before == self._stale_cancels and isinstance(error, ExceptionGroup):
+                self._stale_cancels = task.cancelling()
+        except asyncio.CancelledError as cancel:
+            # This flag refuses all further calls of the step. After an interruption its clean-up may still make some.
+            operation.is_cut_short = attempt.why is None
+            was_cancelled = task.cancelling() > self._stale_cancels
+            if was_cancelled or self._is_attempt_ending() or operation.is_in_ended_try:
+                raise
+            # The cancel came from inside the function. Without an outcome, a replay could take another path.
+            self._error = self._error_for_inner_cancel(cancel)
+        finally:
+            scope.close()
+            # The garbage collector may close the coroutine, in a context to which the tokens do not belong.
+            with suppress(ValueError):
+                STEP.reset(step_token)
+                OBSERVER.reset(scope_token)
+        self._duration_ms = round((loop.time() - operation.try_began) * 1000)
+        if task.cancelling() > cancels_before and self._is_attempt_ending():
+            # The function has caught the engine's cancel. Its fallback or partial result must not be replayed as done.
+            raise asyncio.CancelledError("what a step makes of the end of its attempt is no outcome")
+
+    def _is_attempt_ending(self) -> bool:
+        return self._attempt.why is not None or self._attempt.is_closed
+
+    def _encode(self, value: Any) -> None:
+        """Encode what the function has returned. Raises ``UnfitValue``."""
+        # 0.2 saw no annotation behind a `partial` or a callable object, so its programs expect plain values there.
+        is_hint = inspect.isroutine(self._function) or inspect.isclass(self._function)
+        try:
+            result = values.encode_result(value, self._wanted, is_hint=is_hint, has_had_effect=self._operation.is_once)
+        except values.ValueUnfit as wrong:
+            raise UnfitValue(f"the result of the step {self._name!r}", str(wrong)) from None
+        self._raw = result.raw
+        self._reading = result.reading
+        if result.complaint:
+            _warn_of_annotation(getattr(self._function, "__qualname__", "a step"), result.complaint)
+
+    def _error_for_inner_cancel(self, cancel: asyncio.CancelledError) -> Exception:
+        text = "raised CancelledError, although it was not cancelled: something that it awaited was"
+        is_once = self._operation.is_once
+        error = Uncertain(self._name, f"It {text}") if is_once else RuntimeError(f"the step {self._name!r} {text}")
+        error.__cause__ = cancel
+        return error
+
+    async def _call(self) -> Any:
+        """Call the function, here or in a process."""
+        function, arguments, named = self._function, self._arguments, self._named
+        if not self._policy.has_process:
+            return await self._within_timeout(self._attempt.call(self._name, function, arguments, named))
+        call = partial(function, *arguments, **named)
+        if self._attempt.own.is_simulated:
+            # Arguments that no real process could get must not pass a test.
+            pack(self._name, (arguments, named))
+            return await self._within_timeout(call_as_simulated_process(call))
+        process = StepProcess(self._name, call, is_once=self._operation.is_once)
+        try:
+            await process.start()
+            return await self._within_timeout(process.result())
+        finally:
+            await process.close()
+
+    async def _within_timeout(self, work: Awaitable[Any]) -> Any:
+        """Return the result of ``work``. Raise ``TookTooLong`` at the step's timeout, or ``Uncertain`` for a ``once``.
+
+        That holds also if the function catches the cancel, since what it then returns may be incomplete.
+        """
+        seconds = self._policy.timeout_s
+        if seconds is None:
+            return await work
+        cause: BaseException | None = None
+        try:
+            # A fixed deadline would cut a ``once`` inside the step short, so ``_expire`` sets it.
+            async with asyncio.timeout(None) as limit:
+                expiry = start_later(self._expire(limit, asyncio.get_running_loop().time() + seconds), "step timeout")
+                try:
+                    value = await work
+                finally:
+                    expiry.cancel()
+            if not limit.expired():
+                return value
+        except Exception as error:
+            if not limit.expired():
+                raise
+            cause = error.__cause__ if isinstance(error, TimeoutError) else error
+        self._operation.is_cut_short = True
+        if self._operation.is_once:
+            raise Uncertain(self._name, f"It ran longer than {seconds:g} s") from cause
+        raise TookTooLong(f"the step {self._name!r} ran longer than {seconds:g} s") from cause
+
+    async def _expire(self, limit: asyncio.Timeout, at: float) -> None:
+        """End the try at the loop time ``at``. Each ``once`` that runs in it then finishes first, and none begins."""
+        attempt = self._attempt
+        operation = self._operation
+        loop = asyncio.get_running_loop()
+        await asyncio.sleep(at - loop.time())
+        operation.is_overdue = True
+        try:
+            while attempt.has_once_below(operation):
+                await attempt.own.wait(lambda: not attempt.has_once_below(operation))
+            limit.reschedule(loop.time())
+        finally:
+            operation.is_overdue = False
+            attempt.own.notify()
+
+    async def _check_awaited(self) -> None:
+        """Raise ``NotAwaited`` if the thread of a plain step has made calls of the context that never began."""
+        # The thread may have handed them to the loop, where they need a turn to begin.
+        await asyncio.sleep(0)
+        forgotten = [call for call in self._operation.to_await if is_unstarted(call)]
+        self._operation.to_await = []
+        for call in forgotten:
+            call.close()
+        if forgotten:
+            raise NotAwaited(f"the plain step {self._name!r} has called the context of an async task")
+
+    async def _record(self) -> Outcome:
+        """Write the result or the error of the last try as the outcome of the step."""
+        attempt = self._attempt
+        operation = self._operation
+        # From here on a cancel does no harm: the write is queued before the next wait, and then continues by itself.
+        operation.is_once = False
+        attempt.unsure.discard(self._name)
+        if attempt.status.request.is_resumable:
+            # The cancel has waited for this step, and must arrive before the function leaves its ``try`` block.
+            attempt.update()
+        inner = bounded_names(operation.names)
+        if operation.parent is not None:
+            # The timeout or the next try of an enclosing step may be waiting for this ``once``.
+            attempt.own.notify()
+        if self._raw is not None:
+            entry = StepCompleted(self._name, Raw(self._raw), inner, self._began_ms, self._duration_ms, self._reading)
+            if self._name in attempt.status.begun:
+                attempt.own.keep_once_result(entry)
+            try:
+                await attempt.write(operation, entry)
+            except UnfitValue as error:
+                self._error = UnfitValue(f"the result of the step {self._name!r}", error.rule)
+                self._raw = None
+        if self._error is not None:
+            await self._record_failure(self._error, inner)
+        return await outcome_of(attempt, operation)
+
+    async def _record_failure(self, error: Exception, inner: tuple[str, ...]) -> None:
+        attempt = self._attempt
+        operation = self._operation
+        # Another branch may end the task during the write. A retry then has to clear this failure too.
+        attempt.errors.unseen[self._name] = None
+        self._log(error, "")
+        entry = StepFailed(
+            name=self._name,
+            failure=failures.describe(error),
+            causes=attempt.errors.causes(error, operation.names) if operation.names else (),
+            inner=inner,
+            at_ms=self._began_ms,
+            duration_ms=self._duration_ms,
+            traceback=traceback_of(error),
+            returns=self._schema(),
+        )
+        await attempt.write(operation, entry)
+
+    def _schema(self) -> dict[str, Any] | None:
+        """Return the schema of the result of a ``once``. The command that resolves it reads its argument by that."""
+        if self._name in self._attempt.status.begun and self._wanted not in (Any, Unresolved):
+            with suppress(values.ValueUnfit):
+                schema = values.answer_schema(self._wanted)
+                return schema if len(values.encode(schema)) <= SCHEMA_BYTES_MAX else None
+        return None
+
+
+async def require_kind(attempt: Attempt, name: str, kind: str) -> None:
+    """Release the task to wait for other code if ``name`` is recorded as another kind of operation.
+
+    Otherwise a deploy could give a step the answer to a question, or run a ``once`` again as a child.
+    """
+    status = attempt.status
+    if name in status.child_records:
+        recorded = "child"
+    elif name in status.begun:
+        recorded = "step"
+    elif name in status.outcomes:
+        recorded = KINDS.get(type(status.outcomes[name].entry), kind)
+    else:
+        return
+    if recorded != kind:
+        attempt.unfit = f"{name!r} is recorded as a {recorded}, and is a {kind} in the code here: give it a new name"
+        await attempt.stop_here("moved")
+
+
+async def outcome_of(attempt: Attempt, operation: Operation) -> Outcome:
+    """Return the outcome that was just written, or end the attempt if the journal has dropped it."""
+    outcome = attempt.status.outcomes.get(operation.name)
+    if outcome is None:
+        # The function must not act on an outcome that a replay would not find.
+        await attempt.stop_here("moved")
+    assert outcome is not None
+    return outcome
+
+
+async def _read_value(attempt: Attempt, operation: Operation, stored: Raw, wanted: Any, reading: Reading) -> Any:
+    """Decode an answer or a recorded result, with the same defaults in each run. Raises ``ValueUnfit``."""
+    build = partial(values.decode_result, wanted=wanted, reading=reading)
+    return await filled_in(attempt, operation, operation.name, stored, build)
+
+
+async def _read_answer(attempt: Attempt, operation: Operation, answer: Answered, returns: Any, schema: Any) -> Any:
+    """Decode ``answer`` as the type ``returns``, which has ``schema``. Raises ``ValueUnfit``."""
+    # Only 0.2 left out `is_parts`, and it checked no more than the outermost type of an answer.
+    reading: Reading = "unchecked" if answer.is_parts is None else "strict"
+    try:
+        return await _read_value(attempt, operation, answer.stored, Any if returns is None else returns, reading)
+    except values.ValueUnfit:
+        asked = attempt.status.questions.get(answer.name)
+        # A schema of 0.2 has another form, so it cannot show that a deploy has changed the type.
+        has_same_type = asked is not None and (asked.returns == schema or asked.is_parts is None)
+        value = values.decode(await attempt.load(operation, answer.stored))
+        if has_same_type and values.is_loose_answer(schema, value) and not values.has_own_checks(returns):
+            return value
+        raise
+
+
+async def filled_in(
+    attempt: Attempt, operation: Operation, name: str, stored: Raw, build: Callable[[bytes], Any]
+) -> Any:
+    """Return what ``build`` makes of a stored value, and record the defaults that it adds under ``name``."""
+    raw = await attempt.load(operation, attempt.status.filled.get(name, stored))
+    filled = values.with_defaults(raw, build)
+    if filled is not raw:
+        # A ``default_factory`` may make an id or a time, which would differ in each replay.
+        await attempt.write(operation, Filled(name, Raw(filled)))
+    return build(filled)
+
+
+async def ask(attempt: Attempt, operation: Operation, text: str, data: Any, returns: Any, timeout: float | None) -> Any:
+    """Ask a question, or replay it. Raises ``TimeoutError``."""
+    name = operation.name
+    stored = Raw(encoded(data, f"the data of the question {name!r}"))
+    has_parts = is_parts(data)
+    text = "" if text == name else str(text).encode(errors="replace").decode()[:QUESTION_CHARS_MAX]
+    try:
+        schema = None if returns is None else values.answer_schema(returns)
+    except values.ValueUnfit as wrong:
+        raise UnfitValue(f"the type of the question {name!r}", str(wrong)) from None
+
+    question = Asked(name, stored, schema, text=text, is_parts=has_parts)
+    perform = partial(_wait_for_answer, attempt, operation, question, timeout)
+    await require_kind(attempt, name, "question")
+    while True:
+        outcome = await attempt.outcome(operation, perform)
+        if not isinstance(outcome.entry, Answered):
+            await attempt.deliver(operation, outcome)
+            error = TimeoutError(f"no answer to {name!r} in time")
+            attempt.errors.add(operation, error, "question")
+            raise error
+        try:
+            value = await _read_answer(attempt, operation, outcome.entry, returns, schema)
+        except values.ValueUnfit as wrong:
+            asked = attempt.status.questions.get(name)
+            if asked is None or asked.returns != schema:
+                # Other code has asked, and may have acted on this answer. So the answer has to stay.
+                attempt.unfit = f"the answer to {name!r} does not fit the code here: {wrong}"
+                await attempt.stop_here("moved")
+            # The answer fails a check that the schema cannot express, so the question is asked again.
+            reason = f"the answer was refused: {wrong}"[:REFUSAL_CHARS_MAX]
+            await attempt.write(operation, Cleared(name, "answer", reason))
+        else:
+            await attempt.deliver(operation, outcome)
+            return value
+
+
+async def _wait_for_answer(attempt: Attempt, operation: Operation, question: Asked, timeout: float | None) -> Outcome:
+    """Record ``question`` with its times, and return its answer or its timeout."""
+    name = operation.name
+    loop = asyncio.get_running_loop()
+    ends = None
+    # A question that was asked before keeps its deadline, or each restart would extend it.
+    asked = attempt.status.questions.get(name)
+    if asked is None:
+        asked = replace(question, at_ms=attempt.own.wall_ms())
+        if timeout is not None:
+            ends = loop.time() + timeout
+            timeout_ms = round(timeout * 1000)
+            now_ms = await attempt.own.clock.now_ms()
+            asked = replace(asked, until_ms=now_ms + timeout_ms, timeout_ms=timeout_ms)
+    # An old question is written again, since the status shows only what the current attempt waits for.
+    await attempt.write(operation, asked)
+
+    def has_outcome() -> bool:
+        return name in attempt.status.outcomes
+
+    if ends is None and asked.until_ms is not None:
+        await resume_wait(attempt, operation, has_outcome, asked.until_ms, asked.timeout_ms)
+    else:
+        await attempt.wait(operation, has_outcome, None if ends is None else ends - loop.time())
+    if not has_outcome():
+        await attempt.write(operation, TimedOut(name, attempt.own.wall_ms()))
+    # An answer may still have reached the journal before the timeout, and the first of the two counts.
+    outcome = await outcome_of(attempt, operation)
+    if isinstance(outcome.entry, Answered):
+        attempt.add(AnswerSeen(name, attempt.own.wall_ms()))
+    return outcome
+
+
+async def sleep(attempt: Attempt, operation: Operation, seconds: float, place: str) -> None:
+    """Sleep, for the rest of the time if it has begun before. In another try of its step it begins anew."""
+    name = operation.name.removeprefix(TIMER)
+    loop = asyncio.get_running_loop()
+    assert operation.order is not None
+    # The outcomes of other calls come at once, so a sleep that began anew would now lose against them.
+    is_repeated = operation.name in attempt.names.repeated and not operation.order.has_won_race(operation.name)
+    operation.passable_as = "sleep"
+
+    async def perform() -> Outcome:
+        if operation.is_detour:
+            return Outcome(attempt.status.count + 1, TimerFired(name))
+        timer = None if is_repeated else attempt.status.timers.get(operation.name)
+        ends = loop.time() + seconds
+        if timer is not None:
+            # It is written again, since the status shows only what the current attempt waits for.
+            await attempt.write(operation, timer)
+            await resume_wait(attempt, operation, lambda: False, timer.until_ms, timer.duration_ms)
+        else:
+            if seconds >= SLEEP_RECORDED_S:
+                duration_ms = round(seconds * 1000)
+                now_ms = await attempt.own.clock.now_ms()
+                timer = TimerStarted(name, now_ms + duration_ms, duration_ms, place)
+                await attempt.write(operation, timer)
+            await attempt.wait(operation, lambda: False, ends - loop.time())
+        # A short sleep need not wait for the keepers. But beside other calls it would overtake their writes, and in a
+        # pause its entry needs a time, by which ``Status.is_withheld`` knows that the function has not continued.
+        is_alone = operation.order is not None and operation.order.has_one_call
+        is_paused = attempt.status.request.do == "pause"
+        if timer is None and is_alone and not attempt.journal.is_exclusive and not is_paused:
+            attempt.add(TimerFired(name))
+        else:
+            await attempt.write(operation, TimerFired(name, attempt.own.wall_ms()))
+        # An entry that was only queued is not in the status yet, and will follow all that are.
+        return attempt.status.outcomes.get(operation.name) or Outcome(attempt.status.count + 1, TimerFired(name))
+
+    try:
+        outcome = await attempt.outcome(operation, perform, is_repeated=is_repeated)
+        await attempt.deliver(operation, outcome)
+    finally:
+        attempt.names.wake(operation.name)
+
+
+async def sample(
+    attempt: Attempt, operation: Operation, make: Callable[[], Awaitable[str]], site: tuple[bytes, ...]
+) -> str:
+    """Record the time or the id that ``make`` returns, or replay it."""
+    operation.passable_as = "sample"
+
+    async def perform() -> Outcome:
+        await attempt.write(operation, Sampled(operation.name, await make(), site))
+        return await outcome_of(attempt, operation)
+
+    try:
+        outcome = await attempt.outcome(operation, perform)
+        await attempt.deliver(operation, outcome)
+    finally:
+        attempt.names.wake(operation.name)
+    assert isinstance(outcome.entry, Sampled)
+    return outcome.entry.value
+
+
+async def command(attempt: Attempt, operation: Operation, give: Callable[[], Awaitable[object]]) -> None:
+    """Give a child a command, unless an earlier run has. It is recorded like a short sleep."""
+
+    async def perform() -> Outcome:
+        await give()
+        await attempt.write(operation, TimerFired(operation.name.removeprefix(TIMER)))
+        return await outcome_of(attempt, operation)
+
+    try:
+        outcome = await attempt.outcome(operation, perform)
+        await attempt.deliver(operation, outcome)
+    finally:
+        attempt.names.wake(operation.name)
+
+
+async def resume_wait(
+    attempt: Attempt, operation: Operation, holds: Callable[[], bool], until_ms: int, duration_ms: int
+) -> None:
+    """Wait for the rest of a recorded time, or until ``holds``. ``duration_ms`` is 0 if it was not recorded."""
+    loop = asyncio.get_running_loop()
+    journal = attempt.journal
+    latest = inf
+    began_ms = None
+    if duration_ms:
+        # Whatever the clocks show, no more than the whole duration can be left.
+        latest = loop.time() + duration_ms / 1000
+        began_ms = until_ms - duration_ms
+        if journal.lacks_majority():
+            # The clocks of a minority may all be wrong, and late is better than early.
+            await attempt.wait(operation, lambda: not journal.lacks_majority(), duration_ms / 1000)
+
+    async def read_end() -> float:
+        left_ms = until_ms - await attempt.own.clock.now_ms(began_ms, journal.status.id)
+        return loop.time() + left_ms / 1000
+
+    ends = min(latest, await read_end())
+    recheck_s = CLOCK_RECHECK_S
+    with attempt.waiting(operation):
+        while True:
+            left_s = ends - loop.time()
+            if await attempt.own.wait(holds, min(left_s, recheck_s)) or left_s <= recheck_s:
+                return
+            # After a power cut all clocks may be behind, and less time is left once they are set.
+            if not journal.lacks_majority():
+                ends = min(ends, await read_end())
+            recheck_s *= 2
+
+
+async def checkpoint(attempt: Attempt, operation: Operation, raw: bytes) -> int:
+    """Record a checkpoint, and return its number of copies."""
+    if attempt.is_catching_up:
+        # A safe point would end the replay for the clean-up before the function is back where it stood.
+        attempt.names.checkpoint()
+        # A loop of checkpoints must let the timer fire that limits this replay.
+        await asyncio.sleep(0)
+        return 0
+    # The counts belong to the value, so they are taken before another branch can receive a signal.
+    signals = attempt.names.signals.changes_from(attempt.status.inbox.saved_counts)
+    await attempt.safe_point(operation)
+    last = attempt.status.checkpoint
+    is_replay = last is not None and not attempt.names.slept and not signals and bytes(last) == raw
+    attempt.names.checkpoint()
+    if is_replay:
+        # A second entry would drop the sleeps that are recorded behind the first, and they would begin anew.
+        entry = None
+    else:
+        if attempt.leases is not None:
+            await attempt.leases.guard(operation)
+        attempt.unreached = ""
+        attempt.is_replaying = False
+        entry = Checkpoint(Raw(raw), attempt.reuse.take(), signals=signals)
+    copies = await attempt.write(operation, entry, with_grace=True)
+    await attempt.resume(operation)
+    if not is_replay:
+        attempt.on_checkpoint()
+    return copies

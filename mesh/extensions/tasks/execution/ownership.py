@@ -1,0 +1,222 @@
+"""What a node holds while it owns a task: the journal, at most one slot, and threads that outlived their calls."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import Any
+
+from msgspec import Raw
+
+from mesh.extensions.records.clock import SharedClock
+from mesh.extensions.storage.errors import KeepersUnreachable, UnknownBlob
+from mesh.extensions.tasks.execution.progress import ProgressReports
+from mesh.extensions.tasks.journal.entries import AnyEntry, Queued, StepCompleted, large_of
+from mesh.extensions.tasks.journal.errors import Fatal
+from mesh.extensions.tasks.journal.interface import Journal
+from mesh.extensions.tasks.scheduling.slots import Slots
+from mesh.extensions.tasks.store.key_settlement import KeySettlement
+from mesh.transport.upkeep import Upkeep
+
+PRELOADED_BYTES_MAX = 64 << 20  # of the results that one task holds in memory for its replay
+AGAIN_S = 1.0  # between tries to load a value whose keepers are unreachable
+QUEUED_S = 1.0  # a longer wait for a slot is recorded, so that other nodes can give it as the reason
+
+
+class Ownership:
+    """The state that all attempts of a run share. The caller has already taken one of ``slots`` for it.
+
+    ``wall_ms`` is this node's own clock, for the timeline. Times on which another node acts come from ``clock``.
+    """
+
+    def __init__(
+        self,
+        journal: Journal,
+        key: KeySettlement,
+        slots: Slots,
+        clock: SharedClock,
+        wall_ms: Callable[[], int],
+        entropy: Callable[[int], bytes],
+    ) -> None:
+        self.journal = journal
+        self.key = key
+        self.clock = clock
+        self.wall_ms = wall_ms
+        self.entropy = entropy
+        self.epoch = 0
+        self.has_slot = True
+        self.is_leaving = False  # the task moves at its next safe point
+        self.must_stop = False  # the task moves at once
+        self.threads: dict[str, asyncio.Future[Any]] = {}  # that still run, by the name of their step
+        self.once_results: list[StepCompleted] = []  # those that a majority may lack
+        self.is_simulated = False
+        self._slots = slots
+        self._is_queued = False  # as last recorded
+        self._reports: ProgressReports | None = None
+        self._preloaded: dict[bytes, bytes] = {}  # by the reference that the journal has
+        self._waiting: dict[asyncio.Future[None], Callable[[], object]] = {}  # the condition of each ``wait``
+
+    @property
+    def reports(self) -> ProgressReports:
+        """The buffer for progress and partial results. It is created at first use."""
+        if self._reports is None:
+            self._reports = ProgressReports(self.journal)
+        return self._reports
+
+    def flush_reports(self) -> None:
+        """Call this before any other entry is written, or that entry would overtake earlier reports."""
+        if self._reports is not None:
+            self._reports.flush()
+
+    def add(self, entry: AnyEntry) -> None:
+        """Write an entry soon."""
+        self.flush_reports()
+        self.journal.add(entry)
+
+    def keep_once_result(self, entry: StepCompleted) -> None:
+        """Remember a result that is about to be written, in case another node has taken the task over."""
+        if not self.journal.backlog:
+            self.once_results.clear()
+        self.once_results.append(entry)
+
+    # -- waiting -----------------------------------------------------------------------------------------------------
+
+    async def wait(self, holds: Callable[[], object], seconds: float | None = None) -> bool:
+        """Wait at most ``seconds`` until ``holds()`` is true. It is checked at each ``notify``.
+
+        Returns whether it is true now. Another branch may have made it false again before this one continued.
+        """
+        if holds():
+            return True
+        loop = asyncio.get_running_loop()
+        woken: asyncio.Future[None] = loop.create_future()
+        self._waiting[woken] = holds
+        timer = None if seconds is None else loop.call_later(max(0.0, seconds), _wake, woken)
+        try:
+            await woken
+        finally:
+            del self._waiting[woken]
+            if timer is not None:
+                timer.cancel()
+        return bool(holds())
+
+    def notify(self) -> None:
+        """Wake each ``wait`` whose condition is true. Call this after a change that a condition may read."""
+        for woken, holds in self._waiting.items():
+            if holds():
+                _wake(woken)
+
+    def has_news(self) -> bool:
+        """Return whether entries are under way, or a ``wait`` is about to return."""
+        return not self.journal.is_idle or any(woken.done() for woken in self._waiting)
+
+    def settle_key(self) -> None:
+        """Begin to settle the key of the task, unless that is under way. ``notify`` follows."""
+
+        async def settle() -> None:
+            await self.key.settle()
+            self.notify()
+
+        self.journal.run_beside(settle, "key of a task")
+
+    # -- the slot ----------------------------------------------------------------------------------------------------
+
+    def request_slot(self, *, force: bool = False) -> None:
+        """Get a slot as soon as one is free. A task that is about to end or move takes one beyond the limit."""
+        if self.has_slot:
+            return
+        if force or self.is_leaving:
+            self._slots.withdraw(self._on_slot)
+            self._slots.take()
+            self._on_slot()
+        else:
+            self._slots.request(self._on_slot)
+
+    async def wait_for_slot(self, is_over: Callable[[], object]) -> None:
+        """After ``request_slot``, wait until the task has it, or ``is_over``."""
+
+        def may_continue() -> object:
+            return self.has_slot or is_over()
+
+        if not await self.wait(may_continue, QUEUED_S):
+            # The task may have got a slot and given it back before this was woken. Then it is no longer in the queue.
+            self.request_slot()
+            self._record_queued(not self.has_slot)
+            await self.wait(may_continue)
+        if not is_over():
+            self._record_queued(False)
+
+    def _record_queued(self, is_queued: bool) -> None:
+        if is_queued != self._is_queued:
+            self._is_queued = is_queued
+            self.add(Queued(is_queued))
+
+    def _on_slot(self) -> None:
+        self.has_slot = True
+        self.notify()
+
+    def give_slot(self) -> None:
+        """Give the slot back, or withdraw the request for one."""
+        self._slots.withdraw(self._on_slot)
+        if self.has_slot:
+            self.has_slot = False
+            self._slots.give()
+        else:
+            # This needs no entry: the attempt has ended, which also clears ``is_queued`` in the status.
+            self._is_queued = False
+
+    def hold_slot(self, name: str, ended: asyncio.Future[Any]) -> None:
+        """Take a further slot until ``ended``, for a function that has outlived its call.
+
+        ``name`` is that of its step, or "" for the function of the task.
+        """
+        # A thread cannot be cancelled. If it did not count, timeouts would pile up threads beyond the agent's limit.
+        self._slots.take()
+        self.threads[name] = ended
+
+        def release(_: object) -> None:
+            self._slots.give()
+            # A later try of the step may have left a thread under the same name.
+            if self.threads.get(name) is ended:
+                del self.threads[name]
+            self.notify()
+
+        ended.add_done_callback(release)
+
+    # -- large values ------------------------------------------------------------------------------------------------
+
+    async def preload(self) -> None:
+        """Load the large results of steps, so that a replay does not wait for them inside a timeout."""
+        free_bytes = PRELOADED_BYTES_MAX
+        for outcome in [*self.journal.status.outcomes.values()]:
+            if not isinstance(outcome.entry, StepCompleted):
+                continue
+            stored = outcome.entry.stored
+            large = large_of(stored)
+            if large is not None and 0 < large.size <= free_bytes:
+                free_bytes -= large.size
+                self._preloaded[bytes(stored)] = await self.load(stored)
+
+    async def load(self, stored: Raw) -> bytes:
+        """Return a recorded value. Raises ``Fatal`` if its blob has expired."""
+        if large_of(stored) is None:
+            return bytes(stored)
+        preloaded = self._preloaded.pop(bytes(stored), None)
+        if preloaded is not None:
+            return preloaded
+        while True:
+            try:
+                return await self.journal.load(stored)
+            except UnknownBlob as expired:
+                raise Fatal(
+                    f"a large value of the task has expired, 90 days after it was stored: {expired.blob}"
+                ) from None
+            except KeepersUnreachable:
+                # The function got this value before. An error in its place could send a replay down another branch.
+                with Upkeep():
+                    await asyncio.sleep(AGAIN_S)
+
+
+def _wake(future: asyncio.Future[None]) -> None:
+    if not future.done():
+        future.set_result(None)

@@ -1,0 +1,216 @@
+"""Compares the calls of a replay with the recorded ones, and decides whether the task is held.
+
+A task is held in five cases:
+
+1. Other code makes a recorded ``once``, question or child with other arguments. An argument that also differs between
+   two runs of the same code, such as a time, is only reported. So the first difference leads to a second replay.
+2. A new ``once`` would begin, while one that other code has recorded was not called. It may have been renamed.
+3. A new ``once`` would get the arguments of a recorded one that got others in this replay, as in a loop over a set.
+4. A new question without a name would take the place of an answered one of other code. It may have been reworded.
+5. A retry comes to the block of a lock that has results, and another caller has had the lock. ``leases`` finds that.
+
+A child counts as a ``once``. After a difference the replay continues up to its first new work, so that two replays are
+enough for any number of calls.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from mesh.base.loggers import escaping_logger
+from mesh.extensions.agents.digests import digest
+from mesh.extensions.tasks.execution.replay import Operation, bounded_names
+from mesh.extensions.tasks.journal.call_records import differing
+from mesh.extensions.tasks.journal.entries import Answered, CallDiffered, CallDigested, CallKind
+from mesh.extensions.tasks.journal.interface import Journal
+
+SHOWN_MAX = 3  # calls in a reason, and paths for each
+KINDS: dict[CallKind, str] = {"once": "`once`", "question": "question", "child": "child"}
+
+log = escaping_logger("gossamer.tasks")
+
+
+def title_of(call: CallDigested) -> str:
+    """Return how messages name a recorded call."""
+    return f"the {KINDS[call.kind]} {call.name!r:.200}"
+
+
+class ReplayCheck:
+    """Checks one attempt, whose code has the fingerprint ``code``."""
+
+    def __init__(self, journal: Journal, code: bytes) -> None:
+        self._journal = journal
+        self._code = code
+        self.differences: list[str] = []  # with one of these, no new work may begin
+        self.is_certain = False  # a second replay cannot remove all of them
+        self.decision_reason = ""  # why it is held, if other code would not help
+        self.failed_once = ""  # one that differs and has no result, so the deploy may be its fix
+        self._has_reported = False
+        self._called: set[str] = set()
+        # The calls of other code that this replay has not made yet.
+        self._missing = {
+            name: record.entry
+            for name, record in journal.status.call_records.expected.items()
+            if record.code != code and self._has_begun(name)
+        }
+        self._position = 0  # of the latest outcome that this replay has come to
+        # The recorded calls that got other arguments, with the paths of those; by each such path and its old digest.
+        self._displaced: dict[tuple[str, bytes], list[tuple[CallDigested, set[str]]]] = {}
+
+    @property
+    def summary(self) -> str:
+        """The differences, as text for people."""
+        text = "; ".join(self.differences[:SHOWN_MAX])
+        more = len(self.differences) - SHOWN_MAX
+        return f"{text}; and {more} more" if more > 0 else text
+
+    def hold_for_decision(self, reason: str) -> None:
+        """Let no new work begin until a person has decided about the block of a lock, or a lost child."""
+        self.decision_reason = reason
+        self.differences.append(reason)
+        self.is_certain = True
+
+    def _has_begun(self, name: str) -> bool:
+        status = self._journal.status
+        return name in status.begun or name in status.questions or name in status.child_records
+
+    # -- recorded calls ----------------------------------------------------------------------------------------------
+
+    def compare(self, operation: Operation) -> None:
+        """Note that the function calls ``operation``, and compare its arguments if they are recorded."""
+        name = operation.name
+        if self._missing:
+            self._called.add(name)
+            self._missing.pop(name, None)
+            if outcome := self._journal.status.outcomes.get(name):
+                self._position = max(self._position, outcome.position)
+        call = operation.call
+        if call is None or not self._has_begun(name):
+            return
+        status = self._journal.status
+        is_open = name not in status.outcomes or status.is_withheld(name)
+        if call.kind == "question" and is_open and status.request.do == "cancel":
+            # The function will get no answer, so nothing can follow from what was asked.
+            return
+        records = status.call_records
+        if name in records.accepted:
+            self.record(operation)
+        record = records.by_name.get(name)
+        if record is None or record.entry.kind != call.kind:
+            return
+        paths = differing(record.entry.digests, call.digests)
+        if not paths:
+            return
+
+        for path in paths:
+            self._displaced.setdefault((path, record.entry.digests[path]), []).append((record.entry, paths))
+        is_second_run = self._code in record.seen
+        varying = record.varying_with(self._code, call.digests)
+        changed = paths - varying
+        if varying != record.varying or (changed and not is_second_run):
+            self._journal.add(CallDiffered(name, call.digests))
+        shown = ", ".join(sorted(changed or paths)[:SHOWN_MAX])
+        text = f"{title_of(record.entry)} differs from the recorded call in {shown}"
+        if changed:
+            self.differences.append(text)
+            self.is_certain |= is_second_run
+            if call.kind == "once" and status.has_failed(name):
+                self.failed_once = name
+        elif not self._has_reported:
+            self._has_reported = True
+            log.warning(
+                "the task %s continues with a recorded outcome, although %s. Take what varies between runs from a "
+                "step, `ctx.now()` or `ctx.uuid()`",
+                self._journal.status.id,
+                text,
+            )
+
+    def missing(self) -> list[CallDigested]:
+        """Return the calls of other code that this replay has neither made, nor passed inside a finished step."""
+        for name, call in list(self._missing.items()):
+            if any(map(self._has_passed, call.steps)):
+                del self._missing[name]
+        return list(self._missing.values())
+
+    def _missing_effects(self) -> list[CallDigested]:
+        return [call for call in self.missing() if call.kind != "question"]
+
+    def describe_skipped(self) -> str:
+        """Name each recorded ``once`` or child that this replay has not called. Returns "" if there is none."""
+        titles = ", ".join(map(title_of, self._missing_effects()[:SHOWN_MAX]))
+        return titles and f"the code here has skipped {titles}, which has run"
+
+    def pass_step(self, step: str) -> None:
+        """Stop expecting the calls inside ``step``, which this replay does not enter."""
+        self._missing = {name: call for name, call in self._missing.items() if step not in call.steps}
+
+    def _has_passed(self, step: str) -> bool:
+        status = self._journal.status
+        return step in self._called and (step in status.outcomes or step in status.cancelled)
+
+    # -- new calls ---------------------------------------------------------------------------------------------------
+
+    def is_new(self, operation: Operation) -> bool:
+        """Return whether ``operation`` is a ``once``, a question or a child that has not begun before."""
+        return operation.call is not None and not self._has_begun(operation.name)
+
+    def skipped_by(self, operation: Operation) -> list[CallDigested]:
+        """Return the recorded calls that the replay has to make before the new ``operation`` may begin."""
+        # A clean-up leaves the recorded path on purpose, and a running ``once`` has to finish.
+        if operation.is_cleanup or operation.is_in_once:
+            return []
+        if operation.call is None or not self.is_new(operation):
+            return []
+        if operation.call.kind != "question":
+            return self._missing_effects()
+        has_name = operation.call.digests["text"] != digest(operation.name)
+        return [] if has_name else list(filter(self._may_be_reworded, self.missing()))
+
+    def _may_be_reworded(self, call: CallDigested) -> bool:
+        """Return whether ``call`` is an answered question without a name, at whose place the replay may be."""
+        status = self._journal.status
+        outcome = status.outcomes.get(call.name)
+        if outcome is None or not isinstance(outcome.entry, Answered) or call.digests["text"] != digest(call.name):
+            return False
+        # A later outcome shows that the question was removed, unless that may belong to another branch.
+        return outcome.position > self._position or any(call.name in calls for calls in status.calls.values())
+
+    def judge(self, operation: Operation) -> None:
+        """Add a difference if the new ``operation`` may repeat a recorded call."""
+        if difference := self._objection_to(operation):
+            self.differences.append(difference)
+            self.is_certain = True
+
+    def _objection_to(self, operation: Operation) -> str:
+        skipped = self.skipped_by(operation)
+        if operation.call is None or not self.is_new(operation):
+            return ""
+        call = replace(operation.call, name=operation.name)
+        if skipped:
+            text = f"would begin, although the code here has skipped {title_of(skipped[0])}, which is recorded"
+        elif repeated := self._repeated_by(call):
+            text = f"would repeat {title_of(repeated)}, which now gets other arguments, as in a loop over a set"
+        else:
+            return ""
+        return f"{title_of(call)} {text}"
+
+    def _repeated_by(self, call: CallDigested) -> CallDigested | None:
+        if call.kind == "question":
+            return None
+        for part in call.digests.items():
+            for recorded, paths in self._displaced.get(part, ()):
+                is_alike = recorded.kind == call.kind and recorded.target == call.target
+                # Not all of ``paths`` need to match, since one of them may be a time.
+                if is_alike and differing(recorded.digests, call.digests) < paths:
+                    return recorded
+        return None
+
+    def record(self, operation: Operation) -> None:
+        """Record the arguments of ``operation``. The entry is sent with the one that begins it."""
+        assert operation.call is not None
+        steps = []
+        step = operation.parent
+        while step is not None:
+            steps.append(step.name)
+            step = step.parent
+        self._journal.add(replace(operation.call, name=operation.name, steps=bounded_names(reversed(steps))))

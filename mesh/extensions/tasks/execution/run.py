@@ -1,0 +1,667 @@
+"""Runs one task on the node that owns it: takes it over, makes its attempts, and writes its end.
+
+The last entry of a run is ``Ended``, or ``Released`` if another owner is to continue. A run whose task another node has
+taken over writes neither, nor does one whose node stops while the task is parked.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import traceback
+from collections.abc import Awaitable, Sequence
+from functools import lru_cache
+from shlex import quote
+from typing import Any, TypeVar
+
+from msgspec import Raw
+from msgspec.structs import replace
+
+from crdt.typed.plain import SCALARS
+from mesh.base.errors import Closed
+from mesh.base.loggers import escaping_logger
+from mesh.core.extension import Context
+from mesh.core.function_threads import HERE
+from mesh.core.node import CoreNode
+from mesh.extensions.agents.parameters import ArgumentsRefused
+from mesh.extensions.agents.task_function import TaskFunction, choose
+from mesh.extensions.audit.extension import AuditExtension
+from mesh.extensions.storage.errors import KeepersUnreachable, UnknownRecord
+from mesh.extensions.tasks.execution.arguments import read_arguments
+from mesh.extensions.tasks.execution.attempt import CATCH_UP_S, CLEANUP_S, SLOW_WRITE_S, Attempt
+from mesh.extensions.tasks.execution.children import BACKOFF_STREAM, Children
+from mesh.extensions.tasks.execution.context import TaskContext
+from mesh.extensions.tasks.execution.engine_access import EngineAccess
+from mesh.extensions.tasks.execution.ownership import Ownership
+from mesh.extensions.tasks.execution.parking import Parking
+from mesh.extensions.tasks.execution.replay import STEP_CHARS_MAX, bounded_names
+from mesh.extensions.tasks.execution.takeover import Quarantine, grace_left_s, is_suspect, may_be_blocked
+from mesh.extensions.tasks.execution.tracebacks import log_fields, traceback_of
+from mesh.extensions.tasks.journal import failures, values
+from mesh.extensions.tasks.journal.audit_entries import audit_end
+from mesh.extensions.tasks.journal.end_log import log_end
+from mesh.extensions.tasks.journal.entries import (
+    AttemptFailed,
+    Defaulted,
+    Ended,
+    Filled,
+    Parked,
+    Released,
+    Started,
+    StateChanged,
+    StepFailed,
+    large_of,
+)
+from mesh.extensions.tasks.journal.errors import Fatal, Uncertain, UnfitValue
+from mesh.extensions.tasks.journal.spans import task_span
+from mesh.extensions.tasks.journal.status import Status
+from mesh.extensions.tasks.journal.submission import encoded
+from mesh.extensions.tasks.journal.timeline import NODE_IS_LEAVING
+from mesh.extensions.tasks.journal.wire import Offer
+from mesh.extensions.tasks.scheduling.decisions import canceled
+from mesh.messaging.content.part import is_parts
+from mesh.transport.backoff import pause_after
+from mesh.transport.identity import NodeId
+
+WATCH_AFTER_S = 0.05  # a task that runs longer listens for commands; a shorter one saves those messages
+OTHER_CODE_S = 30.0  # until a task is offered again if the code does not fit it; doubled with each release
+OTHER_CODE_MAX_S = 3600.0
+REOPEN_S = 1.0  # between tries to read a journal whose keepers are unreachable
+QUARANTINE_REOPEN_S = 10.0  # a task that waits for its turn notices a cancel after this time
+NAMES_SHOWN = 5  # steps that the error of a task lists
+REASON_CHARS_MAX = 3000  # of the reason for a release, which may quote the application's data
+REJECTED_WITHIN_MS = 30_000  # a task that has waited longer may have been valid for the code of its time
+SECOND_REPLAY_S = 1.0  # between two replays that are compared, so that a time in whole seconds differs
+
+# Reasons for a release, as users see them.
+MAJORITY_LOST = "its node lost the majority"
+HELD_UP = "it is replayed, since it was held up"
+SECOND_REPLAY = "it is replayed once more, to find the arguments that vary between runs"
+
+T = TypeVar("T")
+
+log = escaping_logger("gossamer.tasks")
+
+
+@lru_cache(256)
+def _warn_of_result(task: str, reason: str) -> None:
+    """Log a result that does not fit its type. The cache keeps each task from repeating the warning."""
+    log.warning("the result of the task %r is changed or refused if it is read as its return type: %s", task, reason)
+
+
+class Run:
+    """One period in which this node owns a task.
+
+    ``functions`` are the versions that the agent has of the task. ``me`` is this node's id as text.
+    """
+
+    def __init__(
+        self,
+        node: CoreNode,
+        context: Context,
+        engine: EngineAccess,
+        own: Ownership,
+        functions: Sequence[TaskFunction],
+        offer: Offer,
+        me: str,
+    ) -> None:
+        self._node = node
+        self._context = context
+        self._engine = engine
+        self._journal = own.journal
+        self._functions = functions
+        self._me = me
+        self.own = own
+        self.offer = offer
+        self.metrics = engine.metrics.functions.of(offer.namespace, offer.name)
+        self.attempt: Attempt | None = None  # while the function runs
+        self.bug: Exception | None = None  # an internal error that has ended the run
+        self._children: Children | None = None
+        self._task: asyncio.Task[Any] | None = None  # the one that runs ``execute``
+        self._watch_timer: asyncio.TimerHandle | None = None
+        self._parking = Parking(own)
+        self._parked: Parked | None = None  # how the task was waiting when this node began to stop
+        self._is_cut_off = False
+        self._needs_cleanup = False  # the last attempt timed out, and the steps in its ``finally`` blocks did not run
+
+    @property
+    def status(self) -> Status:
+        return self._journal.status
+
+    @property
+    def _is_cancel_requested(self) -> bool:
+        return self.status.request.do == "cancel"
+
+    def _is_leaving_or_canceled(self) -> bool:
+        return self.own.is_leaving or self._is_cancel_requested
+
+    def children(self) -> Children:
+        """Return the children of the task. Most tasks have none, so the object is created at first use."""
+        if self._children is None:
+            self._children = Children(self._engine, self._context, self.own)
+        return self._children
+
+    async def execute(self, quarantine: Quarantine, *, is_granted: bool, is_own_offer: bool) -> None:
+        """Own the task until it ends or moves.
+
+        ``is_granted`` means that the offer brought the whole journal and its first ballot, so that it needs no read and
+        no claim. ``is_own_offer`` means that this node is also the coordinator of the task.
+        """
+        HERE.set(self._node)
+        self._task = asyncio.current_task()
+        journal = self._journal
+        journal.on_update = self.update
+        journal.on_conflict = self._on_conflict
+        journal.on_lost = self._on_lost
+        # A task that kills its nodes is stopped by counting their deaths, so another node must know of each start. A
+        # coordinator remembers its grant, unless it dies with this node.
+        must_record_start = not is_granted or is_own_offer
+        try:
+            if is_granted or await self._may_take_over(quarantine):
+                with task_span(self._context.spans, journal):
+                    await self._take_over(must_record_start=must_record_start)
+            else:
+                # The offer may be due to a head that lags behind the entries. It would then be repeated for ever.
+                await self._wait_for_keepers(journal.update_head())
+        except (UnknownRecord, Closed):
+            pass  # the task was removed, or this node stops
+        except asyncio.CancelledError:
+            # A run that loses its journal cancels itself. Any other cancel belongs to the caller.
+            if not journal.is_lost:
+                raise
+        except Exception as bug:  # noqa: BLE001 - the task fails with it
+            self.bug = bug
+        finally:
+            journal.close()
+            quarantine.leave(self.own)
+            if self._children is not None:
+                self._children.close()
+            self.own.give_slot()
+            self._cancel_watch_timer()
+
+    async def _may_take_over(self, quarantine: Quarantine) -> bool:
+        """Open the journal, and wait as ``takeover`` describes. Return False to leave the task to its coordinator."""
+        own = self.own
+        while await self._open():
+            if may_be_blocked(self.status, self.offer.cause):
+                _, owner = self.status.epoch
+                if owner != self._me and not await self._is_owner_lost(NodeId.parse(owner)):
+                    return False
+            if not is_suspect(self.status, self.offer.cause):
+                return True
+            quarantine.join(own)
+            if quarantine.has_turn(own):
+                return True
+            own.give_slot()
+            await own.wait(lambda: own.is_leaving or quarantine.has_turn(own), QUARANTINE_REOPEN_S)
+            if own.is_leaving:
+                return False
+        return False
+
+    async def _is_owner_lost(self, owner: NodeId) -> bool:
+        """Wait for a silent owner, and return whether the task still needs another one."""
+        own = self.own
+        context = self._context
+        left_s = grace_left_s(context, owner)
+        if not left_s:
+            return not context.is_present(owner)
+        own.give_slot()
+        await own.wait(lambda: own.is_leaving or not grace_left_s(context, owner), left_s)
+        return not own.is_leaving and not context.is_present(owner) and await self._open()
+
+    async def _open(self) -> bool:
+        """Read the journal, and return whether this node should take the task over."""
+        while True:
+            try:
+                await self._wait_for_keepers(self._journal.open())
+                break
+            except KeepersUnreachable:
+                self.own.give_slot()
+                if await self.own.wait(lambda: self.own.is_leaving, REOPEN_S):
+                    return False
+        status = self.status
+        if status.is_over:
+            return False
+        # An offer may arrive late. It must not displace an owner that has started since it was made.
+        epoch, owner = status.epoch
+        has_other_owner = epoch >= self.offer.epoch and owner != self._me and not status.left
+        return status.is_retried or not has_other_owner
+
+    async def _take_over(self, *, must_record_start: bool) -> None:
+        """Check the arguments, record the start, make the attempts, and write the last entry."""
+        # The journal decides the version, since the task may have started with one after the offer was made.
+        version = self.status.version
+        function = choose(self._functions, version or None, has_started=self.status.starts > 0 or version == "")
+        if function is None:
+            return
+        self._journal.is_exclusive = function.exclusive
+        try:
+            recorded = await self._load(self.status.filled.get("", self.status.task.stored))
+            defaults = None if self.status.defaults is None else await self._load(self.status.defaults)
+            filled = read_arguments(function, recorded, defaults)
+        except Fatal as expired:
+            await self._finish(self._failed(expired))
+            return
+        except (ArgumentsRefused, values.ValueUnfit) as refusal:
+            await self._finish(self._refuse(refusal, function))
+            return
+        await self._record_start(function, must_wait=must_record_start)
+        if filled.defaults is not None:
+            self._journal.add(Defaulted(Raw(filled.defaults)))
+        if filled.is_filled:
+            # A default factory may give another value in each run. A ``once`` that is named after it would run twice.
+            await self._wait_for_keepers(self._journal.write(Filled("", Raw(filled.encoded))))
+        if self.status.child_records:
+            self.children().watch_all()
+        last_entry = await self._make_attempts(function, filled.encoded)
+        parked = self._parked
+        is_unchanged = parked is not None and parked.after == self.status.count and self._journal.is_idle
+        if not is_unchanged or last_entry != Released(NODE_IS_LEAVING):
+            await self._finish(last_entry)
+        elif self.status.parked is None:
+            await self._wait_for_keepers(self._journal.write(parked, decision=True))
+
+    async def _record_start(self, function: TaskFunction, *, must_wait: bool) -> None:
+        """Begin a new epoch with this node as the owner."""
+        if self.offer.cause in ("closed", "lost"):
+            # The task may have killed its last owner, and may kill this process too. If both are keepers, no majority
+            # would be left to record that the task has failed.
+            await self._journal.replace_dead_keepers()
+        if self.status.is_retried and (warning := self.status.call_records.retry_warning()):
+            log.warning("the task %s (%s) is retried: %s", self.status.id, function.name, warning)
+        last_epoch, _ = self.status.epoch
+        self.own.epoch = last_epoch + 1
+        started = Started(
+            at_ms=self._context.now_ms(),
+            cause=self.offer.cause,
+            version=function.version,
+            epoch=self.own.epoch,
+            node=self._me,
+            code=function.code,
+            keep_ms=function.offer.keep_ms,
+        )
+        # The epoch of an exclusive task is a fencing token. Until a majority has it, another owner could get it too.
+        if must_wait or function.exclusive:
+            # The answer to a write shows what others have written, so only a slow write needs a watch beside it.
+            self._watch_after(SLOW_WRITE_S)
+            await self._wait_for_keepers(self._journal.write(started))
+            self._watch_after(WATCH_AFTER_S)
+            if self.status.outcomes:
+                await self._wait_for_keepers(self.own.preload())
+        else:
+            self._journal.add(started)
+            self._watch_after(WATCH_AFTER_S)
+
+    def _watch_after(self, seconds: float) -> None:
+        self._cancel_watch_timer()
+        self._watch_timer = asyncio.get_running_loop().call_later(seconds, self._journal.watch)
+
+    def _cancel_watch_timer(self) -> None:
+        if self._watch_timer is not None:
+            self._watch_timer.cancel()
+
+    async def _load(self, stored: Raw) -> bytes:
+        if large_of(stored) is None:
+            return bytes(stored)
+        return await self._wait_for_keepers(self.own.load(stored))
+
+    async def _wait_for_keepers(self, work: Awaitable[T]) -> T:
+        """Return the result of a read or write, and give the slot back if that is slow."""
+        # Otherwise tasks whose keepers are unreachable would fill all slots, and block the tasks that could run.
+        timer = asyncio.get_running_loop().call_later(SLOW_WRITE_S, self.own.give_slot)
+        try:
+            return await work
+        finally:
+            timer.cancel()
+
+    async def _finish(self, entry: Ended | Released) -> None:
+        """Write the last entry. The run lasts until a majority has it, since it may have to be sent again."""
+        self.own.flush_reports()
+        if self._children is not None or self.status.attached:
+            if isinstance(entry, Ended):
+                # The children come first: once the task has ended, no next owner would cancel them after a crash.
+                self.own.give_slot()
+                await self.children().cancel_open(entry)
+            self.children().close()
+        # The answer to the write below shows what others have written.
+        self._cancel_watch_timer()
+        if isinstance(entry, Released):
+            entry = replace(entry, at_ms=self._context.now_ms())
+        elif entry.state == "failed":
+            # Another node counts ``keep`` from this time. A wrong clock here must not shorten the time for a retry.
+            entry = replace(entry, at_ms=await self.own.clock.now_ms())
+        try:
+            written = self._journal.write(entry, decision=True)
+        except UnfitValue as too_large:
+            entry = self._failed(too_large)
+            written = self._journal.write(entry, decision=True)
+        await self._wait_for_keepers(written)
+        if isinstance(entry, Ended):
+            self.metrics.ends[entry.state] += 1
+            audit_end(AuditExtension.of(self._context.node), self.status, entry)
+            # An end with a traceback was logged by ``_judge_failure``.
+            if not entry.traceback:
+                log_end(self.status, entry)
+
+    # -- attempts ----------------------------------------------------------------------------------------------------
+
+    async def _make_attempts(self, function: TaskFunction, arguments: bytes) -> Ended | Released:
+        """Call the function until no further attempt is due on this node, and return the last entry of the run."""
+        while True:
+            verdict = await self._attempt(function, arguments)
+            if not isinstance(verdict, AttemptFailed):
+                return verdict
+            await self._back_off(verdict)
+            if self._is_cancel_requested and not self._needs_cleanup:
+                return canceled(self.status.request.by, self._context.now_ms())
+            if self.own.is_leaving:
+                return Released(NODE_IS_LEAVING)
+            self._journal.add(StateChanged("processing"))
+
+    async def _attempt(self, function: TaskFunction, arguments: bytes) -> AttemptFailed | Ended | Released:
+        """Call the function once, and return what that means for the task."""
+        own = self.own
+        checkpoint = self.status.checkpoint
+        try:
+            restored = None if checkpoint is None else values.decode(await self._load(checkpoint))
+        except Fatal as expired:
+            return self._failed(expired)
+        own.request_slot()
+        await own.wait_for_slot(self._is_leaving_or_canceled)
+        if own.is_leaving and not self._is_cancel_requested:
+            return Released(NODE_IS_LEAVING)
+        # A canceled task is replayed only for its ``finally`` blocks. Its end must not wait for other tasks.
+        own.request_slot(force=True)
+        attempt = Attempt(own, function.timeout, function.stalled, retries=function.retries, code=function.code)
+        attempt.on_suspended = self._parking.consider
+        self.attempt = attempt
+        context = TaskContext(attempt, self.children, restored)
+        began = self._context.clock()
+        try:
+            # Each attempt decodes its own arguments, since the last one may have changed them in place.
+            named = function.parameters.read(values.decode(arguments), context)
+            main = await attempt.run(function.call, named)
+        finally:
+            self.metrics.processing_time.observe(self._context.clock() - began)
+            self.attempt = None
+            self._parking.cancel()
+            own.notify()
+        if attempt.why == "fenced" or self._journal.is_lost:
+            # This node may write no more, and a write to a lost journal would never return.
+            raise asyncio.CancelledError
+        if attempt.replay_check.differences and attempt.why != "canceled":
+            return await self._release_for_differences(attempt)
+        if attempt.why is None and (skipped := attempt.replay_check.describe_skipped()):
+            log.warning("in the task %s (%s), %s. Check its effect", self.status.id, function.name, skipped)
+        return self._judge(function, attempt, main)
+
+    async def _release_for_differences(self, attempt: Attempt) -> Released:
+        """Hold a task whose replay differs from its recorded calls, or have it replayed a second time."""
+        check = attempt.replay_check
+        if check.decision_reason:
+            return replace(self._release_until("a decision", f"it is held: {check.decision_reason}"), is_held=True)
+        if not check.is_certain:
+            self.own.give_slot()
+            await self.own.wait(lambda: self.own.is_leaving, SECOND_REPLAY_S)
+            return Released(SECOND_REPLAY)
+        reason = (
+            f"it is held, and waits for fitting code: {check.summary}. Deploy code that makes the recorded calls, or "
+            f"cancel the task. `gossamer task resolve {self.status.id} --accept` continues it with this code: recorded "
+            "calls keep their outcomes, and new ones run"
+        )
+        if check.failed_once:
+            command = f"gossamer task resolve {self.status.id} {quote(check.failed_once):.200} --run-again"
+            reason += (
+                f". A `once` without a result then fails it again, and `{command}` runs that with the new arguments"
+            )
+        return replace(self._release_for_other_code(reason), is_held=True)
+
+    async def _back_off(self, failed: AttemptFailed) -> None:
+        """Record a failed attempt, and wait until the next one is due, or the task has to end or move."""
+        own = self.own
+        own.flush_reports()
+        await self._wait_for_keepers(self._journal.write(failed))
+        self.metrics.retries += 1
+        own.give_slot()
+        pause_s = (failed.next_ms - failed.at_ms) / 1000
+        await own.wait(self._is_leaving_or_canceled, pause_s)
+        # A thread cannot be cancelled. Without this wait the next attempt would run beside the rest of the last one.
+        await own.wait(lambda: self._is_leaving_or_canceled() or not own.threads, CLEANUP_S)
+
+    # -- verdicts ----------------------------------------------------------------------------------------------------
+
+    def _judge(
+        self, function: TaskFunction, attempt: Attempt, main: asyncio.Task[Any]
+    ) -> AttemptFailed | Ended | Released:
+        """Return the entry that follows from an attempt. ``main`` has called its function."""
+        now_ms = self._context.now_ms()
+        # Interruptions come first: a function may catch the cancel, and what it returns then is no result.
+        if attempt.why == "canceled":
+            return self._canceled(attempt, _cleanup_note(attempt))
+        if attempt.unfit:
+            return self._release_for_other_code(attempt.unfit)
+        if attempt.why == "moved":
+            if self._is_cut_off:
+                return Released(MAJORITY_LOST)
+            return Released(NODE_IS_LEAVING if self.own.is_leaving else HELD_UP)
+        error = _error_of(attempt, main)
+        if error is None:
+            result = main.result()
+            try:
+                stored = Raw(encoded(result, "the result of the task"))
+                _check_result(function, result)
+                return Ended("completed", now_ms, stored, is_parts=is_parts(result))
+            except UnfitValue as unfit:
+                error = unfit
+        # An attempt that times out leaves the steps in its ``finally`` blocks to the next one. So a cancel needs that
+        # next attempt, or the clean-up would never run.
+        self._needs_cleanup = attempt.why == "timeout" and self.status.tries < function.retries
+        if self._is_cancel_requested and not self._needs_cleanup:
+            return self._canceled(attempt, _cleanup_note(attempt) if attempt.unreached else "")
+        return self._judge_failure(function, attempt, error, now_ms)
+
+    def _judge_failure(
+        self, function: TaskFunction, attempt: Attempt, error: BaseException, now_ms: int
+    ) -> AttemptFailed | Ended:
+        """Decide whether ``error`` ends the task or only this attempt, and log it."""
+        trace = traceback_of(error)
+        verdict = attempt.errors.judge(
+            error, self.status, retries=function.retries, now_ms=now_ms, rng=self._context.rng("tasks"), trace=trace
+        )
+        if attempt.leases is not None:
+            verdict = attempt.leases.judge(error, verdict)
+        if not verdict.step and attempt.too_long is not None:
+            verdict = replace(verdict, step=attempt.running_step[:STEP_CHARS_MAX])
+        if isinstance(verdict, Ended) and attempt.why == "timeout":
+            note = _cleanup_note(attempt)
+            if note:
+                verdict = replace(verdict, error=f"{verdict.error}; {note}")
+        log.warning(
+            "%s %s (%s) failed%s%s: %.300r\n%s",
+            "the task" if isinstance(verdict, Ended) else "an attempt of the task",
+            self.status.id,
+            function.name,
+            f" in {verdict.step!r}" if verdict.step else "",
+            _source_line(error),
+            verdict.error,
+            trace.rstrip(),
+            extra=log_fields(error, verdict.error, trace.rstrip()),
+        )
+        return verdict
+
+    def _canceled(self, attempt: Attempt, cleanup_note: str = "") -> Ended:
+        """Return the end of a canceled task. It names each uncertain ``once``, whose effect a person has to check."""
+        status = self.status
+        uncertain = set(attempt.unsure)
+        for name in status.begun & status.outcomes.keys():
+            entry = status.outcomes[name].entry
+            if isinstance(entry, StepFailed) and entry.failure.text.startswith("Uncertain:"):
+                uncertain.add(entry.name)
+        notes = [cleanup_note]
+        notes += [f"the `once` {name!r:.200} may have had its effect" for name in sorted(uncertain)]
+        text = "; ".join(note for note in notes[:NAMES_SHOWN] if note)
+        end = canceled(status.request.by, self._context.now_ms(), text)
+        return replace(end, clears=bounded_names(attempt.cleanups)) if status.request.is_resumable else end
+
+    def _refuse(self, refusal: Exception, function: TaskFunction) -> Ended | Released:
+        """Return the entry for a task whose arguments the function does not take."""
+        status = self.status
+        if status.starts:
+            # Other code has taken them, and may have done a part of the work. A deploy must not end such a task.
+            return self._release_for_other_code(f"the code here takes other arguments than it has: {refusal}")
+        now_ms = self._context.now_ms()
+        keep_ms = function.offer.keep_ms
+        _, _, message = failures.describe(refusal).text.partition(": ")
+        is_recent = now_ms - status.task.at_ms < REJECTED_WITHIN_MS
+        if is_recent and status.task.start_ms is None and not status.retries:
+            return Ended("rejected", now_ms, error=message, keep_ms=keep_ms)
+        # The code may have changed since the submission. Unlike a rejected task, a failed one can be retried.
+        error = f"the code here does not take its arguments: {message}. Deploy code that does"
+        return Ended("failed", now_ms, error=error, keep_ms=keep_ms)
+
+    def _release_for_other_code(self, reason: str) -> Released:
+        return self._release_until("a node with other code", reason)
+
+    def _release_until(self, awaited: str, reason: str) -> Released:
+        # All nodes may have this code. Without a delay they would pass the task around, and fill its journal.
+        rng = self._context.rng(BACKOFF_STREAM)
+        delay_s = pause_after(self.status.releases + 1, OTHER_CODE_S, OTHER_CODE_MAX_S, rng)
+        delay_ms = round(delay_s * 1000)
+        # A lone surrogate in the application's text could not be stored.
+        reason = reason.encode(errors="replace").decode()[:REASON_CHARS_MAX]
+        log.warning("the task %s waits for %s: %s", self.status.id, awaited, reason)
+        return Released(reason, next_ms=self._context.now_ms() + delay_ms, delay_ms=delay_ms)
+
+    def _failed(self, error: Exception) -> Ended:
+        return Ended("failed", self._context.now_ms(), error=failures.describe(error).text)
+
+    # -- events from the worker and the journal ----------------------------------------------------------------------
+
+    def update(self) -> None:
+        """React to a new command, or to a change of the members."""
+        if self.attempt is not None:
+            if self._journal.is_exclusive and self._journal.lacks_majority():
+                # The majority will choose another owner, and an exclusive task must not run on both.
+                self._is_cut_off = True
+                self.own.must_stop = True
+            self.attempt.update()
+        self.own.notify()
+
+    def on_keeper_down(self) -> None:
+        """Confirm this owner after a member has fallen silent."""
+        # That member may be a keeper that continues the journal alone behind a cut. Its provisional lines rank below
+        # any later line of a majority, so one such line keeps them from displacing this owner amid a long step.
+        if self.attempt is not None and self.own.has_slot and not self._journal.lacks_majority():
+            self._journal.write(None)
+
+    def is_idle(self) -> bool:
+        """Return whether no attempt is running."""
+        return self.attempt is None
+
+    def leave(self) -> None:
+        """Release the task at its next safe point."""
+        self.own.is_leaving = True
+        self.update()
+
+    def stop(self) -> None:
+        """``leave``, since this node stops. A task that only waits is left parked instead."""
+        if self.attempt is not None and not self.own.is_leaving:
+            self._parked = self._parking.entry_for(self.attempt)
+            if self._parked is not None:
+                # It is at a safe point already.
+                self.own.is_leaving = True
+                self.attempt.interrupt("moved")
+                return
+        self.leave()
+
+    def abort(self) -> None:
+        """Release the task now."""
+        self.leave()
+        if self.attempt is not None:
+            self.attempt.interrupt("moved")
+
+    def _on_conflict(self) -> None:
+        """Release the task for a replay: the function has acted on outcomes that the majority has replaced."""
+        if self.attempt is not None:
+            self._is_cut_off = True
+            self.attempt.interrupt("moved")
+        else:
+            self._journal.release(Released(MAJORITY_LOST))
+
+    def _on_lost(self, error: Exception | None) -> None:
+        """End the run, since the journal takes no more writes. Without ``error``, another node owns the task."""
+        if error is not None and not isinstance(error, UnknownRecord | Closed):
+            self.bug = error
+        if self.attempt is not None and not self.attempt.is_closed:
+            self.attempt.interrupt("fenced")
+        elif self._task is not None:
+            # The run may be waiting for a write, which now stays pending for ever.
+            self._task.cancel()
+
+
+def _check_result(function: TaskFunction, result: Any) -> None:
+    """Warn of a result that does not fit the return annotation."""
+    if type(result) in SCALARS:
+        return
+    result_type = values.result_type(function.call)
+    if result_type is Any:
+        return
+    try:
+        values.encode(result, result_type)
+    except values.ValueUnfit as unfit:
+        # The task does not fail: its work is done, and a reader without the type gets the plain form.
+        _warn_of_result(function.name, str(unfit))
+
+
+def _error_of(attempt: Attempt, main: asyncio.Task[Any]) -> BaseException | None:
+    """Return why an attempt has failed, or None if ``main`` has its result."""
+    # A timeout counts even if the function has caught its cancel, and has returned or raised something else.
+    if attempt.too_long is not None:
+        return attempt.too_long
+    if attempt.error is not None:
+        return attempt.error
+    if main.cancelled():
+        return asyncio.CancelledError("it cancelled itself")
+    error = main.exception()
+    if error is not None:
+        return error
+    # A step without ``await`` has never run. The task must not complete as if it had.
+    return attempt.forgotten.error()
+
+
+def _cleanup_note(attempt: Attempt) -> str:
+    """Describe what went wrong with the clean-up of an attempt. Returns "" if nothing did."""
+    if attempt.left_out:
+        names = ", ".join(repr(name) for name in attempt.left_out[:NAMES_SHOWN])
+        return f"left out: {names:.1000}"
+    if isinstance(attempt.error, Uncertain):
+        # The text of this error recommends ``resolve``, which a canceled task refuses.
+        return f"its clean-up failed in {attempt.error.step!r:.200}"
+    if attempt.error is not None:
+        return f"its clean-up failed: {failures.describe(attempt.error).text}"
+    if attempt.unreached and attempt.is_standing:
+        return "a part of its clean-up may not have run: a replay enters no unfinished step, and stopped before one"
+    if attempt.unreached:
+        return f"its clean-up may not have run: a replay did not reach where it stood in {CATCH_UP_S:g} s"
+    if attempt.is_out_of_time:
+        return f"its clean-up did not end within {CLEANUP_S:g} s"
+    if attempt.cut_short:
+        return f"its clean-up was cut short in {attempt.cut_short!r:.200}"
+    if skipped := attempt.replay_check.describe_skipped():
+        return f"its clean-up may not have run: {skipped}"
+    return ""
+
+
+def _source_line(error: BaseException) -> str:
+    """Return " at FILE:LINE" for the innermost frame of the application, or else of a library, or else ""."""
+    in_application = ""
+    in_library = ""
+    for frame, line in traceback.walk_tb(error.__traceback__):
+        package, _, _ = frame.f_globals.get("__name__", "").partition(".")
+        if package in ("mesh", "sim", "asyncio"):
+            continue
+        file = frame.f_code.co_filename
+        if "site-packages" in file:
+            in_library = f" at {file}:{line}"
+        else:
+            in_application = f" at {file}:{line}"
+    return in_application or in_library

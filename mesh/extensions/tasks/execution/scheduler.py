@@ -1,0 +1,194 @@
+"""Owns the timers of asyncio that a task's function starts, and knows when the function has nothing left to run.
+
+A *scope* is one run of a function: an attempt of the task outside of steps, or one try of a step.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from bisect import bisect_left, insort
+from collections import deque
+from collections.abc import Callable, Iterator
+from contextvars import Context, copy_context
+from itertools import count
+from math import inf, isfinite
+from typing import Any, Protocol
+
+from mesh.extensions.tasks.execution.blocked_loop import Stopwatch
+from mesh.extensions.tasks.execution.loop_hooks import LoopHooks
+from mesh.extensions.tasks.execution.pace import FunctionClock, TimerStart
+from mesh.transport.tasks import unobserved_context
+
+BUSY_TURNS_MAX = 128  # after these a function counts as idle, since one that polls with ``sleep(0)`` never is
+SWEEP_MIN = 16  # cancelled timers are removed when there are this many timers, and twice as many as the last time
+
+
+class Scheduler:
+    """Follows all scopes of one attempt. It is also the observer of their calls of the context."""
+
+    def __init__(self, task_id: str) -> None:
+        self.loop = asyncio.get_running_loop()
+        self.hooks = LoopHooks.of(self.loop)
+        self.stopwatch = Stopwatch(task_id, self.loop.time)
+        self._context = unobserved_context()
+        self._waiting: deque[Callable[[], object]] = deque()
+        self._is_probing = False
+        self._is_active = False  # a callback has become ready since the probe was scheduled
+        self._busy_turns = 0
+
+    def on_timer(self, *_: Any) -> None:
+        """Leave the timer to the loop: inside a call of the context it is the engine's."""
+
+    def on_task(self, create: Callable[..., asyncio.Task[Any]], work: Any, options: Any) -> asyncio.Task[Any]:
+        return create(work, **options)
+
+    def on_callback(self) -> None:
+        self._is_active = True
+
+    def when_idle(self, callback: Callable[[], object]) -> None:
+        """Call ``callback`` when the function has reacted to all that has happened so far."""
+        self._waiting.append(callback)
+        if not self._is_probing:
+            self._is_probing = True
+            self.hooks.watch_callbacks()
+            self._start_probe()
+
+    async def idle(self) -> None:
+        """Wait for that moment."""
+        is_idle = asyncio.Event()
+        self.when_idle(is_idle.set)
+        await is_idle.wait()
+
+    def _start_probe(self) -> None:
+        # A timer runs after all callbacks that are ready. If these make no further one ready, the function is idle.
+        self._is_active = False
+        self.loop.call_later(0, self._probe, context=self._context)
+
+    def _probe(self) -> None:
+        self._busy_turns += 1
+        try:
+            if self._busy_turns >= BUSY_TURNS_MAX or (self.hooks.is_installed and not self._is_active):
+                self._busy_turns = 0
+                # Only one is called, since it may wake the function.
+                self._waiting.popleft()()
+        finally:
+            if self._waiting:
+                self._start_probe()
+            else:
+                self._is_probing = False
+                self.hooks.unwatch_callbacks()
+
+
+class TimerListener(Protocol):
+    """Records and replays the timers of a scope."""
+
+    def on_timer_started(self) -> None: ...
+
+    def on_timer_fired(self, timer: Timer) -> None: ...
+
+
+class Timer:
+    """A pending timer of a function. ``branch`` has started it, and ``when`` is the loop time at which it is due."""
+
+    __slots__ = ("branch", "context", "handle", "is_cleanup", "order", "run", "start", "when")
+
+    branch: asyncio.Task[Any] | None
+    context: Context
+    handle: asyncio.TimerHandle
+    is_cleanup: bool  # its branch was handling an exception
+    order: tuple[int, int]
+    run: Callable[[], object]
+    start: TimerStart
+    when: float
+
+
+class Scope:
+    """Observes one run of the function of ``step``, or of the task if that is "".
+
+    It gets a ``listener`` with its first call of the context. Until then nothing depends on its order.
+    """
+
+    def __init__(self, scheduler: Scheduler, step: str) -> None:
+        self.scheduler = scheduler
+        self.step = step
+        self.clock = FunctionClock(scheduler.loop.time())
+        self.listener: TimerListener | None = None
+        self.branches: dict[asyncio.Task[Any], int] = {}  # its running asyncio tasks, numbered as they were created
+        self._timers: list[Timer] = []  # by their ``order``, with some that were cancelled
+        self._numbers = count()
+        self._branch_numbers = count()
+        self._sweep_at = SWEEP_MIN
+        self._is_closed = False
+
+    def close(self) -> None:
+        """Let asyncio tasks that outlive the function continue unobserved, without keeping the attempt in memory."""
+        self._is_closed = True
+        self.listener = None
+        self._timers.clear()
+
+    def on_callback(self) -> None:
+        if self.listener is not None:
+            self.scheduler.on_callback()
+
+    def on_task(self, create: Callable[..., asyncio.Task[Any]], work: Any, options: Any) -> asyncio.Task[Any]:
+        if self._is_closed or not asyncio.iscoroutine(work):
+            return create(work, **options)
+        branch = create(self.scheduler.stopwatch.timed(self.step, work), **options)
+        self.branches[branch] = next(self._branch_numbers)
+        branch.add_done_callback(self.branches.pop)
+        return branch
+
+    def on_timer(
+        self, when: float, delay: float, callback: Callable[..., object], arguments: Any, context: Context | None
+    ) -> asyncio.TimerHandle | None:
+        # The node starts timers of its own when the function uses it, and so does this method.
+        is_internal = str(getattr(callback, "__module__", "")).startswith("mesh.")
+        if is_internal or self._is_closed or not isfinite(delay * 1000):
+            return None
+        loop = self.scheduler.loop
+        timer = Timer()
+        timer.when = when
+        timer.start = self.clock.start_timer(when - delay, delay)
+        timer.order = (timer.start.due_ms, next(self._numbers))
+        timer.branch = asyncio.current_task(loop)
+        timer.is_cleanup = sys.exception() is not None
+        timer.context = copy_context() if context is None else context
+        timer.run = lambda: callback(*arguments)
+        timer.handle = loop.call_at(when, self._fire, timer, context=timer.context)
+        if len(self._timers) >= self._sweep_at:
+            self._timers = list(self.timers())
+            self._sweep_at = max(SWEEP_MIN, 2 * len(self._timers))
+        insort(self._timers, timer, key=_order_of)
+        if self.listener is not None:
+            self.listener.on_timer_started()
+        return timer.handle
+
+    def timers(self) -> Iterator[Timer]:
+        """Yield the pending timers, in the order in which they are due by the function's clock."""
+        return (timer for timer in self._timers if not timer.handle.cancelled())
+
+    def next_timer(self) -> float:
+        """Return the loop time at which the next timer fires by itself, or ``inf`` without one."""
+        if not self.scheduler.hooks.is_installed:
+            # An unseen timer may be due at any moment.
+            return 0.0
+        return min((timer.when for timer in self.timers()), default=inf)
+
+    def fire_early(self, timer: Timer) -> None:
+        """Run the callback of ``timer`` now."""
+        timer.handle.cancel()
+        timer.context.run(self._fire, timer)
+
+    def _fire(self, timer: Timer) -> None:
+        if not self._is_closed:
+            del self._timers[bisect_left(self._timers, timer.order, key=_order_of)]
+        if self.listener is not None:
+            self.listener.on_timer_fired(timer)
+        # The handle refers to the timer, and only the garbage collector would free that cycle.
+        del timer.handle
+        timer.run()
+
+
+def _order_of(timer: Timer) -> tuple[int, int]:
+    return timer.order

@@ -1,0 +1,144 @@
+"""``ctx.receive``: takes the next signal from the inbox of a task, or replays that."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from msgspec import Raw
+from msgspec.structs import replace
+
+from mesh.base.loggers import escaping_logger
+from mesh.extensions.tasks.execution.attempt import Attempt
+from mesh.extensions.tasks.execution.operations import REFUSAL_CHARS_MAX, filled_in, outcome_of, resume_wait
+from mesh.extensions.tasks.execution.replay import Operation
+from mesh.extensions.tasks.journal import values
+from mesh.extensions.tasks.journal.entries import Received, Receiving, SignalDropped, Signaled, TimedOut
+from mesh.extensions.tasks.journal.errors import UnfitValue
+from mesh.extensions.tasks.journal.status import Outcome
+
+log = escaping_logger("gossamer.tasks")
+
+
+class Receive:
+    """One call of ``receive``, for a signal named ``name``."""
+
+    def __init__(self, attempt: Attempt, operation: Operation, name: str, timeout: float | None, returns: Any) -> None:
+        self._attempt = attempt
+        self._operation = operation
+        self._name = name
+        self._timeout = timeout
+        self._build = partial(values.decode_result, wanted=Any if returns is None else returns, reading="strict")
+        self._ends: float | None = None  # the loop time of a deadline that this call has set
+        try:
+            self._schema = None if returns is None else values.answer_schema(returns)
+        except values.ValueUnfit as wrong:
+            raise UnfitValue(f"the type of the signal {name!r}", str(wrong)) from None
+
+    async def result(self) -> Any:
+        """Return the value of the signal. Raises ``TimeoutError``."""
+        attempt = self._attempt
+        operation = self._operation
+        attempt.receivers[operation.name] = self._name
+        try:
+            outcome = await attempt.outcome(operation, self._perform)
+        finally:
+            del attempt.receivers[operation.name]
+            attempt.own.notify()
+        if not isinstance(outcome.entry, Received):
+            await attempt.deliver(operation, outcome)
+            error = TimeoutError(f"no signal {self._name!r} in time")
+            attempt.errors.add(operation, error, "question", self._name)
+            raise error
+        signal = attempt.status.inbox.taken[operation.name].entry
+        try:
+            value = await filled_in(attempt, operation, operation.name, await self._reading_of(signal), self._build)
+        except values.ValueUnfit as wrong:
+            # Other code has received it, and may have acted on it.
+            attempt.unfit = f"the received signal {self._name!r} does not fit the code here: {wrong}"
+            await attempt.stop_here("moved")
+        await attempt.deliver(operation, outcome)
+        return value
+
+    async def _reading_of(self, signal: Signaled) -> Raw:
+        """Return the stored value of ``signal``, or else the first of its other readings that has the right type."""
+        if signal.readings:
+            for stored in (signal.stored, *map(Raw, signal.readings)):
+                with suppress(values.ValueUnfit):
+                    self._build(await self._attempt.load(self._operation, stored))
+                    return stored
+        return signal.stored
+
+    def _next(self) -> Signaled | None:
+        """Return the signal for this call. Calls that wait side by side get theirs in the order of the calls."""
+        status = self._attempt.status
+        waiting = (
+            operation
+            for operation, name in self._attempt.receivers.items()
+            if name == self._name and operation not in status.outcomes and operation not in status.cancelled
+        )
+        pairs = zip(status.inbox.named(self._name), waiting, strict=False)
+        return next((signal for signal, operation in pairs if operation == self._operation.name), None)
+
+    async def _perform(self) -> Outcome:
+        attempt = self._attempt
+        operation = self._operation
+        has_time = True
+        while operation.name not in attempt.status.outcomes:
+            signal = self._next()
+            if signal is not None:
+                await self._take(signal)
+            elif has_time:
+                has_time = await self._wait()
+            else:
+                await attempt.write(operation, TimedOut(operation.name, attempt.own.wall_ms()))
+                break
+        return await outcome_of(attempt, operation)
+
+    async def _take(self, signal: Signaled) -> None:
+        """Record ``signal`` as the outcome. One of another type is dropped, or it would block those behind it."""
+        attempt = self._attempt
+        operation = self._operation
+        entry: Received | SignalDropped = Received(operation.name, signal.id, self._name, attempt.own.wall_ms())
+        try:
+            self._build(await attempt.load(operation, await self._reading_of(signal)))
+        except values.ValueUnfit as wrong:
+            reason = f"the signal {self._name!r} was dropped: {wrong}"[:REFUSAL_CHARS_MAX]
+            log.warning("in the task %s, %s", attempt.status.id, reason)
+            entry = SignalDropped(signal.id, self._name, reason, attempt.own.wall_ms())
+        # Without a majority, an owner on each side of a cut could give the signal to another call.
+        await attempt.write(operation, entry, decision=True)
+
+    async def _wait(self) -> bool:
+        """Wait until a signal is queued. Returns False if the time is over first."""
+        attempt = self._attempt
+        operation = self._operation
+        # A wait that has begun before keeps its deadline, or each restart would extend it.
+        wait = attempt.status.inbox.waits.get(operation.name) or await self._new_wait()
+        if operation.name not in attempt.status.waits:
+            await attempt.write(operation, replace(wait, returns=self._schema))
+        was_queued = False
+
+        def has_seen_signal() -> bool:
+            # Another branch may take the signal before this one continues. That must not look like a timeout.
+            nonlocal was_queued
+            was_queued = was_queued or self._next() is not None
+            return was_queued
+
+        if self._ends is None and wait.until_ms is not None:
+            await resume_wait(attempt, operation, has_seen_signal, wait.until_ms, wait.timeout_ms)
+        else:
+            left_s = None if self._ends is None else self._ends - asyncio.get_running_loop().time()
+            await attempt.wait(operation, has_seen_signal, left_s)
+        return was_queued
+
+    async def _new_wait(self) -> Receiving:
+        own = self._attempt.own
+        wait = Receiving(self._operation.name, self._name, own.wall_ms())
+        if self._timeout is None:
+            return wait
+        self._ends = asyncio.get_running_loop().time() + self._timeout
+        timeout_ms = round(self._timeout * 1000)
+        return replace(wait, until_ms=await own.clock.now_ms() + timeout_ms, timeout_ms=timeout_ms)

@@ -1,0 +1,102 @@
+"""``StepOptions``: how often a step is tried, and for how long."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Coroutine, Iterable
+from dataclasses import dataclass
+from datetime import timedelta
+from typing import Any, ParamSpec, TypeVar, overload
+
+from mesh.base import error_texts
+from mesh.base.durations import positive_seconds, seconds, to_seconds
+from mesh.extensions.tasks.execution.replay import RETRY_MAX_S, RETRY_S
+from mesh.extensions.tasks.journal.errors import Fatal
+
+DOUBLINGS_MAX = 30  # so that the pause after very many tries does not overflow
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class Policy:
+    """The checked options of a step. If ``retries`` is None, those of the task apply."""
+
+    retries: int | None = None
+    timeout_s: float | None = None
+    backoff_s: float = RETRY_S
+    fatal: tuple[type[BaseException], ...] = (Fatal,)
+    has_process: bool = False
+
+    def pause_s(self, error: BaseException, failed: int, task_retries: int) -> float | None:
+        """Return the pause after ``error``, or None if no try follows. ``failed`` tries have failed before it."""
+        retries = task_retries if self.retries is None else self.retries
+        if failed >= retries:
+            return None
+        # A ``TaskGroup`` in the step wraps a fatal error in a group.
+        if any(isinstance(part, self.fatal) for part in (error, *error_texts.leaves(error))):
+            return None
+        # The manual promises these exact lengths, so this is not the shared back-off, which has jitter.
+        doubled_s = self.backoff_s * 2.0 ** min(failed, DOUBLINGS_MAX)
+        limit_s = max(RETRY_MAX_S, self.backoff_s)
+        return min(doubled_s, limit_s)
+
+
+DEFAULT = Policy()
+
+
+def policy_of(
+    retries: int | None,
+    timeout: float | timedelta | None,
+    backoff: float | timedelta,
+    fatal: type[BaseException] | Iterable[type[BaseException]],
+    process: bool = False,
+) -> Policy:
+    """Check the arguments of ``ctx.options``. Raises ``ValueError`` and ``TypeError``."""
+    if retries is not None and (type(retries) is not int or retries < 0):
+        raise ValueError(f"retries is a number of further tries from 0, or None, not {retries!r:.80}")
+    classes = tuple(fatal) if isinstance(fatal, Iterable) else (fatal,)
+    if not all(isinstance(kind, type) and issubclass(kind, BaseException) for kind in classes):
+        raise TypeError(f"fatal has classes of exceptions, as in `fatal=(KeyError,)`; not {fatal!r:.80}")
+    timeout_s = None if timeout is None else positive_seconds("timeout", timeout)
+    backoff_s = seconds("backoff", backoff)
+    if to_seconds(backoff) < 0:
+        raise ValueError(f"backoff is a number of seconds from 0, not {backoff!r}")
+    return Policy(retries, timeout_s, backoff_s, (Fatal, *classes), bool(process))
+
+
+class StepOptions:
+    """What ``ctx.options(…)`` returns. It can be used for any number of steps."""
+
+    def __init__(self, run: Callable[..., Coroutine[Any, Any, Any]], policy: Policy) -> None:
+        self._run = run
+        self._policy = policy
+
+    @overload
+    def step(
+        self, name: str, function: Callable[P, Awaitable[T]], /, *arguments: P.args, **named: P.kwargs
+    ) -> Coroutine[Any, Any, T]: ...
+
+    @overload
+    def step(
+        self, name: str, function: Callable[P, T], /, *arguments: P.args, **named: P.kwargs
+    ) -> Coroutine[Any, Any, T]: ...
+
+    def step(self, name: str, function: Callable[..., Any], /, *arguments: Any, **named: Any) -> Any:
+        """``ctx.step`` with these options."""
+        return self._run(name, function, arguments, named, self._policy, is_once=False)
+
+    @overload
+    def once(
+        self, name: str, function: Callable[P, Awaitable[T]], /, *arguments: P.args, **named: P.kwargs
+    ) -> Coroutine[Any, Any, T]: ...
+
+    @overload
+    def once(
+        self, name: str, function: Callable[P, T], /, *arguments: P.args, **named: P.kwargs
+    ) -> Coroutine[Any, Any, T]: ...
+
+    def once(self, name: str, function: Callable[..., Any], /, *arguments: Any, **named: Any) -> Any:
+        """``ctx.once`` with ``process``, and this ``timeout``, after which it raises ``Uncertain``. It is never tried
+        again, so the other options have no effect."""
+        return self._run(name, function, arguments, named, self._policy, is_once=True)

@@ -1,0 +1,332 @@
+"""Runs the tasks that this node has accepted, as many as its agents have slots for."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+import msgspec
+
+from mesh.base.errors import MeshError
+from mesh.base.loggers import escaping_logger
+from mesh.core.extension import Context
+from mesh.core.node import CoreNode
+from mesh.extensions.agents.runner import Runner
+from mesh.extensions.agents.task_function import TaskFunction, choose
+from mesh.extensions.records.wire import Header, decode_row
+from mesh.extensions.tasks.execution.blocked_loop import log_plain_steps
+from mesh.extensions.tasks.execution.engine_access import EngineAccess
+from mesh.extensions.tasks.execution.late_results import LATE_RESULTS_SINCE, save_late_result
+from mesh.extensions.tasks.execution.ownership import Ownership
+from mesh.extensions.tasks.execution.run import Run
+from mesh.extensions.tasks.execution.running_steps import running_steps
+from mesh.extensions.tasks.execution.takeover import Quarantine
+from mesh.extensions.tasks.journal import failures
+from mesh.extensions.tasks.journal.entries import Ended
+from mesh.extensions.tasks.journal.interface import Journal
+from mesh.extensions.tasks.journal.wire import FREE, HELD, OFFER, RUNNING, Free, Offer, Offers, Taken, Waiting
+from mesh.extensions.tasks.scheduling.slots import Slots
+from mesh.extensions.tasks.store.key_settlement import KeySettlement
+from mesh.messaging.content.received import Request
+from mesh.protocol.facts import EventLoopBlocked, Fact
+from mesh.transport.base import Timer
+from mesh.transport.identity import NodeId
+
+GATHER_S = 0.002  # slots that become free within this time are one message
+ANSWER_S = 1.0  # how long a coordinator may take to confirm that message
+JUST_DOWN_S = 1.0  # the runs have already reacted to a member that has been down for longer
+OFFER_S = 0.05  # an offer comes within this time (guess: a round trip through the mesh)
+SETTLE_S = 0.02  # changes of members often come together
+RELEASE_S = 2.0  # a node that stops waits this long for the next of its releases to be written
+
+log = escaping_logger("gossamer.tasks")
+
+
+class _TaskName(NamedTuple):
+    namespace: str
+    agent: str
+    task: str
+
+
+class _Version(NamedTuple):
+    """One version of the function of a task."""
+
+    function: TaskFunction
+    slots: Slots
+
+
+class Worker:
+    """Accepts the offers of coordinators, and holds a ``Run`` for each task that this node owns."""
+
+    def __init__(self, node: CoreNode, context: Context, engine: EngineAccess) -> None:
+        self._node = node
+        self._context = context
+        self._engine = engine
+        self._store = engine.store
+        self._me = str(node.id)
+        self._is_simulated = context.is_simulated
+        self._functions: dict[_TaskName, dict[str | None, _Version]] = {}
+        self.runs: dict[str, Run] = {}  # by the key of the record
+        self._spawned: dict[str, Any] = {}  # the background work of each run, by the same key
+        self._waiting: dict[NodeId, list[Waiting]] = {}  # tasks that found no slot, by their coordinator
+        self._quarantine = Quarantine(context)
+        self._offer_received = asyncio.Event()
+        self._run_ended = asyncio.Event()
+        self._is_announcing = False
+        self._is_stopping = False
+        self._members_timer: Timer | None = None
+        self._unsubscribe = context.on_members(self._on_members)
+        self._stop_observing = context.observe(self._on_event)
+        context.serve(OFFER, self._on_offer)
+        context.serve(HELD, self._on_held)
+        context.serve(RUNNING, self._on_running)
+
+    def add(self, runner: Runner) -> list[TaskFunction]:
+        """Run the tasks of this agent too, and return those that are new here."""
+        agent = runner.agent
+        agent_slots: list[Slots] = []
+        new_functions: list[TaskFunction] = []
+        for function in agent.tasks:
+            versions = self._functions.setdefault(_TaskName(agent.namespace, agent.name, function.name), {})
+            if function.version not in versions:
+                # Prometheus misses the first run unless it has seen the counters at zero.
+                self._engine.metrics.functions.of(agent.namespace, function.name)
+                slots = Slots(runner, function.name, function.limit, self._announce_soon)
+                versions[function.version] = _Version(function, slots)
+                new_functions.append(function)
+            agent_slots.append(versions[function.version].slots)
+
+        def offer_slots() -> None:
+            # The functions of an agent share its limit, so the end of one may free a slot for any other.
+            for slots in agent_slots:
+                slots.offer()
+
+        runner.on_release = offer_slots
+        return new_functions
+
+    def remove(self, namespace: str) -> None:
+        """Take no more tasks of that namespace, and release those that run here."""
+        self._functions = {name: versions for name, versions in self._functions.items() if name.namespace != namespace}
+        for run in [*self.runs.values()]:
+            if run.offer.namespace == namespace:
+                run.abort()
+
+    # -- offers ------------------------------------------------------------------------------------------------------
+
+    async def _on_offer(self, request: Request[Any]) -> Any:
+        """Take as many of a coordinator's tasks as there are slots for, and answer with ``Taken``."""
+        message = msgspec.convert(request.body, Offers)
+        self._waiting.pop(request.sender, None)
+        if message.waiting:
+            self._waiting[request.sender] = message.waiting
+        self._offer_received.set()
+        is_own = request.sender == self._node.id
+        taken = []
+        for offer in message.offers:
+            # An offer is repeated if its answer was lost, or by a new coordinator. That must not start a second run.
+            if offer.id in self.runs or self._take(offer, is_own=is_own):
+                taken.append(offer.id)
+        self._announce_soon()
+        return msgspec.to_builtins(Taken(taken, self._free_slots()))
+
+    def _take(self, offer: Offer, *, is_own: bool) -> bool:
+        """Start a run if this node has the function and a slot for it. Returns whether the offer is accepted."""
+        if not offer.row:  # from a member of 0.3, for a task that has no record yet
+            self._store.importer.add(offer.id)
+            return True
+        versions = self._functions.get(_TaskName(offer.namespace, offer.agent, offer.name), {})
+        functions = [version.function for version in versions.values()]
+        # The version "" stands for a task that has started without one, and must stay with that function.
+        function = choose(functions, offer.version or None, has_started=offer.version == "")
+        if function is None or self._is_stopping:
+            return False
+        slots = versions[function.version].slots
+        if slots.free < 1:
+            return False
+        row = decode_row(offer.row)
+        journal = self._store.journal(row.header)
+        # After a freeze the offer may be hours old, and its task may have ended elsewhere. Then the keepers are asked.
+        if row.lines and not self._store.records.repair.was_frozen:
+            journal.begin(row)
+        is_granted = journal.status.count > 0
+        # The slot is taken before the run begins, or the next offer of the same message would count it as free.
+        slots.take()
+        key = KeySettlement(self._context, self._store.records, journal, self._store.journal)
+        own = Ownership(journal, key, slots, self._store.records.clock, self._context.now_ms, self._context.entropy)
+        own.is_simulated = self._is_simulated
+        run = Run(self._node, self._context, self._engine, own, functions, offer, self._me)
+        self.runs[offer.id] = run
+        work = self._run(run, row.header, is_granted=is_granted, is_own=is_own)
+        self._spawned[offer.id] = self._context.spawn(work, f"task {offer.name}")
+        return True
+
+    async def _run(self, run: Run, header: Header, *, is_granted: bool, is_own: bool) -> None:
+        try:
+            await run.execute(self._quarantine, is_granted=is_granted, is_own_offer=is_own)
+            if run.bug is not None:
+                # The run has closed its journal, so the end needs a new one.
+                await self._fail(self._store.journal(header), run, run.bug)
+            elif run.own.once_results and run.own.journal.backlog:
+                self._context.spawn(self._save_late_results(run.own, header), "late results of a task")
+        finally:
+            del self.runs[run.offer.id]
+            del self._spawned[run.offer.id]
+            self._run_ended.set()
+
+    async def _save_late_results(self, own: Ownership, header: Header) -> None:
+        # An owner that runs 0.3 would skip the entry, and act on another outcome than the one that counts.
+        may_write = all(peer.version >= LATE_RESULTS_SINCE for peer in self._context.peers.values() if peer.is_present)
+        for result in own.once_results:
+            await save_late_result(self._store.journal(header, is_owner=False), result, own.epoch, may_write=may_write)
+
+    async def _fail(self, journal: Journal, run: Run, bug: Exception) -> None:
+        """End a task with an internal error. Left to its coordinator, it would look like the death of this node."""
+        log.error("the task %s failed through an internal error", journal.status.id, exc_info=bug)
+        error = f"internal error: {failures.describe(bug).text}"
+        with suppress(MeshError):
+            end = Ended("failed", self._context.now_ms(), error=error)
+            await self._engine.cancel_children(run.status, end)
+            if await journal.finish(end):
+                run.metrics.ends["failed"] += 1
+
+    async def _on_held(self, request: Request[list[str]]) -> list[str]:
+        """Return those of the given tasks that run here."""
+        return [key for key in request.body if key in self.runs]
+
+    async def _on_running(self, request: Request[str]) -> Any:
+        """Return what the task with this id is doing here."""
+        run = next((run for run in self.runs.values() if run.status.id == request.body), None)
+        if run is None or run.attempt is None or not self._context.may_see(run.offer.namespace, request.sender):
+            return []
+        return msgspec.to_builtins(running_steps(run.attempt))
+
+    # -- slots -------------------------------------------------------------------------------------------------------
+
+    def waiting_for_slots(self) -> int:
+        """Return how many tasks of this node could continue, and wait for a slot."""
+        return sum(version.slots.waiting for versions in self._functions.values() for version in versions.values())
+
+    def _free_slots(self) -> list[Free]:
+        """Return for each function how many new tasks it can begin."""
+        free: list[Free] = []
+        for name, versions in self._functions.items():
+            count = 0 if self._is_stopping else max([version.slots.free for version in versions.values()])
+            free.append((name.namespace, name.agent, name.task, count))
+        return free
+
+    def _announce_soon(self) -> None:
+        """Start to announce the free slots, if a task waits for one of them."""
+        if not self._is_announcing and self._next_coordinator() is not None:
+            self._is_announcing = True
+            self._context.spawn(self._announce(), "free slots")
+
+    def _next_coordinator(self) -> NodeId | None:
+        """Return the coordinator of the first waiting task for which there is a slot."""
+        if not self._waiting:
+            return None
+        startable = set()
+        for namespace, agent, task, count in self._free_slots():
+            if count > 0:
+                startable.add((namespace, task))
+                startable.add((namespace, f"{agent}/{task}"))
+        candidates = [
+            (order, coordinator)
+            for coordinator, waiting in self._waiting.items()
+            for namespace, task, order in waiting
+            if (namespace, task) in startable
+        ]
+        if not candidates:
+            return None
+        _, coordinator = min(candidates)
+        return coordinator
+
+    async def _announce(self) -> None:
+        """Send the free slots to one coordinator after the other, while their tasks wait.
+
+        If all received them at once, the fastest would fill them, whatever the priority and the age of its tasks.
+        """
+        try:
+            while True:
+                await asyncio.sleep(GATHER_S)
+                coordinator = self._next_coordinator()
+                if coordinator is None:
+                    return
+                # Its next offer lists what still waits there. If it is down, or its tasks went elsewhere, no offer
+                # comes, and it must not stay ahead of the others.
+                del self._waiting[coordinator]
+                self._offer_received.clear()
+                with suppress(MeshError, TimeoutError):
+                    await self._context.request(coordinator, FREE, self._free_slots(), timeout=ANSWER_S)
+                    async with asyncio.timeout(OFFER_S):
+                        await self._offer_received.wait()
+        finally:
+            self._is_announcing = False
+
+    # -- members -----------------------------------------------------------------------------------------------------
+
+    def _on_members(self) -> None:
+        if self._members_timer is None:
+            self._members_timer = self._context.call_later(SETTLE_S, self._update_runs)
+
+    def _update_runs(self) -> None:
+        self._members_timer = None
+        if not self.runs:
+            return
+        now = self._context.clock()
+        has_silent_member = any(
+            peer.state == "down" and peer.cause == "timeout" and now - peer.since < JUST_DOWN_S
+            for peer in self._context.peers.values()
+        )
+        for run in [*self.runs.values()]:
+            run.update()
+            if has_silent_member:
+                run.on_keeper_down()
+
+    def _on_event(self, event: Fact) -> None:
+        # A loop that has computed for most of the time was not waiting for the interpreter lock.
+        if isinstance(event, EventLoopBlocked) and event.busy_ms < event.for_ms / 2:
+            attempts = [run.attempt for run in self.runs.values() if run.attempt is not None]
+            log_plain_steps((attempt.scheduler.stopwatch for attempt in attempts), event.for_ms / 1000)
+
+    # -- stopping ----------------------------------------------------------------------------------------------------
+
+    def drain(self) -> None:
+        """Let other nodes continue the tasks that run here, from their next safe point."""
+        for run in [*self.runs.values()]:
+            run.leave()
+
+    async def stop(self, grace_s: float) -> None:
+        """Take no more tasks. Give running steps ``grace_s`` to finish, and release or park all tasks."""
+        self._is_stopping = True
+        for run in [*self.runs.values()]:
+            run.stop()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(grace_s):
+                for run in [*self.runs.values()]:
+                    await run.own.wait(run.is_idle)
+        for run in [*self.runs.values()]:
+            run.abort()
+        with suppress(TimeoutError):
+            while self._expects_release():
+                self._run_ended.clear()
+                # The limit starts anew with each release, so that a node with many tasks can release them all.
+                async with asyncio.timeout(RELEASE_S):
+                    await self._run_ended.wait()
+
+    def _expects_release(self) -> bool:
+        """Return whether a run is worth waiting for. An idle one without a majority cannot write its release."""
+        return any(not run.is_idle() or not run.own.journal.lacks_majority() for run in self.runs.values())
+
+    def close(self) -> None:
+        """Cancel the remaining runs, and record nothing. Other nodes continue their tasks."""
+        self._unsubscribe()
+        self._stop_observing()
+        if self._members_timer is not None:
+            self._members_timer.cancel()
+        for run in self.runs.values():
+            if run.attempt is not None:
+                # Otherwise the cancel could be taken for one by the function, and be recorded as an outcome.
+                run.attempt.why = "fenced"
+        for work in [*self._spawned.values()]:
+            work.cancel()

@@ -1,0 +1,135 @@
+"""The extension for tasks. It joins agents, records and blobs."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+
+from mesh.base.errors import Closed
+from mesh.core.extension import Context, Extension
+from mesh.extensions.agents.extension import AgentsExtension
+from mesh.extensions.records.extension import RecordsExtension
+from mesh.extensions.records.task_names import FORWARD
+from mesh.extensions.tasks.scheduling.metrics import TaskMetrics
+from mesh.messaging.content.received import Request
+
+if TYPE_CHECKING:
+    from mesh.extensions.agents.runner import Runner
+    from mesh.extensions.tasks.engine import Engine
+
+
+class TasksExtension(Extension):
+    """Creates the engine when this node first submits, runs or keeps a task.
+
+    Each private namespace has an instance of its own. The public one holds the metrics and the agents of all, and
+    gets its requests from ``mesh/loaders.py``.
+    """
+
+    def __init__(self) -> None:
+        self._engine: Engine | None = None
+
+    def open(self, context: Context) -> None:
+        super().open(context)
+        if context.namespace is None:
+            self._metrics = TaskMetrics(context.metrics, self._engines)
+            self._runners: dict[Runner, None] = {}
+            context.on_rights.add(self._on_rights)
+            if context.guard is not None:
+                context.guard.on_shut_out.add(self._on_rights)
+        else:
+            context.extension(RecordsExtension).on_change = self.on_task
+            context.serve(FORWARD, self.on_forward)
+
+    def has_pending_import(self) -> bool:
+        return self._engine is not None and self._engine.store.has_pending_import
+
+    async def on_import_request(self, request: Request[bytes]) -> bytes:
+        with suppress(Closed):
+            return await self.engine.store.importer.answer(request)
+        return b""  # this node stops, as the asker sees soon
+
+    async def on_forward(self, request: Request[AsyncIterator[bytes]]) -> list[Any]:
+        from mesh.extensions.tasks.store.forwarding import answer
+
+        return await answer(self.context, self.engine, request.sender, request.body)
+
+    def _engines(self) -> list[Engine]:
+        """Return the engines that exist: the public one, and those of private namespaces."""
+        private_contexts = self._context.private.values() if self._context else ()
+        extensions = [self, *(context.extension(TasksExtension) for context in private_contexts)]
+        return [extension._engine for extension in extensions if extension._engine is not None]
+
+    def add(self, runner: Runner) -> None:
+        """Run the tasks of an agent in the engine of its namespace, as far as this node has the right to."""
+        context = self.context
+        namespace = runner.agent.namespace
+        if runner.agent.tasks:
+            self._runners[runner] = None
+        if context.guard is not None and context.guard.is_out:
+            # The members continue the tasks of a revoked node. It would run further steps beside the next owner.
+            for engine in self._engines():
+                engine.remove(namespace)
+            return
+        if not context.is_private(namespace):
+            self.engine.add(runner)
+            return
+        # The namespace may have been public until now. Its tasks must write no more to records that all can read.
+        self.engine.remove(namespace)
+        private = context.private.get(namespace)
+        if private is not None and private.may_write(context.id):
+            _engine_of(private).add(runner)
+
+    def release(self) -> None:
+        """Let other nodes continue the tasks that run here."""
+        for engine in self._engines():
+            engine.drain()
+
+    def _on_rights(self) -> None:
+        """Decide anew for each agent whether its tasks run here, and in which engine."""
+        for runner in [*self._runners]:
+            self.add(runner)
+
+    @property
+    def engine(self) -> Engine:
+        """The engine, which is imported and created at first use. Raises ``Closed``."""
+        if self._engine is None:
+            from mesh.extensions.tasks.engine import Engine
+
+            context = self.context
+            node = context.node
+            directory = AgentsExtension.of(node).host.directory
+            records = context.extension(RecordsExtension).records
+            records.members.runs_tasks = lambda member: any(agent.tasks for agent in directory.on_node(member))
+            metrics = TasksExtension.of(node)._metrics
+            self._engine = Engine(node, context, records, directory, metrics, _engine_of)
+        return self._engine
+
+    def on_task(self, key: str) -> None:
+        """Start the engine on a node that keeps a task. It may be the coordinator, which has to find an agent."""
+        if self._engine is None:
+            with suppress(Closed):
+                _ = self.engine
+
+    async def drain(self, grace_s: float) -> None:
+        if self._engine is None:
+            return
+        # This comes first, so that the other members choose other nodes for new work during the grace period.
+        self.context.announce("stopping")
+        deadline = self.context.clock() + grace_s
+        await self._engine.stop(grace_s)
+        # Running calls get the rest of that period. If they were cut off, their callers would get ``AnswerLost``.
+        calls = AgentsExtension.of(self.context.node).host.calls
+        await calls.finish(deadline - self.context.clock())
+
+    def close(self) -> None:
+        engine = self._engine
+        self._engine = None
+        self._runners = {}
+        if engine is not None:
+            engine.close()
+        super().close()
+
+
+def _engine_of(context: Context) -> Engine:
+    return context.extension(TasksExtension).engine

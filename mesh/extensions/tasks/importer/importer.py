@@ -1,0 +1,266 @@
+"""Imports the tasks of format 2, so that the engine knows only records of today. ``task_import`` has the steps.
+
+A task is imported when this node finds it on its disk, when a caller asks for it, and when a member of 0.3 tries to
+write to it here. It is checked again when a member with a disk arrives, which may have imported it too.
+
+Members of 0.3 take every member for a keeper of such records. They can read what this node holds. Their writes fail
+here, and a copy that they offer is confirmed only once it is imported.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from dataclasses import dataclass
+from math import inf
+from typing import TYPE_CHECKING
+
+from mesh.base.errors import Closed, MeshError, StorageFault
+from mesh.base.loggers import escaping_logger
+from mesh.core.extension import JOIN_S, Context
+from mesh.extensions.blobs.listing import list_all, pages
+from mesh.extensions.blobs.wire import COPIES, DONE, FENCED, Answer, Extend, Header, Offer, Read, decode_answers
+from mesh.extensions.records.task_names import IMPORT_ASK, IMPORT_STORE
+from mesh.extensions.storage.batcher import LATER, Batcher, encode_reply
+from mesh.extensions.tasks.importer import format_2
+from mesh.extensions.tasks.importer.format_2 import Claim, Question, decode_questions, expiry_of, is_tombstone
+from mesh.extensions.tasks.importer.format_2_store import RECORDS, TOMBSTONES, Format2Store
+from mesh.extensions.tasks.importer.task_import import TaskImport
+from mesh.extensions.tasks.journal.head import Head
+from mesh.messaging.content.received import Request
+from mesh.transport.identity import NodeId
+from mesh.trust.policy import WRITE_RECORDS
+
+if TYPE_CHECKING:
+    from mesh.extensions.tasks.store.store import TaskStore
+
+LIST = "mesh/records/list"
+PUSH = "mesh/records/push"
+AT_ONCE = 32  # imports in the background
+QUEUED_MAX = 100_000  # tasks that other members have named; they name further ones again
+AGAIN_S = 0.5  # between rounds
+STUCK_S = 30.0  # rounds without any success for this long are logged, and then follow at this interval
+WANTED_S = JOIN_S + 5.0  # how long a caller waits for an import
+WANTED_AGAIN_S = 0.1
+LINGER_S = 30.0  # longer than a search takes, which may have missed the new record just before the last import
+
+log = escaping_logger("gossamer.tasks")
+
+
+@dataclass(slots=True)
+class Job:
+    """``running``: the try under way, which ends with its error or with None."""
+
+    work: TaskImport
+    running: asyncio.Future[MeshError | None] | None = None
+
+
+class Importer:
+    """It runs only on a node that has met a record of format 2."""
+
+    def __init__(self, context: Context, store: TaskStore) -> None:
+        self._context = context
+        self._store = store
+        self._disk = Format2Store(context.store(IMPORT_STORE))
+        self._batcher = Batcher(context, IMPORT_ASK, self._ask, decode_answers)
+        self._jobs: dict[str, Job] = {}
+        self._imported: set[str] = set()  # tasks that may have a duplicate on a member that was not met yet
+        self._met: set[NodeId] = set()  # the members with a disk that were present at the last look
+        self._woken = asyncio.Event()
+        self._pending_until = inf if self._disk.has_records else -inf
+        self._unwatch = context.on_members(self._woken.set)
+        context.serve(LIST, self._on_list)
+        context.serve(PUSH, self._on_push)
+        self._running = context.spawn(self._run(), "import of tasks")
+
+    def close(self) -> None:
+        self._unwatch()
+        self._running.cancel()
+
+    @property
+    def has_pending(self) -> bool:
+        """Whether a search for a task has to ask the importer too."""
+        return self._context.clock() < self._pending_until
+
+    # -- for the engine ----------------------------------------------------------------------------------------------
+
+    def add(self, id: str) -> None:
+        """Import the task soon."""
+        if id not in self._jobs and len(self._jobs) >= QUEUED_MAX:
+            return
+        if id not in self._jobs:
+            self._woken.set()
+        self._job(id).work.is_wanted = True
+
+    async def fetch(self, id: str) -> None:
+        """Import the task now, if a present member has it. Raises ``KeepersUnreachable``."""
+        copies, _ = await self._new_import(id).old_copies()
+        if all(map(is_tombstone, copies.values())):
+            return
+        self.add(id)
+        deadline = self._context.clock() + WANTED_S
+        while (failure := await self._try(id)) is not None:
+            header = (await self._store.records.find(id)).header
+            if header is not None and header.head:
+                return  # another member has imported it
+            if isinstance(failure, Closed) or self._context.clock() > deadline:
+                raise failure
+            await asyncio.sleep(WANTED_AGAIN_S)
+
+    async def heads(self) -> tuple[dict[str, Head], list[NodeId]]:
+        """The tasks that wait for their import on any member, and the members that did not answer."""
+        copies, silent = await list_all(self._context, LIST, format_2.KIND)
+        current = [copy for copy in copies if expiry_of(copy) > self._context.now_ms()]
+        heads = {copy.id: head for copy in current if (head := format_2.head_of(copy)) is not None}
+        return heads, [*filter(self._context.is_present, silent)]
+
+    # -- importing ---------------------------------------------------------------------------------------------------
+
+    def _new_import(self, id: str) -> TaskImport:
+        return TaskImport(id, self._context, self._store, self._disk, self._batcher)
+
+    def _job(self, id: str) -> Job:
+        if id not in self._jobs:
+            self._jobs[id] = Job(self._new_import(id))
+        return self._jobs[id]
+
+    async def _try(self, id: str) -> MeshError | None:
+        """Join the try under way, or begin one. It outlasts a caller that is cancelled."""
+        job = self._job(id)
+        if job.running is None or job.running.done():
+            job.running = asyncio.get_running_loop().create_future()
+            self._context.spawn(self._work(id, job.work, job.running), "import of a task")
+        return await asyncio.shield(job.running)
+
+    async def _work(self, id: str, work: TaskImport, outcome: asyncio.Future[MeshError | None]) -> None:
+        failure: MeshError | None = Closed("the import of a task")
+        try:
+            members = self._disks()
+            if await work.run():
+                self._imported.add(id)
+            else:
+                self._imported.discard(id)
+            if self._disks() <= members:  # else a member has arrived that this try did not ask
+                del self._jobs[id]
+            failure = None
+        except MeshError as failed:
+            failure = failed
+        except TimeoutError:
+            failure = self._store.records.members.unreachable(id, sorted(members))
+        finally:
+            outcome.set_result(failure)
+
+    def _disks(self) -> set[NodeId]:
+        return {peer.id for peer in self._context.peers.values() if peer.is_present and peer.has_disk}
+
+    async def _load(self) -> None:
+        now_ms = self._context.now_ms()
+        with suppress(StorageFault):  # the next start tries again
+            await self._disk.prune(now_ms)
+        async for copy in self._disk.headers(*RECORDS):
+            self._job(copy.id)
+        async for tombstone in self._disk.headers(TOMBSTONES):
+            if expiry_of(tombstone) > now_ms:
+                self._imported.add(tombstone.id)
+
+    async def _run(self) -> None:
+        await self._load()
+        await self._context.wait_for_mesh()
+        progress_at = self._context.clock()
+        has_warned = False
+        while True:
+            self._woken.clear()
+            self._look_at_members()
+            count = len(self._jobs)
+            failures = await self._round()
+            now = self._context.clock()
+            if not self._disk.has_records:
+                self._pending_until = min(self._pending_until, now + LINGER_S)
+            if len(failures) < count:
+                progress_at = now
+                has_warned = False
+            is_stuck = bool(failures) and now - progress_at > STUCK_S
+            if is_stuck and not has_warned:
+                has_warned = True
+                log.warning("%d tasks are not imported yet: %s", len(failures), failures[0])
+            pause_s = STUCK_S if is_stuck else AGAIN_S
+            with suppress(TimeoutError):
+                async with asyncio.timeout(pause_s if self._jobs else None):
+                    await self._woken.wait()
+                progress_at = self._context.clock()
+
+    def _look_at_members(self) -> None:
+        present = self._disks()
+        if not present <= self._met:
+            for id in sorted(self._imported):
+                self._job(id)
+        self._met = present
+
+    async def _round(self) -> list[MeshError]:
+        """Try each job once."""
+        ids = iter([*self._jobs])
+        failures = []
+        # Open tasks come first, and wait for the other members. Many finished ones must not delay them after that.
+        joining = self._context.joining
+        was_waiting = joining.unheard_wait_s > 0
+
+        async def work() -> None:
+            for id in ids:
+                if was_waiting and not joining.unheard_wait_s:
+                    return
+                if id in self._jobs and (failure := await self._try(id)) is not None:
+                    failures.append(failure)
+
+        await asyncio.gather(*(work() for _ in range(min(AT_ONCE, len(self._jobs)))))
+        return failures
+
+    # -- for other members -------------------------------------------------------------------------------------------
+
+    async def answer(self, request: Request[bytes]) -> bytes:
+        """Answer another importer, or a member of 0.3."""
+        questions = decode_questions(request.body)
+        if not all(isinstance(question, Read) for question in questions):
+            self._context.require(WRITE_RECORDS, request.sender)
+        answers = await self._ask(questions, request.sender)
+        # 0.3 would count any answer to a write as a copy. So writes are put off until they come without other
+        # questions, and then get the empty reply of a keeper that is stopping.
+        if all(answer.code == LATER for answer in answers):
+            return b""
+        return encode_reply(answers)
+
+    async def _ask(self, questions: list[Question], asker: NodeId) -> list[Answer]:
+        return [await self._answer(question) for question in questions]
+
+    async def _answer(self, question: Question) -> Answer:
+        if isinstance(question, Read):
+            return await self._disk.read(question)
+        if isinstance(question, Offer):
+            return await self._on_offer(question)
+        id = question.header.id if isinstance(question, Extend) else question.id
+        self.add(id)
+        if isinstance(question, Claim):
+            # Otherwise a member of 0.3 would continue from its own copy, although the one here may be better.
+            copy = (await self._disk.read(Read(id, -1))).header
+            return Answer(FENCED, header=copy or Header(format_2.KIND, id, COPIES))
+        return Answer(LATER)
+
+    async def _on_offer(self, offer: Offer) -> Answer:
+        """The sender keeps the copies that are ``expected``, and offers them again."""
+        answer = Answer(DONE)
+        for index, version in enumerate(offer.versions):
+            copy = (await self._disk.read(Read(version.id, -1))).header
+            if copy is None or not is_tombstone(copy) or not version.closed_ms:
+                self.add(version.id)
+                answer.expected.append(index)
+        return answer
+
+    async def _on_push(self, request: Request[tuple[str, list[bytes]]]) -> list[bytes]:
+        """A member of 0.3 wants the copy here on other members. They need none, since the import replicates it."""
+        id, members = request.body
+        self.add(id)
+        return members
+
+    async def _on_list(self, request: Request[str]) -> AsyncIterator[bytes]:
+        async for page in pages(self._disk.headers(*RECORDS)):
+            yield page

@@ -1,0 +1,127 @@
+"""Decides what the coordinator of a task does next: find a node for it, wait, or end it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Literal, TypeAlias
+
+from mesh.extensions.tasks.journal.entries import Ended
+from mesh.extensions.tasks.journal.errors import NOW_PRIVATE
+from mesh.extensions.tasks.journal.head import ENDED, Head
+from mesh.extensions.tasks.journal.status import FAILED_KEEP_MS, was_computing
+
+DEATHS_MAX = 3  # owners that may die while they run a task, without any progress in between
+SILENCES_MAX = 10  # the same for owners that fell silent and returned: the task may block their event loop
+
+Owner: TypeAlias = Literal["none", "alive", "closed", "timeout", "left", "lost"]
+"""What is known of the node that owns a task.
+
+It is "closed" if its process has ended, "timeout" if it is silent, and "left" if it has shut down gracefully or
+released the task. It is "lost" if it is alive and does not run the task, as after a restart.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Situation:
+    """What the coordinator knows beside the head of the record."""
+
+    owner: Owner
+    now_ms: int
+    is_committed: bool = True  # all of the record is known to be final
+    still_silent: int = 0  # how many of the former owners that fell silent have not returned
+    is_delayed: bool = False  # the delay after a release has not passed
+    can_run: bool = True  # there is an agent for its clean-up; this matters only after a cancel
+    is_early: bool = False  # its start time has not come
+    is_exposed: bool = False  # its namespace is private, and its record is not
+
+
+@dataclass(frozen=True, slots=True)
+class Wait:
+    """Do nothing until something changes, or until this wall time."""
+
+    until_ms: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Assign:
+    """Find a node that runs it. ``cause`` is what became of its owner."""
+
+    cause: str
+
+
+@dataclass(frozen=True, slots=True)
+class Finish:
+    """Write its end in place of an owner. With None, commit the end that it has."""
+
+    entry: Ended | None
+
+
+Decision: TypeAlias = Wait | Assign | Finish
+
+
+def decide(head: Head, known: Situation) -> Decision:
+    """Return what to do about the task with this head."""
+    if head.state in ENDED:
+        return _decide_ended(head, known)
+    now_ms = known.now_ms
+    owner: Owner = "left" if head.left else known.owner
+    if owner == "alive":
+        return Wait()
+    # Its further steps would be written to a record that members outside of the namespace keep.
+    if known.is_exposed:
+        return Finish(Ended("failed", now_ms, error=NOW_PRIVATE))
+    is_poison = _is_poison(head, owner, known.still_silent)
+    # A cancel comes before all reasons to wait, so that it also ends a delayed task at once.
+    if head.request == "cancel":
+        if not head.starts:
+            return Finish(canceled(head.request_by, now_ms))
+        # A task that has begun needs a node once more, so that its `finally` blocks run.
+        if known.can_run and not is_poison and not known.is_delayed:
+            return Assign(owner)
+        return Finish(canceled(head.request_by, now_ms, "its clean-up did not run: no node could run it"))
+    if known.is_early:
+        return Wait(head.start_ms)
+    has_expired = not head.starts and head.until_ms is not None and now_ms >= head.until_ms
+    if has_expired:
+        return Finish(Ended("failed", now_ms, error="expired: no agent began it in time"))
+    if is_poison:
+        count = max(DEATHS_MAX, head.deaths + len(head.silent) + 1)
+        return Finish(Ended("failed", now_ms, error=f"{count} nodes died while they ran it"))
+    if head.request == "pause" or known.is_delayed:
+        return Wait(head.until_ms)
+    if head.request == "retry" and head.left:
+        return Assign("retry")
+    return Assign("" if owner == "none" else owner)
+
+
+def _decide_ended(head: Head, known: Situation) -> Decision:
+    """Decide about a task that has ended, and whose record is not sealed yet."""
+    if not known.is_committed:
+        # Callers wait until the end is committed. An owner that is alive does that itself, and a claim would fence it.
+        return Wait() if known.owner == "alive" else Finish(None)
+    seal_ms = head.ended_ms or 0
+    if head.state == "failed" or head.is_resumable:
+        # A sealed record takes no entries, so the task could not be retried.
+        seal_ms += head.keep_ms or FAILED_KEEP_MS
+    if known.now_ms < seal_ms:
+        return Wait(seal_ms)
+    # A second end only seals the record. The outcome remains that of the first.
+    return Finish(Ended("failed", known.now_ms))
+
+
+def _is_poison(head: Head, owner: Owner, still_silent: int) -> bool:
+    """Whether the task seems to crash or block its owners. It would do that to every node in turn."""
+    if owner not in ("closed", "lost", "timeout") or not was_computing(head):
+        return False
+    # The head counts the loss of an owner only at the next start.
+    deaths = head.deaths + 1
+    # A silent owner that has returned may only have been behind a partition, so it counts against the higher limit.
+    return deaths + still_silent >= DEATHS_MAX or deaths + len(head.silent) >= SILENCES_MAX
+
+
+def canceled(by: str, now_ms: int, note: str = "") -> Ended:
+    """Return the last entry of a task that was canceled."""
+    parts = [f"canceled by {by}"] if by else []
+    if note:
+        parts.append(note)
+    return Ended("canceled", now_ms, error="; ".join(parts))

@@ -1,0 +1,95 @@
+"""Limits how many tasks an agent runs at once on this node, together with its calls."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from math import inf
+
+from mesh.base.loggers import escaping_logger
+from mesh.extensions.agents.runner import Runner
+
+AT_ONCE = 64  # where the agent has no limit of its own (a guess: such tasks mostly wait for other programs)
+STUCK_S = 30.0  # a warning is logged when no waiting task gets a slot in this time
+WARN_AGAIN_S = 3600.0  # it is repeated rarely, since long steps look the same as a deadlock
+
+log = escaping_logger("gossamer.tasks")
+
+
+class Slots:
+    """The slots of one function of one agent. Tasks that were suspended continue before new ones begin.
+
+    ``on_free`` is called when there may be a slot for a new task.
+    """
+
+    def __init__(self, runner: Runner, name: str, limit: int | None, on_free: Callable[[], object]) -> None:
+        self._runner = runner
+        self._name = name
+        self._limit = limit
+        self._on_free = on_free
+        self._waiting: dict[Callable[[], object], None] = {}  # the callbacks of ``request``, oldest first
+        self._timer: asyncio.TimerHandle | None = None  # runs while tasks wait, and restarts when one gets a slot
+        self._warned_at = -inf
+
+    @property
+    def free(self) -> int:
+        """How many new tasks may begin now."""
+        # A steady stream of new tasks must not starve those that wait to continue.
+        return 0 if self._waiting else self._runner.free_slots(self._name, self._limit, AT_ONCE)
+
+    @property
+    def waiting(self) -> int:
+        """How many suspended tasks wait to continue."""
+        return len(self._waiting)
+
+    def take(self) -> None:
+        """Take a slot, also beyond the limit."""
+        self._runner.occupy(self._name)
+
+    def give(self) -> None:
+        """Give a slot back."""
+        self._runner.release(self._name)
+
+    def request(self, granted: Callable[[], object]) -> None:
+        """Call ``granted`` when a slot was taken for it, perhaps at once."""
+        self._waiting[granted] = None
+        self.offer()
+
+    def withdraw(self, granted: Callable[[], object]) -> None:
+        """Undo ``request``."""
+        self._waiting.pop(granted, None)
+        if not self._waiting:
+            self._stop_timer()
+
+    def offer(self) -> None:
+        """Give the free slots to waiting tasks, and call ``on_free`` if no task is left waiting."""
+        while self._waiting and self._runner.free_slots(self._name, self._limit, AT_ONCE) > 0:
+            granted = next(iter(self._waiting))
+            del self._waiting[granted]
+            self._stop_timer()
+            self.take()
+            granted()
+        if not self._waiting:
+            self._on_free()
+        elif self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(STUCK_S, self._on_stuck)
+
+    def _stop_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+
+    def _on_stuck(self) -> None:
+        loop = asyncio.get_running_loop()
+        self._timer = loop.call_later(STUCK_S, self._on_stuck)
+        if self._runner.is_available and loop.time() >= self._warned_at + WARN_AGAIN_S:
+            self._warned_at = loop.time()
+            log.warning(
+                "tasks %r (%d) are ready to continue, and the agent %r has had no slot for them for %g s. If one holds "
+                "a lock or semaphore that the running tasks wait for, this is a deadlock: release it before a sleep, a "
+                "question, or a wait for a task or quota, or use `quota.hold(wait=…)` in its place",
+                self._name,
+                len(self._waiting),
+                self._runner.agent.name,
+                STUCK_S,
+            )

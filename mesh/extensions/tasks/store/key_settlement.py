@@ -1,0 +1,171 @@
+"""Decides which of the records under one key may run a ``once``, or submit a child.
+
+Members that are apart each accept a key. A record becomes *settled* when a search by the rules of ``electorate`` finds
+no rival. Of two rivals one is dropped first, by an entry in its own journal. That entry is written only while the
+record is unsettled, so no record is both settled and dropped.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+
+from mesh.core.extension import UNREACHED, Context
+from mesh.extensions.records.electorate import ABSENT_S, awaited, electors, silent_max
+from mesh.extensions.records.errors import NotWritten
+from mesh.extensions.records.events import TaskDuplicated
+from mesh.extensions.records.log import stamp_of
+from mesh.extensions.records.members import COPIES, NAMES_MAX
+from mesh.extensions.records.records import Records
+from mesh.extensions.records.wire import Header
+from mesh.extensions.storage.errors import KeepersUnreachable, UnknownRecord
+from mesh.extensions.tasks.journal.entries import KeyAwaited, KeySearch, KeySettled
+from mesh.extensions.tasks.store.duplicates import dropped, is_dropped
+from mesh.extensions.tasks.store.record_journal import RecordJournal
+from mesh.transport.backoff import Backoff
+from mesh.transport.upkeep import Upkeep
+
+AGAIN_S = 0.1  # the first pause between searches; a change of members ends every pause
+AGAIN_MAX_S = 5.0
+RIVAL_S = 10.0  # how long one try to drop a record waits for a majority
+LOST = "its key was submitted twice while members were apart, and the other task counts"
+
+
+class KeySettlement:
+    """Settles the key of the task whose owner writes ``journal``. ``journal_of`` returns a writer for any record."""
+
+    def __init__(
+        self, context: Context, records: Records, journal: RecordJournal, journal_of: Callable[[Header], RecordJournal]
+    ) -> None:
+        self._context = context
+        self._records = records
+        self._members = records.members
+        self._journal = journal
+        self._journal_of = journal_of
+        self._is_uncontested = False
+        journal.on_unanimous = self._settle_if_uncontested
+        if journal.status.count:
+            # The first ballot was granted, so the record has won its id on these keepers: see ``records.unique``.
+            self._settle_if_uncontested()
+
+    def _settle_if_uncontested(self) -> None:
+        """Settle the key without a search if the mesh is healthy. The entry is sent with the start of the task.
+
+        No elector had a record when this one was submitted. Any other since then was offered to the same keepers, and
+        each of them takes only one, or else it has to search and finds this one.
+        """
+        journal = self._journal
+        if journal.status.task.key_search is not KeySearch.COMPLETE:
+            return
+        members = self._members
+        has_usual_keepers = journal.config.keepers == members.place(journal.status.id)
+        if has_usual_keepers and set(members.usable).issuperset(electors(self._context)):
+            journal.add(KeySettled())
+            self._is_uncontested = True
+
+    async def settle(self) -> None:
+        """Return when the key is settled. If the record is dropped instead, its journal is lost. Raises ``Closed``."""
+        if self._is_uncontested:
+            await self._journal.write(None, decision=True)
+            if self._journal.status.is_key_settled:
+                return
+        backoff = Backoff(AGAIN_S, AGAIN_MAX_S, self._context.rng("journals"))
+        recorded = ""
+        while obstacle := await self._try():
+            if obstacle != recorded:
+                self._journal.add(KeyAwaited(obstacle))
+                recorded = obstacle
+            with Upkeep():
+                await self._members.changed(backoff.next_s())
+        await self._journal.write(KeySettled(), decision=True)
+
+    async def _try(self) -> str:
+        """Return what keeps the key from being settled, or "" if nothing does."""
+        await self._context.wait_for_mesh()
+        # The first search shows that the copies are in place. Only one that begins after that is sure to see a rival.
+        return await self._search() or await self._search()
+
+    async def _search(self) -> str:
+        members = self._members
+        own = self._journal.header
+        if last_disks := members.last_disks():
+            return self._describe(last_disks, has_limit=False)
+        electorate = electors(self._context)
+        missing = awaited(electorate, members.present())
+        # Going on without the only members that can know the key would repeat every ``once`` that is submitted again.
+        needs_successors = self._journal.status.task.key_search is KeySearch.WITHOUT_SUCCESSORS
+        if missing and not needs_successors:
+            return self._describe(missing, has_limit=self._context.may_be_alone)
+        if self._context.joining.insists():
+            return UNREACHED
+        census = await self._records.census(own, electorate, needs_successors=needs_successors)
+        for rival in census.rivals:
+            if not await self._eliminate(rival):
+                return "another task has the same key, and one of the two is being dropped"
+        if census.missing:
+            return self._describe(census.missing, has_limit=self._context.may_be_alone and not needs_successors)
+        # Members with a full disk answer searches, but would never take a copy.
+        able = sum(map(members.is_able, electorate))
+        if census.copies < min(silent_max(electorate) + 1, able):
+            await self._replace_unusable_keepers()
+            return "too few members have a copy of the task yet"
+        return ""
+
+    async def _replace_unusable_keepers(self) -> None:
+        """Try to get more copies now. Repair would wait a minute for a keeper that is silent, or has a full disk."""
+        members = self._members
+        writer = self._records.writer(self._journal.header)
+        with suppress(NotWritten, KeepersUnreachable):
+            await writer.poll(exact=True)
+            config = writer.header.config
+            usable = tuple(keeper for keeper in config.keepers if keeper in members.usable)
+            target = tuple(dict.fromkeys(usable + members.place(writer.header.id)))[:COPIES]
+            if config.joining or usable == config.keepers or usable == target:
+                return
+            await writer.replace_keepers(target)
+
+    def _describe(self, missing: list[bytes], *, has_limit: bool) -> str:
+        names = self._members.names(sorted(missing)[:NAMES_MAX])
+        text = (
+            f"the same key may be in use on {names}. Start them, or run `gossamer retire NAME` for one that is lost "
+            "or has got a new disk"
+        )
+        if has_limit:
+            text += f". A member is no longer waited for after an absence of {ABSENT_S / 60:g} minutes"
+        return text
+
+    async def _eliminate(self, rival: Header) -> bool:
+        """Drop either ``rival`` or this task's record. Return whether the rival is out of the way."""
+        own = self._journal.header
+        journal = self._decider(rival)
+        with suppress(KeepersUnreachable, TimeoutError):
+            async with asyncio.timeout(RIVAL_S):
+                try:
+                    # What is not committed may be replaced, and both records could then be dropped for each other.
+                    if not await journal.finish(None, lambda: not journal.is_committed) and not journal.is_committed:
+                        return False
+                except UnknownRecord:
+                    return True
+                status = journal.status
+                if status.end is not None and is_dropped(status.end):
+                    return True
+                is_younger = stamp_of(rival.key) > stamp_of(own.key)
+                if is_younger and status.may_lose_key:
+                    return await self._drop(rival)
+                await self._drop(own)
+        return False
+
+    async def _drop(self, header: Header) -> bool:
+        """End a record unless it has been settled meanwhile, and return whether it was ended."""
+        self._context.emit(TaskDuplicated(header.id))
+        journal = self._decider(header)
+        with suppress(UnknownRecord):
+            return await journal.finish(dropped(self._context.now_ms(), LOST), lambda: journal.status.may_lose_key)
+        return False
+
+    def _decider(self, header: Header) -> RecordJournal:
+        """Return a writer that never continues as a minority."""
+        journal = self._journal_of(header)
+        journal.is_exclusive = True
+        return journal

@@ -1,0 +1,48 @@
+"""Checks the options of ``--yjs`` before the node starts, and opens its server afterwards."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager, nullcontext
+from dataclasses import dataclass
+from importlib.util import find_spec
+from typing import ClassVar
+
+from mesh.cli.config.settings import DEFAULTS
+from mesh.cli.input.options import YJS_PREFIX
+from mesh.control.errors import ControlError, Misused
+from mesh.core.node import CoreNode
+from mesh.extensions.http.limits import Limits
+from mesh.extensions.observe.cli.page import ServerOptions, listening, read_access
+from mesh.extensions.yjs.limits import RoomLimits
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class YjsOptions(ServerOptions):
+    """Where rooms are served, and who may use them."""
+
+    option: ClassVar[str] = YJS_PREFIX
+    subject: ClassVar[str] = "the Yjs server"
+    exposed: ClassVar[str] = "read and edit all rooms"
+
+    origin: tuple[str, ...] = ()
+
+
+def prepare_rooms(
+    options: YjsOptions, limits: RoomLimits = DEFAULTS.yjs
+) -> Callable[[CoreNode], AbstractAsyncContextManager[str | None]]:
+    """Return what serves the rooms of a node and yields their URL, or None without ``--yjs``."""
+    if (address := options.address) is None:
+        return lambda node: nullcontext()
+    if find_spec("pycrdt") is None:
+        raise ControlError("--yjs needs an extra", "pip install 'gossamer[yjs]'")
+    from mesh.extensions.yjs.cli.server import YjsServer
+
+    # All clients may share one token, and reconnect at once. Their rechecks count as requests too.
+    rates = Limits(requests_per_s=limits.connections_max, burst=limits.connections_max)
+    access = read_access(options, address, rates)
+    try:
+        server = YjsServer(access, options.origin, limits)
+    except ValueError as wrong:
+        raise Misused(f"--yjs-origin: {wrong}", "give the site that serves your editor") from None
+    return lambda node: listening(server.serving(address, node), options, address)

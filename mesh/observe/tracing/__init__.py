@@ -1,6 +1,0 @@
-"""Traces: collects the spans that the members keep, and exports those of this node with OpenTelemetry.
-
-``mesh.messaging.content.spans`` records spans, and ``mesh.work.tasks.journal.spans`` gives a task its place in a trace.
-"""
-
-__all__: list[str] = []

@@ -1,0 +1,3 @@
+"""The extension ``agents`` in the simulator."""
+
+__all__: list[str] = []

@@ -1,0 +1,3 @@
+"""The extension ``blobs`` in the simulator."""
+
+__all__: list[str] = []

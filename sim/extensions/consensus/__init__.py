@@ -1,0 +1,3 @@
+"""The extension ``consensus`` in the simulator."""
+
+__all__: list[str] = []

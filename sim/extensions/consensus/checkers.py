@@ -1,0 +1,115 @@
+"""The safety properties of Raft (Ongaro 2014, figure 3.2), checked on the servers of one group after every step.
+
+The checker remembers all entries that it has seen, so a look at a server costs only what has changed there.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from mesh.extensions.consensus.raft.interface import Role
+from mesh.extensions.consensus.raft.machine import Raft
+from mesh.extensions.consensus.raft.wire import Config, Entry, ServerId
+from sim.base.verdict import Violated
+
+
+class _Link(NamedTuple):
+    """An entry, and what its index and term imply."""
+
+    entry: Entry
+    prev_term: int
+    config: Config
+
+
+@dataclass(slots=True)
+class _Seen:
+    """A server at the last look."""
+
+    raft: Raft
+    state: tuple[object, ...] = ()
+    term: int = 0
+    commit: int = 0
+    is_leader: bool = False
+    last: tuple[int, int] = (0, 0)
+
+
+def shown(server: ServerId) -> str:
+    return server.decode() if server.isalnum() else server.hex()[:8]
+
+
+class RaftInvariants:
+    """``check`` raises ``Violated``. ``committed`` has the term of each entry that a server took as committed."""
+
+    def __init__(self) -> None:
+        self.leaders: dict[int, ServerId] = {}
+        self.committed: dict[int, int] = {}
+        self.commit = 0
+        self._links: dict[tuple[int, int], _Link] = {}
+        self._commits: list[tuple[int, int]] = []  # a term, and an index that was committed in it or before; both rise
+        self._seen: dict[ServerId, _Seen] = {}
+
+    def check(self, raft: Raft) -> None:
+        log = raft.log
+        last = (log.last_index, log.last_term)
+        state = (raft.term, raft.role, raft.commit, last, log.base, log.config)
+        seen = self._seen.get(raft.me)
+        if seen is None or seen.raft is not raft:
+            seen = self._seen[raft.me] = _Seen(raft)
+        elif seen.state == state:
+            return
+        name, is_leader = shown(raft.me), raft.role is Role.LEADER
+        if raft.term < seen.term or raft.commit < seen.commit:
+            raise Violated(f"the term or the commit index of {name} fell")
+        if is_leader and self.leaders.setdefault(raft.term, raft.me) != raft.me:
+            raise Violated(f"election safety: {name} and {shown(self.leaders[raft.term])} both lead term {raft.term}")
+        is_extended = self._has(raft, *seen.last)
+        if is_leader and seen.is_leader and raft.term == seen.term and not is_extended:
+            raise Violated(f"leader append-only: {name} removed its entry {seen.last[0]}")
+        self._check_log(raft, seen.last[0] if is_extended else 0)
+        self._check_commit(raft, seen.commit if is_extended else 0)
+        seen.state, seen.term, seen.commit, seen.is_leader, seen.last = state, raft.term, raft.commit, is_leader, last
+        if is_leader:
+            self._check_complete(raft)
+
+    @staticmethod
+    def _has(raft: Raft, index: int, term: int) -> bool:
+        return index < raft.log.base or raft.log.term_at(index) == term
+
+    def _check_log(self, raft: Raft, after: int) -> None:
+        log, name = raft.log, shown(raft.me)
+        snapshot = log.snapshot
+        known = self._links.get((snapshot.index, snapshot.term))
+        if known is not None and known.config != snapshot.config:
+            raise Violated(f"the snapshot of {name} has {snapshot.config}, but its entries give {known.config}")
+        for entry in log.between(max(after, log.base), log.last_index):
+            prev_term = log.term_at(entry.index - 1)
+            assert prev_term is not None
+            before = self._links.get((entry.index - 1, prev_term))
+            link = _Link(entry, prev_term, entry.config or (before or snapshot).config)
+            if self._links.setdefault((entry.index, entry.term), link)[:2] != link[:2]:
+                raise Violated(f"log matching: {name} has another log than others up to {entry}")
+        config = self._links.get((log.last_index, log.last_term), snapshot).config
+        if raft.config != config:
+            raise Violated(f"{name} uses {raft.config}, but its log gives {config}")
+
+    def _check_commit(self, raft: Raft, after: int) -> None:
+        for index in range(max(after, raft.log.base, 1), raft.commit + 1):
+            term = raft.log.term_at(index)
+            if term is None or self.committed.setdefault(index, term) != term:
+                raise Violated(
+                    f"state machine safety: {shown(raft.me)} commits entry {index} of term {term}, "
+                    f"and another server that of term {self.committed.get(index)}"
+                )
+        if raft.commit > self.commit:
+            self.commit = raft.commit
+            self._commits.append((max(raft.term, self._commits[-1][0] if self._commits else 0), raft.commit))
+
+    def _check_complete(self, leader: Raft) -> None:
+        if count := bisect_right(self._commits, (leader.term, self.commit)):
+            index = self._commits[count - 1][1]
+            if not self._has(leader, index, self.committed[index]):
+                raise Violated(
+                    f"leader completeness: {shown(leader.me)} leads term {leader.term} without committed entry {index}"
+                )

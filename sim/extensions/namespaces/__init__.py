@@ -1,0 +1,3 @@
+"""The extension ``namespaces`` in the simulator."""
+
+__all__: list[str] = []

@@ -1,0 +1,230 @@
+"""A private namespace under faults, while outsiders with altered code relay its traffic and ask for all of it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from typing import Any
+
+from mesh import Agent, MeshError, Node, TaskContext
+from mesh.extensions.observe.metrics.control import AgentMetrics
+from mesh.extensions.observe.tracing.control import ListTraces
+from mesh.trust.statements import Access, Grant, Privacy, Statement, Withdrawal
+from sim.base.faults import Fault
+from sim.base.verdict import Violated
+from sim.checkers.wiretap import Wiretap, mark
+from sim.node import SimNode
+from sim.scenario import scenario
+from sim.world import World
+
+NAMESPACE = "hr"
+SPACE = "pay"
+ROUNDS = 4
+CAPABILITY, TASK, QUOTA = mark("capability"), mark("task"), mark("quota")
+
+
+def sign(world: World, at: SimNode, *statements: Statement) -> None:
+    """Publish statements of the administrator through the node ``at``."""
+
+    async def add() -> None:
+        at.inside.trust.add(map(world.admin.sign, statements))
+
+    world.run_in(at, add())
+
+
+def grant(name: str, access: Access = "write", at_ms: int = 0) -> Grant:
+    return Grant(name, "namespace", NAMESPACE, access, at_ms)
+
+
+def withdraw(world: World, at: SimNode, name: str) -> None:
+    """End all grants of ``name``."""
+    trust = at.inside.trust
+
+    async def cut() -> Any:
+        return at.inside.spaces.cuts.of_keys(trust.keys(name))
+
+    ends = world.run_in(at, cut())
+    sign(world, at, *(Withdrawal(each.id, ends) for each in trust.rights(name)))
+
+
+def clerk() -> Agent:
+    agent = Agent(mark("agent"), namespace=NAMESPACE)
+
+    @agent.capability(CAPABILITY, idempotent=True)
+    async def answer(number: int, text: str) -> str:
+        return mark("answer", number)
+
+    @agent.task(TASK)
+    async def work(ctx: TaskContext, number: int, text: str) -> str:
+        await ctx.step("note", asyncio.sleep, 1.0, mark("step", number))
+        return await (await ctx.submit("part", {"number": number}))  # type: ignore[no-any-return]
+
+    @agent.task("part")
+    async def part(ctx: TaskContext, number: int) -> str:
+        return mark("result", number)
+
+    @agent.task(mark("schedule"), cron="* * * * *")
+    async def tick(ctx: TaskContext) -> None:
+        pass
+
+    return agent
+
+
+def pry(world: World, node: SimNode) -> None:
+    """Alter a running node so that it believes to have every right. It then asks for what an honest one would not."""
+    trust, own = node.inside.trust, node.inside.trust.permits
+
+    async def alter() -> None:
+        trust.permits = lambda found, *rest: (found is not None and found.name == node.name) or own(found, *rest)
+        trust.version += 1
+        trust.on_change([trust.root])
+
+    world.run_in(node, alter())
+
+
+class Office:
+    """Four members work in the namespace, and one of them is removed. ``spy`` and ``guest`` never have the right."""
+
+    def __init__(self, world: World, *, is_private: bool) -> None:
+        self.world, self.tap, self._story = world, Wiretap(world), world.seed.stream("story")
+        self.inside = [self._spawn(name) for name in ("ann", "ben", "cal", "dan")]
+        self.outside = [self._spawn("spy"), self._spawn("guest", "reader")]
+        self.tasks: dict[int, str] = {}
+        self.blobs: dict[int, str] = {}
+        self._settle()
+        sign(world, self.inside[0], *(grant(each.name) for each in self.inside), *[Privacy(NAMESPACE)] * is_private)
+        world.run_for(1.0)
+        for each in self.inside:
+            self._employ(each)
+        for each in self.outside:
+            self._listen(each)
+        self.inside[0].node.namespace(NAMESPACE).quota(QUOTA).grant(100)
+        world.run_until(lambda: all(len(each.node.agents()) == 4 for each in self.inside))
+
+    def _spawn(self, name: str, role: Any = "writer") -> SimNode:
+        return self.world.spawn(names=[name], invite=self.world.invite(name, role))[0]
+
+    def _employ(self, node: SimNode) -> None:
+        async def add() -> None:
+            node.node.add(clerk())
+
+        self.world.run_in(node, add())
+
+    def _settle(self) -> None:
+        nodes = [each for each in self.world.nodes if not self.inside[0].inside.trust.is_revoked(each.node.id)]
+
+        def alive(node: SimNode) -> int:
+            return sum(each.state == "alive" for each in node.node.members()) if node.answers else 0
+
+        self.world.run_until(lambda: all(alive(each) == len(nodes) for each in nodes), within=60.0)
+
+    def _listen(self, node: SimNode) -> None:
+        async def read() -> None:
+            async with node.node.subscribe("**") as messages:
+                async for each in messages:
+                    self.tap.search(node.name, repr(each).encode())
+
+        pry(self.world, node)
+        self.world.start_in(node, read())
+
+    async def _work(self, node: Node, number: int) -> None:
+        team = node.namespace(NAMESPACE)
+        team.space(SPACE).register(mark("key", number)).set(mark("value", number))
+        await team.publish(mark("topic", number), mark("message", number))
+        with suppress(MeshError):
+            await team.call(CAPABILITY, {"number": number, "text": mark("call", number)})
+        with suppress(MeshError):
+            await team.quota(QUOTA).take(1)
+        with suppress(MeshError):
+            self.blobs[number] = str(await team.blobs.put(mark("blob", number).encode() * 100, 3))
+        with suppress(MeshError):
+            arguments = {"number": number, "text": mark("argument", number)}
+            self.tasks[number] = (await node.submit(TASK, arguments, namespace=NAMESPACE)).id
+
+    async def _ask_for_all(self, node: Node) -> None:
+        async def ask(question: Callable[..., Awaitable[Any]], *arguments: Any) -> None:
+            with suppress(MeshError, TimeoutError):
+                async with asyncio.timeout(3.0):
+                    self.tap.search(node.name, repr(await question(*arguments)).encode())
+
+        team = node.namespace(NAMESPACE)
+        team.space(SPACE)
+        team.agents()
+        await asyncio.gather(
+            ask(node.tasks),
+            ask(ListTraces().answer, node),
+            ask(AgentMetrics().answer, node),
+            *(ask(node.request, each.node.id, "mesh/load") for each in self.inside),
+            *(ask(node.task(id).refresh) for id in self.tasks.values()),
+            *(ask(blobs.get, ref) for ref in self.blobs.values() for blobs in (team.blobs, node.blobs)),
+        )
+
+    def round(self, number: int) -> None:
+        """One member works during a fault of another, and then the outsiders ask."""
+        world, story = self.world, self._story
+        worker, victim = story.sample(self.inside, 2)
+        fault: Fault | None = None
+        match kind := story.choice(["relay", "cut", "kill", "stop"]):
+            case "relay":
+                fault = world.partition([worker], [each for each in self.inside if each is not worker])
+            case "cut":
+                side = [victim, self.outside[0]]
+                fault = world.partition(side, [each for each in world.nodes if each not in side])
+            case "kill":
+                fault = victim.kill()
+            case _:
+                victim.stop()
+        world.run_for(story.choice([0.01, 6.0]))
+        world.run_in(worker, self._work(worker.node, number))
+        world.run_for(story.choice([2.0, 8.0]))
+        (victim.restart if fault is None else fault.remove)()
+        self._settle()
+        if kind in ("kill", "stop"):
+            self._employ(victim)
+        world.run_for(3.0)
+        for each in self.outside:
+            world.run_in(each, self._ask_for_all(each.node))
+
+    def remove(self) -> SimNode:
+        """Withdraw the grant of one member, or revoke it. It does not care."""
+        world, removed = self.world, self.inside.pop()
+        self.check_work()
+        self._listen(removed)
+        if self._story.random() < 0.7:
+            withdraw(world, self.inside[0], removed.name)
+        else:
+            world.revoke(removed.name, at=self.inside[0])
+        world.run_until(lambda: len({each.inside.trust.digest() for each in self.inside}) == 1)
+        self.outside.append(removed)
+        return removed
+
+    def check_work(self) -> None:
+        """Each member inside can read all that was acknowledged."""
+        world = self.world
+        spaces = [each.node.namespace(NAMESPACE).space(SPACE) for each in self.inside]
+        written = {mark("key", number) for number in self.tasks}
+        world.run_until(lambda: all(written <= {*each.live_keys()} for each in spaces), within=60.0)
+        for each in self.inside:
+            for number, id in self.tasks.items():
+                if world.run_in(each, each.node.task(id).result(), within=120.0) != mark("result", number):
+                    raise Violated(f"{each.name} reads another result of the task {number}")
+            for ref in self.blobs.values():
+                world.run_in(each, each.node.namespace(NAMESPACE).blobs.get(ref))
+
+
+@scenario(seeds=range(20))
+def private_namespace(world: World) -> None:
+    """Nothing that outsiders receive or store has a value or a name from a private namespace. A removed member gets
+    none that was written after the removal. The members inside lose nothing."""
+    office = Office(world, is_private=True)
+    for number in range(ROUNDS // 2):
+        office.round(number)
+    removed = office.remove()
+    for number in range(ROUNDS // 2, ROUNDS):
+        office.round(number)
+    office.check_work()
+    for each in office.outside:
+        if leaked := office.tap.kinds(each.name, since=ROUNDS // 2 if each is removed else 0):
+            raise Violated(f"{each.name} has got these kinds of private values: {', '.join(sorted(leaked))}")
+    world.found(f"{len(office.tasks)} tasks and {len(office.blobs)} blobs stayed private")

@@ -1,0 +1,3 @@
+"""The extension ``quotas`` in the simulator."""
+
+__all__: list[str] = []

@@ -1,0 +1,3 @@
+"""The extension ``tasks`` in the simulator."""
+
+__all__: list[str] = []

@@ -1,0 +1,428 @@
+"""``survives()``: tests that a task of yours ends in the same way, whenever its node is killed, cut off or frozen."""
+
+from __future__ import annotations
+
+import asyncio
+import warnings
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field, replace
+from operator import eq
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple, TypeAlias, TypeVar
+
+from mesh.core.config import NodeConfig
+from mesh.extensions.agents.digests import digest
+from mesh.protocol.prober import ProberConfig
+from mesh.protocol.stack import StackConfig
+from mesh.protocol.swim import SwimConfig
+from sim.base.errors import NotSimulated
+from sim.base.verdict import Violated
+from sim.module_state import ModuleState
+from sim.node import SimNode
+from sim.running import NotReached
+from sim.world import World
+
+if TYPE_CHECKING:
+    from mesh import Agent, TaskContext, TaskHandle
+    from mesh.extensions.agents.task_function import TaskFunction
+
+T = TypeVar("T")
+Fault: TypeAlias = Literal["kill", "cut", "freeze"]
+
+FAULTS: dict[Fault, str] = {"kill": "killed", "cut": "cut off", "freeze": "frozen"}
+PROBE_MS = 20_000
+SETTLE_S = 1.0  # until all nodes know each other and their agents
+DURING_S = 0.05  # a call that takes longer is also interrupted at this time
+OUTAGE_S = 180.0  # of a cut or a freeze: the others take over, and a node that is cut off continues too
+UNANSWERED_S = 3600.0  # a question without an answer or a timeout fails the test once it was open for this time
+RESTART_S = 1.0  # the only node that can run the task is started again after this time
+
+
+@dataclass(frozen=True, slots=True)
+class Survived:
+    """The outcome of ``survives``: the task's ``result``, and the number of runs with each kind of fault."""
+
+    result: Any
+    kills: int
+    cuts: int = 0
+    freezes: int = 0
+
+
+def survives(
+    task: Callable[..., Any], arguments: Any = None, *, answers: Mapping[str, Any] | None = None, nodes: int = 3,
+    seed: int = 0, within: float = 86_400.0, same: Callable[[Any, Any], object] = eq,
+    faults: Sequence[Fault] = ("kill", "cut", "freeze"), agents: Sequence[Agent] = (), caller: str | None = None,
+    signals: Sequence[tuple[str, Any]] = (),
+) -> Survived:  # fmt: skip
+    """Check that ``task``, a function with ``@agent.task``, returns the same result when its node fails.
+
+    The task runs once without faults. Then it runs again for each of ``faults``, during and after each call of its
+    context. All runs use virtual time.
+
+    - ``answers``: the answer to each question of the task, and of its children.
+    - ``signals``: pairs of a name and a value, which are sent in this order after the submission.
+    - ``agents``: further agents that its nodes run, for children and calls that its own agent does not offer.
+    - ``caller``: the name of the writer that submits it, for ``ctx.caller`` and ``callers=``.
+    - ``within``: the time limit of one run, in virtual seconds.
+    - ``same``: compares two results. It is not used if a fault has made a ``once`` uncertain.
+
+    With ``caller``, or an agent with ``private=True``, the nodes are invited. The namespace of such an agent is
+    private, and all nodes are in it.
+
+    Raises ``AssertionError`` if a result differs, or a replay takes another path. The error names the fault and the
+    step.
+
+    If the task fails also without a fault, this warns, and the text of its error is the result. So check ``result``.
+    If it fails after trying to reach a server, this raises ``NotSimulated`` instead.
+    It also warns if a step changes a module's global, which a real restart would lose, and if a replay passes other
+    arguments to a call, as after ``uuid4()`` outside of steps.
+    """
+    __tracebackhide__ = True
+    agent, made = getattr(task, "task", (None, None))
+    if agent is None or made is None:
+        raise TypeError(f"{task!r} is no task: give a function that has the decorator @agent.task")
+    if unknown := [each for each in faults if each not in FAULTS]:
+        raise ValueError(f"faults is a list of {', '.join(map(repr, FAULTS))}; {unknown[0]!r} is none of them")
+    others = tuple(each for each in agents if each is not agent)
+    trial = _Trial(task, agent, made, arguments, answers or {}, nodes, seed, within, others, caller, signals)
+    state = ModuleState(task)
+    wanted = trial.run(watch=state.compare)
+    if wanted.state == "rejected":
+        raise Violated(f"{made.name!r} does not take these arguments: {wanted.result}")
+    if not wanted.points:
+        raise Violated(f"this function of {made.name!r} did not run, so no fault was tested: {wanted.result!r}")
+    if wanted.state == "failed":
+        warnings.warn(f"{made.name!r} fails also without a fault: {wanted.result}", stacklevel=2)
+    if state.changed:
+        warnings.warn(
+            f"{made.name!r} changes the global {', '.join(sorted(state.changed))}. Here all nodes share it, but a real "
+            "restart loses it: return what later steps need from the step",
+            stacklevel=2,
+        )
+    varying: dict[str, None] = {}
+    for fault in faults:
+        for number, point in enumerate(wanted.points):
+            found, case = trial.run(fault, number), f"{made.name!r} with its node {FAULTS[fault]} {point}"
+            if not found.is_uncertain and not same(wanted.result, found.result):
+                raise Violated(f"{case} came to {found.result!r}, undisturbed to {wanted.result!r}")
+            varying |= dict.fromkeys(found.varying)
+            if found.skipped:
+                raise Violated(
+                    f"{case} took another path on replay: it did not call {found.skipped[0]!r} again. What decides its "
+                    "path must come from its arguments or from a step, not from a clock, a random number or its node"
+                )
+    if varying:
+        # This is no error, since an argument such as a time for a log may rightly vary.
+        warnings.warn(
+            f"a replay of {made.name!r} gives {', '.join(varying):.500} other arguments than the first run. Take what "
+            "varies from a step, `ctx.now()` or `ctx.uuid()`",
+            stacklevel=2,
+        )
+    return Survived(wanted.result, *(len(wanted.points) * (each in faults) for each in FAULTS))
+
+
+def _patient() -> NodeConfig:
+    """Nodes that probe each other seldom: hours pass sooner, and a kill is noticed at once nevertheless."""
+    swim = SwimConfig(prober=ProberConfig(quiet_ms=PROBE_MS), tick_ms=PROBE_MS)
+    return NodeConfig(stack=StackConfig(swim=swim), addresses_interval_s=PROBE_MS / 1000)
+
+
+class _Outcome(NamedTuple):
+    """``result``: what was raised is one too. ``skipped``: recorded operations that a replay did not reach."""
+
+    state: str
+    result: Any
+    points: list[str]
+    is_uncertain: bool
+    skipped: list[str]
+    varying: Sequence[str] = ()  # the calls that got other arguments in a replay
+
+
+@dataclass(slots=True)
+class _Observer:
+    """Watches the calls that a function makes of its context. ``points``: the moments for a fault so far."""
+
+    on_point: Callable[[int], object]
+    points: list[str] = field(default_factory=list)
+    is_uncertain: bool = False
+    called: dict[tuple[int, str], set[str]] = field(default_factory=dict)  # names, by an owner's epoch and node
+    replayed: dict[tuple[int, str], list[str]] = field(default_factory=dict)  # those that no checkpoint has followed
+    first_arguments: dict[str, list[tuple[Any, bytes]]] = field(default_factory=dict)  # with their digests, by call
+    varying: list[str] = field(default_factory=list)
+
+    @contextmanager
+    def watching(self, agent: Agent, made: TaskFunction) -> Iterator[None]:
+        """In this block the nodes of ``agent`` run the function through this observer."""
+        from mesh import TaskContext
+        from mesh.core import function_threads as threads
+
+        def begin(named: dict[str, Any]) -> None:
+            for each in named.values():
+                if isinstance(each, TaskContext):
+                    if each.parent is not None:  # the function has submitted itself as a child
+                        return
+                    self._wrap(each, (each.epoch, str(agent.node.id)))
+            self._reach("at its start")
+
+        def call_plain(**named: Any) -> Any:
+            begin(named)
+            return made.call(**named)
+
+        async def call(**named: Any) -> Any:
+            begin(named)
+            return await made.call(**named)
+
+        at = agent.tasks.index(made)
+        agent.tasks[at] = replace(made, call=call if threads.is_async(made.call) else call_plain)
+        try:
+            yield
+        finally:
+            agent.tasks[at] = made
+
+    def _reach(self, point: str) -> None:
+        self.points.append(point)
+        self.on_point(len(self.points) - 1)
+
+    def _wrap(self, context: TaskContext, owner: tuple[int, str]) -> None:
+        from mesh.extensions.tasks.execution.attempt import STEP
+
+        called, replayed = self.called.setdefault(owner, set()), self.replayed.setdefault(owner, [])
+
+        def wrapped(kind: str, method: Callable[..., Any]) -> Callable[..., Any]:
+            def describe(*arguments: Any, **named: Any) -> str:
+                what = f"a {kind}"
+                if kind == "checkpoint":
+                    for each in self.replayed.values():
+                        each.clear()
+                elif kind not in ("sleep", "receive"):
+                    name = kind in ("ask", "submit") and named.get("name")
+                    name = name or (arguments[0] if arguments else named["question"])
+                    name = name.task[1].name if hasattr(name, "task") else name
+                    what = f"{kind}({name!r})"
+                    # A name that has failed may be used again, and the calls in a step may differ from try to try.
+                    if name not in called and STEP.get() is None:
+                        self._compare(what, [*arguments, *named.values()])
+                    called.add(name)
+                    if STEP.get() is None:  # what a finished step has called is not called again
+                        replayed.append(name)
+                return what
+
+            return self._observed(context._loop, method, describe)
+
+        def wrap(thing: T, *kinds: str) -> T:
+            for kind in kinds:
+                setattr(thing, kind, wrapped(kind, getattr(thing, kind)))
+            return thing
+
+        options = wrap(context, "step", "once", "ask", "receive", "sleep", "checkpoint", "submit").options
+        setattr(context, "options", lambda **named: wrap(options(**named), "step", "once"))  # noqa: B010
+
+    def _compare(self, call: str, arguments: list[Any]) -> None:
+        first = self.first_arguments.setdefault(call, [(value, digest(value)) for value in arguments])
+        # One object in both runs is shared by the nodes of the test, such as a list in which it collects effects.
+        if any(new is not old and digest(new) != was for new, (old, was) in zip(arguments, first, strict=False)):
+            self.varying.append(call)
+
+    def _observed(
+        self, loop: asyncio.AbstractEventLoop, method: Callable[..., Any], describe: Callable[..., str]
+    ) -> Callable[..., Any]:
+        """``method`` with a point during and after each call. It blocks in a plain function, as the original does."""
+        from mesh.core.blocking import live_object
+
+        def with_points(value: Any, what: str) -> Any:
+            if what.startswith("submit("):
+                child = live_object(value)
+                child.result = self._observed(loop, child.result, lambda *_, **__: f"the wait for {what}")
+            return value
+
+        async def call_async(*arguments: Any, **named: Any) -> Any:
+            with self._points(loop, what := describe(*arguments, **named)):
+                return with_points(await method(*arguments, **named), what)
+
+        def call(*arguments: Any, **named: Any) -> Any:
+            if asyncio._get_running_loop() is loop:
+                return call_async(*arguments, **named)
+            with self._points(loop, what := describe(*arguments, **named)):
+                return with_points(method(*arguments, **named), what)
+
+        return call
+
+    @contextmanager
+    def _points(self, loop: asyncio.AbstractEventLoop, what: str) -> Iterator[None]:
+        from mesh import Uncertain
+
+        timer = loop.call_later(DURING_S, self._reach, f"during {what}")
+        try:
+            yield
+        except Exception as error:
+            self.is_uncertain |= isinstance(error, Uncertain)
+            self._reach(f"after {what}")
+            raise
+        finally:
+            timer.cancel()
+        self._reach(f"after {what}")
+
+    def skipped(self, last: tuple[int, str], recorded: set[str]) -> list[str]:
+        """What earlier owners have recorded, and the ``last`` one did not call."""
+        earlier = [name for owner, names in self.replayed.items() if owner[0] < last[0] for name in names]
+        return [each for each in earlier if each in recorded and each not in self.called.get(last, earlier)]
+
+
+@dataclass(frozen=True, slots=True)
+class _Trial:
+    """What is run again and again."""
+
+    function: Callable[..., Any]
+    agent: Agent
+    made: TaskFunction
+    arguments: Any
+    answers: Mapping[str, Any]
+    nodes: int
+    seed: int
+    within: float
+    others: tuple[Agent, ...]
+    caller: str | None
+    signals: Sequence[tuple[str, Any]]
+
+    def run(self, fault: Fault | None = None, point: int = -1, watch: Callable[[], None] = lambda: None) -> _Outcome:
+        """One run, in which the owner has ``fault`` at the point of that number. Each point calls ``watch``."""
+        from mesh import MeshError
+        from mesh.extensions.tasks.journal.errors import UnfitValue
+
+        victim: list[SimNode] = []
+        reached = asyncio.Event()
+
+        def on_point(number: int) -> None:
+            watch()
+            if number == point:
+                victim.append(world.named(self.agent.node.name))
+                reached.set()
+
+        async def inject() -> None:
+            await reached.wait()
+            await self._inject(world, victim[0], fault)
+
+        observer = _Observer(on_point)
+        with observer.watching(self.agent, self.made), self._world() as world:
+            asker, *workers = world.nodes
+            for each in workers:
+                self._add_agents(each)
+            world.run_for(SETTLE_S)
+            injecting = world.start(inject())
+            submit = asker.node.submit(self.function, self.arguments, returns=Any)
+            try:
+                task = world.run(submit)
+            except UnfitValue as wrong:
+                injecting.cancel()
+                return _Outcome("rejected", str(wrong), [], False, [])
+            following = world.start(self._follow(asker, task, observer, is_disturbed=fault is not None))
+            world.run(self._until_done(task, following), within=self.within + UNANSWERED_S)
+            try:
+                result: object = world.run(task.result())
+            except MeshError as failed:
+                result = f"{type(failed).__name__}: {task.known.error}"
+            injecting.cancel()
+            for injected in world.faults:
+                injected.asked = False  # the task may end before a fault has had any effect
+            status = task.known
+            if fault is None and status.state == "failed" and (server := world.loop.kernels.resolver.last_name):
+                raise NotSimulated(
+                    f"{self.made.name!r} needs the server {server}, which the world of survives() does not have: "
+                    f"replace that call in the test. The task ended with {result}"
+                )
+            skipped = observer.skipped(status.epoch, {*status.outcomes, *status.begun, *status.questions})
+            # In a cut, both sides may run a step, and pass different results on.
+            varying = observer.varying if fault == "kill" else []
+            return _Outcome(status.state, result, [*observer.points], observer.is_uncertain, skipped, varying)
+
+    @contextmanager
+    def _world(self) -> Iterator[World]:
+        """A world whose nodes have the rights that the agents need. The first one submits the task."""
+        private = sorted({each.namespace for each in (self.agent, *self.others) if each.private})
+        names = [f"n{number + 1}" for number in range(self.nodes + 1)]
+        if self.caller:
+            names = [self.caller, *(each for each in names if each != self.caller)][: len(names)]
+        with World(self.seed, order="fifo", invited=bool(private or self.caller), skip_idle=True) as world:
+            for node in world.spawn(names=names, config=_patient()):
+                for namespace in private:
+                    world.grant(node.name, "namespace", namespace, at=node)
+                    world.make_private(namespace, at=node)
+            yield world
+
+    async def _until_done(self, task: TaskHandle, following: asyncio.Task[None]) -> None:
+        """Raises ``Violated`` for a task that does not end."""
+        loop, seen = asyncio.get_running_loop(), -1
+        deadline = loop.time() + self.within
+        pause_s = UNANSWERED_S
+        while not (await asyncio.wait([following], timeout=min(pause_s, deadline - loop.time())))[0]:
+            status = task.known
+            if status.call_records.hold:
+                raise Violated(f"{self.made.name!r} does not end: {status.call_records.hold}")
+            asked = [question for question in status.asking if not status.origin_of(question.name)]
+            is_unanswered = asked and status.next_ms is None and not any(each.until_ms for each in asked)
+            is_over = loop.time() >= deadline - 0.001
+            if is_unanswered and (status.seq == seen or (is_over and pause_s > UNANSWERED_S)):
+                raise Violated(f"{self.made.name!r} asks {asked[0].name!r}, and `answers` has only {[*self.answers]}")
+            if is_over:
+                raise NotReached(f"{self.made.name!r} is {status.state} after {self.within:g} s; raise `within=`")
+            seen = status.seq
+            # Each look ends a jump over idle time.
+            pause_s = UNANSWERED_S if is_unanswered else 4 * pause_s
+        following.result()
+
+    async def _inject(self, world: World, node: SimNode, fault: Fault | None) -> None:
+        if fault != "kill":
+            others = [each for each in world.nodes if each is not node]
+            with node.pause() if fault == "freeze" else world.partition([node], others):
+                await asyncio.sleep(OUTAGE_S)
+            return
+        node.kill()
+        if self.nodes == 1:
+            await asyncio.sleep(RESTART_S)
+            node.restart()
+            await asyncio.sleep(RESTART_S)
+            self._add_agents(node)
+
+    def _add_agents(self, node: SimNode) -> None:
+        for each in (self.agent, *self.others):
+            node.node.add(each)
+
+    async def _follow(self, asker: SimNode, task: TaskHandle, observer: _Observer, *, is_disturbed: bool) -> None:
+        """Answer its questions and those of its children, and return when its end is final."""
+        from mesh import AlreadyAnswered, KeepersUnreachable, NotAsked
+
+        ignored = (AlreadyAnswered, NotAsked) if is_disturbed else (AlreadyAnswered,)
+        children: dict[str, asyncio.Task[None]] = {}
+        try:
+            while True:
+                with suppress(KeepersUnreachable):  # it has too few keepers until the fault is over
+                    if task.known.count and task.known.parent is None:
+                        await self._send_signals(task)
+                    async for event in task.events():
+                        asked = event.text if event.text in self.answers else event.question or ""
+                        is_own = event.question is not None and not task.known.origin_of(event.text)
+                        if is_own and asked in self.answers:
+                            with suppress(*ignored):
+                                await task.answer(self.answers[asked], question=event.text)
+                        observer.is_uncertain |= task.known.parent is not None and ": Uncertain: " in event.text
+                        for id in (each.id for each in task.known.children if each.id not in children):
+                            children[id] = asyncio.ensure_future(self._follow_child(asker, id, observer))
+                    if (status := await task.refresh()).is_over and not status.is_provisional:
+                        return
+                await asyncio.sleep(SETTLE_S)
+        finally:
+            for each in children.values():
+                each.cancel()
+
+    async def _send_signals(self, task: TaskHandle) -> None:
+        from mesh import TaskOver
+
+        with suppress(TaskOver):
+            for number, (name, value) in enumerate(self.signals):
+                await task.signal(name, value, key=str(number))
+
+    async def _follow_child(self, asker: SimNode, id: str, observer: _Observer) -> None:
+        from mesh import UnknownTask
+
+        with suppress(UnknownTask):  # it may be removed before its parent has ended
+            await self._follow(asker, asker.node.task(id), observer, is_disturbed=True)

@@ -1,0 +1,3 @@
+"""The scenarios of tasks, which ``gossamer sim list`` shows."""
+
+__all__: list[str] = []

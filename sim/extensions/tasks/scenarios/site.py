@@ -1,0 +1,255 @@
+"""The life of a site: servers, a laptop, a branch behind NAT and scripts, through nights and power cuts.
+
+The events of a day take a few simulated minutes. In the long form each such day begins a period whose rest is idle.
+What was confirmed, paid and stored is recorded outside the nodes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from contextlib import ExitStack, suppress
+from functools import partial
+from typing import Any, NamedTuple
+
+from mesh import Agent, MeshError, Node, TaskContext, UnknownTask
+from mesh.base.state_config import StateConfig
+from mesh.extensions.blobs.blobs import BlobRef
+from mesh.extensions.storage.errors import UnknownBlob
+from sim.base.verdict import Violated
+from sim.node import SimNode
+from sim.scenario import scenario
+from sim.world import World
+
+DAYS = 3
+DAY_S = 86_400
+INVOICES = 6  # of a period; each server submits all of them at each start
+PERIOD_DAYS = 5  # two of them outlast the week for which tasks are kept, and absent members are awaited
+READINGS, READING_BYTES = 50, 20_000  # of a sensor, each day
+SCRIPT_RUNS = 2  # each day
+SHORT_NIGHT_S = 20.0  # from one boot to the next, at most
+LONG_NIGHT_S = 330.0  # longer than a node that may be alone waits for the others
+UNSET_CLOCK_S = -7200.0
+SETTLE_S = 120.0
+
+# A cost may reach this multiple of that of the new site, plus the logs that are not folded yet, plus that of each run.
+GROWTH = 3
+UNFOLDED_BYTES = StateConfig().fold_bytes
+BYTES_PER_RUN = 40
+
+
+class Cost(NamedTuple):
+    """In bytes."""
+
+    disk: int
+    memory: int
+    join: int
+
+
+def shop(paid: Counter[str], name: str, **options: Any) -> Node:
+    """The program of all machines. Those with a disk pay invoices."""
+    node = Node(name, secret="the secret of a site", **options)
+    agent = Agent("shop")
+
+    async def transfer(invoice: str) -> None:
+        paid[invoice] += 1
+
+    @agent.task("pay")
+    async def pay(ctx: TaskContext, invoice: str) -> None:
+        await ctx.once("transfer", transfer, invoice)
+
+    if options["data"] is not None:
+        node.add(agent)
+    return node
+
+
+class Site:
+    """The machines, and the answers that their users got."""
+
+    def __init__(self, world: World) -> None:
+        self.world = world
+        self.rng = world.seed.stream("site")
+        self.paid = Counter[str]()
+        self.tasks: dict[str, str] = {}  # ids by invoice
+        self.blobs: list[BlobRef] = []
+        self.durable: set[str] = set()  # orders that were confirmed, or flushed on a disk
+        self.wrong_answers: list[str] = []
+        self.runs = 0
+        self.period = 0
+        self.may_be_alone = self.rng.random() < 0.5
+
+        spawn = partial(world.spawn, program=partial(shop, self.paid), alone=self.may_be_alone)
+        self.servers = spawn(names=["hub", "till", "store"])
+        self.hub = self.servers[0]
+        world.partition(["branch"], ["till", "store", "laptop", "script"])
+        (self.branch,) = spawn(names=["branch"], bootstrap=self.hub.node.addresses, discovery=False)
+        (self.laptop,) = spawn(names=["laptop"])
+        (self.script,) = spawn(names=["script"], data=None, alone=False)
+        self.script.stop()
+        world.run_for(5.0)
+
+    # -- programs ----------------------------------------------------------------------------------------------------
+
+    async def submit_invoices(self, node: Node) -> None:
+        async def submit(invoice: str) -> None:
+            with suppress(MeshError):
+                task = await node.submit("pay", {"invoice": invoice}, key=invoice)
+                self.tasks[invoice] = task.id
+
+        first = self.period * INVOICES
+        await asyncio.gather(*(submit(f"invoice-{number}") for number in range(first, first + INVOICES)))
+
+    async def look_up(self, node: Node) -> None:
+        """Any error is right, except one that says that the thing does not exist."""
+        lookups = [node.task(id).refresh() for id in self.tasks.values()]
+        results = await asyncio.gather(*lookups, *map(node.blobs.get, self.blobs), return_exceptions=True)
+        for result in results:
+            if isinstance(result, UnknownTask | UnknownBlob):
+                self.wrong_answers.append(f"{node.name} ({node.join_state}): {result}")
+            elif isinstance(result, BaseException) and not isinstance(result, MeshError):
+                raise result
+
+    async def place_order(self, node: Node) -> None:
+        order = f"order-{self.runs}"
+        with suppress(MeshError):
+            await node.space().ready(timeout=10)
+            if node.map("settings").get("tax") != 7:
+                self.wrong_answers.append(f"run {self.runs} of the script was ready without the settings")
+            node.set("orders").add(order)
+            await node.space().confirm("quorum", timeout=10)
+            self.durable.add(order)
+
+    def run_script(self) -> None:
+        self.runs += 1
+        self.script.restart()
+        self.world.run_in(self.script, self.place_order(self.script.node))
+        self.world.run_in(self.script, self.look_up(self.script.node))
+        self.script.stop()
+
+    def boot(self, machine: SimNode[Any]) -> None:
+        machine.restart()
+        self.world.start_in(machine, self.look_up(machine.node))
+        self.world.start_in(machine, self.submit_invoices(machine.node))
+
+    # -- days and nights ---------------------------------------------------------------------------------------------
+
+    def open(self) -> None:
+        node = self.hub.node
+        node.map("settings")["tax"] = 7
+        node.register("camera").set(self.rng.randbytes(READING_BYTES))
+        self.world.run_in(self.hub, node.space().confirm("all"))
+        self.blobs.append(self.world.run_in(self.hub, node.blobs.put(b"a price list")))
+        self.begin_period(0)
+
+    def begin_period(self, period: int) -> None:
+        """Submit new invoices. The tasks of earlier ones may expire."""
+        node = self.hub.node
+        self.period = period
+        self.tasks.clear()
+        self.world.run_in(self.hub, self.submit_invoices(node))
+        self.world.run_until(lambda: len(self.paid) == (period + 1) * INVOICES, within=SETTLE_S)
+
+    def day(self, number: int) -> None:
+        world = self.world
+        if self.rng.random() < 0.5:
+            self.move_laptop(number)
+        sensor = self.rng.choice([*self.servers, self.branch])
+        for _ in range(READINGS):
+            sensor.node.register("camera").set(self.rng.randbytes(READING_BYTES))
+            world.run_for(0.2)
+        for _ in range(SCRIPT_RUNS):
+            with world.latency(0.01, least=self.rng.choice([0.001, 0.15]), between=(self.script, self.servers)):
+                self.run_script()
+
+    def rest_until(self, period: int) -> None:
+        self.world.run_for(period * PERIOD_DAYS * DAY_S - self.world.now)
+        self.world.run_in(self.hub, self.look_up(self.hub.node))
+        self.begin_period(period)
+
+    def move_laptop(self, day: int) -> None:
+        """It is closed without a word. Before it returns, it takes an order offline."""
+        laptop = self.laptop
+        if laptop.alive:
+            laptop.crash("kept")
+            return
+        with self.world.partition([laptop]):
+            self.boot(laptop)
+            order = f"offline-{day}"
+            laptop.node.set("orders").add(order)
+            self.world.run_in(laptop, laptop.node.space().flush())
+            self.durable.add(order)
+            self.world.run_for(SHORT_NIGHT_S)
+
+    def night(self) -> None:
+        """The servers go down, and boot one after the other. After a power cut their clocks are set only later."""
+        rng = self.rng
+        is_power_cut = rng.random() < 0.5
+        with ExitStack() as unset_clocks:
+            for server in rng.sample(self.servers, len(self.servers)):
+                if is_power_cut:
+                    server.crash("lost")
+                    unset_clocks.enter_context(server.skew(UNSET_CLOCK_S))
+                else:
+                    server.stop()
+            self.run_script()
+            for server in rng.sample(self.servers, len(self.servers)):
+                self.boot(server)
+                is_long = not self.may_be_alone and rng.random() < 0.1
+                self.world.run_for(LONG_NIGHT_S if is_long else rng.uniform(0.0, SHORT_NIGHT_S))
+        self.world.run_for(30.0)
+
+    # -- checks ------------------------------------------------------------------------------------------------------
+
+    def cost(self) -> Cost:
+        """What the hub holds, and what all nodes send while a script fetches the state."""
+        world = self.world
+        world.run_for(SETTLE_S / 2)
+        sent = world.stats["frames"]["bytes"]
+        self.script.restart()
+        world.run_in(self.script, self.script.node.space().ready())
+        sent = world.stats["frames"]["bytes"] - sent
+        self.script.stop()
+        stats = self.hub.node.space().stats()
+        return Cost(self.hub.machine.disk.size(), stats["bytes"] + stats["changes"]["bytes"], sent)
+
+    def check_cost(self, first: Cost) -> None:
+        for what, before, after in zip(Cost._fields, first, self.cost(), strict=True):
+            if after > GROWTH * before + UNFOLDED_BYTES + BYTES_PER_RUN * self.runs:
+                raise Violated(f"the cost in {what} grew from {before} to {after} bytes")
+
+    def check_answers(self) -> None:
+        if twice := [invoice for invoice, times in self.paid.items() if times > 1]:
+            raise Violated(f"paid more than once: {', '.join(twice)}")
+        if self.wrong_answers:
+            raise Violated(self.wrong_answers[0])
+
+    def all_have_all_orders(self) -> bool:
+        machines = [*self.servers, self.branch, self.laptop]
+        return all(self.durable.issubset(machine.node.set("orders")) for machine in machines)
+
+
+def live(world: World, days: int, *, rests: bool = False) -> None:
+    """Live through so many days with events. With ``rests`` they are ``PERIOD_DAYS`` apart."""
+    site = Site(world)
+    site.open()
+    first = site.cost()
+    for day in range(days):
+        site.day(day)
+        site.night()
+        if rests:
+            site.rest_until(day + 1)
+        site.check_answers()
+    site.check_cost(first)
+    if not site.laptop.alive:
+        site.move_laptop(days)
+    world.run_until(site.all_have_all_orders, within=SETTLE_S)
+    site.check_answers()
+    if len(site.durable) < days * SCRIPT_RUNS:
+        raise Violated(f"only {len(site.durable)} orders were confirmed in {days} days")
+
+
+@scenario(nodes=0)
+def site(world: World) -> None:
+    """Through nights, power cuts and absences no confirmed write is lost, nothing is paid twice, no call denies what
+    exists, and disk, memory and the bytes of a join stop growing."""
+    live(world, DAYS)

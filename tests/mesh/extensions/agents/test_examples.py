@@ -1,0 +1,104 @@
+"""The examples with a language model: offline, and with a small server that speaks the OpenAI protocol."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestServer
+
+ROOT = Path(__file__).resolve().parents[4]
+GOSSAMER = [sys.executable, "-m", "mesh.cli"]
+QUESTIONS = [f"What is {each}?" for each in ("tea", "rain", "a mesh", "time", "bread", "a cut", "jazz", "snow")]
+
+
+@pytest.fixture
+def home(tmp_path, request):
+    around = {name: value for name, value in os.environ.items() if not name.startswith("OPENAI_")}
+    mesh = f"t{abs(hash(request.node.name)) % 10**9}"
+    return {**around, "PYTHONPATH": str(ROOT), "XDG_STATE_HOME": str(tmp_path), "QUESTIONS_MESH": mesh}
+
+
+def run(*arguments: str, env: dict[str, str]) -> subprocess.Popen[str]:
+    return subprocess.Popen(arguments, env=env, cwd=ROOT, stdout=subprocess.PIPE, text=True)
+
+
+@pytest.mark.slow
+def test_all_questions_are_answered_though_a_worker_is_killed(home, tmp_path) -> None:
+    (tmp_path / "questions.txt").write_text("\r\n".join(QUESTIONS * 20), encoding="utf-8")
+    mesh, answers = home["QUESTIONS_MESH"], []
+    worker = [*GOSSAMER, "run", "examples/questions/worker.py"]
+    workers = [run(*worker, name, "--mesh", mesh, env=home) for name in ("one", "two")]
+    try:
+        for each in workers:
+            assert each.stdout is not None and any(line.startswith("alive:") for line in each.stdout)
+        for at in range(2):
+            file = tmp_path / f"{at}.json"
+            asking = run(
+                sys.executable, "-u", "examples/questions/ask.py", str(tmp_path / "questions.txt"), str(file), env=home
+            )
+            assert asking.stdout is not None and next(asking.stdout)
+            if at:
+                workers[0].kill()
+            asking.communicate()
+            assert asking.returncode == 0
+            answers.append(json.loads(file.read_text(encoding="utf-8")))
+        assert answers[0] == answers[1] and list(answers[0]) == QUESTIONS
+        assert answers[0]["What is tea?"] == "A good question: what is tea has 3 words."
+    finally:
+        for each in workers:
+            each.kill()
+            each.communicate()
+
+
+async def test_a_model_that_speaks_the_openai_protocol(home, monkeypatch) -> None:
+    asked = []
+
+    async def complete(request: web.Request) -> web.StreamResponse:
+        asked.append((request.headers.get("Authorization"), await request.json()))
+        if asked[-1][1]["messages"][0]["content"] == "fail":
+            return web.json_response({"error": {"message": "no credit"}}, status=402)
+        response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
+        await response.prepare(request)
+        for each in ("Hel", "lo ", None):
+            delta = {"content": each} if each else {}
+            await response.write(f"data: {json.dumps({'choices': [{'delta': delta}]})}\n\n".encode())
+        await response.write(b"data: [DONE]\n\n")
+        return response
+
+    app = web.Application()
+    app.router.add_post("/v1/chat/completions", complete)
+    async with TestServer(app) as server:
+        monkeypatch.setenv("OPENAI_BASE_URL", str(server.make_url("/v1/")))
+        monkeypatch.setenv("OPENAI_API_KEY", "key")
+        monkeypatch.syspath_prepend(ROOT / "examples/questions")
+        import model
+
+        assert await model.answer("Hi?") == "Hello"
+        assert asked[0][0] == "Bearer key" and asked[0][1]["stream"] is True
+        with pytest.raises(RuntimeError, match=r"402.*no credit"):
+            await model.answer("fail")
+
+
+@pytest.mark.slow
+def test_the_research_crew_streams_a_report(home) -> None:
+    crew = run(*GOSSAMER, "run", "examples/research/crew.toml", "--mesh", home["QUESTIONS_MESH"], env=home)
+    try:
+        assert crew.stdout is not None
+        seen = 0
+        for line in crew.stdout:
+            seen += line.startswith("editor") and "alive:" in line
+            if seen == 2:
+                break
+        asked = [*GOSSAMER, "call", "report", '{"topic": "tea"}', "--stream", "--data", "editor"]
+        while not (told := run(*asked, env=home).communicate()[0]):
+            pass  # the agents' records are on their way
+        assert "## Where does tea come from?" in told and "A good question" in told
+    finally:
+        crew.terminate()
+        crew.communicate()

@@ -1,0 +1,251 @@
+"""Questions of tasks over MCP: by elicitation or through the model, and only for the caller whose task it is."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import sys
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass
+from typing import Any, Literal
+
+import pytest
+
+pytest.importorskip("mcp", reason="needs gossamer[mcp]")
+
+import mcp_types as types
+from mcp import Client, MCPError, StdioServerParameters
+from mcp.client.stdio import stdio_client
+from mcp.client.streamable_http import streamable_http_client
+from mcp.shared._httpx_utils import create_mcp_http_client
+from pydantic import create_model
+
+from mesh import Agent, Node, Part, TaskContext
+from mesh.control.server import ControlServer
+from mesh.extensions.http.callers import Caller
+from mesh.extensions.mcp.forms import form_for
+from mesh.extensions.mcp.server import MCPGateway
+from mesh.extensions.mcp.task_tools import ROUNDS_MAX
+from mesh.extensions.tasks.journal.values import answer_schema, check_answer
+from tests.mesh.cli.fake import eventually
+from tests.mesh.extensions.gateway.agents import ANY
+from tests.test_docs import environment
+
+
+@dataclass
+class Order:
+    size: Literal["S", "M"]
+    note: str | None
+    count: int = 1
+
+
+def shop(name: str = "shop") -> Agent:
+    agent = Agent(name)
+
+    @agent.task("order")
+    async def order(ctx: TaskContext) -> Part:
+        chosen = await ctx.ask("Which?", {"stock": 3}, returns=Order)
+        return Part(text=f"{chosen.size} {await ctx.ask('Sure?', returns=bool)} from {name}")
+
+    @agent.task("quiz")
+    async def quiz(count: int, ctx: TaskContext) -> int:
+        return sum([await ctx.ask(f"Number {each}?", returns=int) for each in range(count)])
+
+    @agent.capability("who")
+    async def who() -> str:
+        return name
+
+    return agent
+
+
+class User:
+    """Fills in forms with the given answers; a text is another action."""
+
+    def __init__(self, *answers: Any) -> None:
+        self.answers, self.asked = [*answers], list[str]()
+
+    async def fill(self, _: Any, params: Any) -> types.ElicitResult:
+        self.asked.append(params.message)
+        if isinstance(answer := self.answers.pop(0), str):
+            return types.ElicitResult(action=answer)
+        return types.ElicitResult(action="accept", content=answer)
+
+
+def text(result: Any) -> str:
+    return str(result.content[0].text)
+
+
+def next_call(result: Any) -> dict[str, Any]:
+    return dict(json.loads(text(result)[text(result).rindex('{"task"') :]))
+
+
+async def check_forms(client: Client, user: User) -> None:
+    user.answers = [{"size": "M"}, {"answer": True}]
+    assert text(await client.call_tool("order")) == "M True from shop"
+    assert user.asked == ['Which?\n\n{"stock": 3}', "Sure?"]
+    for answer, words in (("decline", "declined"), ("cancel", "dismissed"), ({"answer": "x"}, "wants another type")):
+        user.answers = [answer]
+        result = await client.call_tool("quiz", {"count": 1})
+        assert result.is_error and words in text(result)
+        assert text(await client.call_tool("answer_task", {**next_call(result), "answer": 7})) == "7"
+
+
+async def check_late_answers(client: Client, user: User, node: Node) -> None:
+    for keys in (["task"], ["task", "after"]):
+        user.answers = ["cancel"] * 2
+        first = next_call(await client.call_tool("quiz", {"count": 2}))
+        late, task = {**{each: first[each] for each in keys}, "answer": 100}, node.task(first["task"])
+        await task.answer(1)
+        await eventually(lambda: task.question == "Number 1?")  # noqa: B023 - awaited here
+        for _ in keys:  # ``after`` shows that it is late even when the client has seen the next question
+            refused = await client.call_tool("answer_task", late)
+            assert refused.is_error and "no longer open" in text(refused) and "Number 1?" in text(refused)
+        fresh = {each: next_call(refused)[each] for each in keys}
+        assert text(await client.call_tool("answer_task", {**fresh, "answer": 2})) == "3"
+
+
+@pytest.fixture
+async def node() -> AsyncIterator[Node]:
+    async with Node("host", mesh="gateway-tests", listen=ANY, discovery=False) as node:
+        node.add(shop())
+        yield node
+
+
+async def test_questions_over_http(node: Node) -> None:
+    user = User()
+    async with MCPGateway(node) as gateway:
+        async with Client(gateway.url, elicitation_callback=user.fill) as client:
+            await check_forms(client, user)
+            await check_late_answers(client, user, node)
+            user.answers = [{"answer": 1}] * 11
+            result = await client.call_tool("quiz", {"count": 12})  # more rounds than the client allows
+            assert next_call(result)["question"] == f"Number {ROUNDS_MAX}?"
+            assert text(await client.call_tool("answer_task", {**next_call(result), "answer": 1})) == "12"
+        async with Client(gateway.url, mode="legacy", elicitation_callback=user.fill) as client:  # it has no session
+            result = await client.call_tool("order")
+            assert '"required": ["size", "note"]' in result.content[1].text
+            missing = await client.call_tool("answer_task", {"task": next_call(result)["task"]})
+            assert missing.is_error and "`answer` is missing" in text(missing)
+            for answer in ({"size": "S", "note": None}, False):
+                result = await client.call_tool("answer_task", {"task": next_call(result)["task"], "answer": answer})
+            assert text(result) == "S False from shop"
+
+
+async def test_a_task_is_unknown_to_other_callers(node: Node) -> None:
+    callers = [Caller("ada"), Caller("bob"), Caller("ada", "team-b")]
+    tokens = {str(at) * 20: each for at, each in enumerate(callers)}
+    async with MCPGateway(node, tokens=tokens) as gateway, AsyncExitStack() as opened:
+        clients = []
+        for token in tokens:
+            http = await opened.enter_async_context(create_mcp_http_client({"authorization": f"Bearer {token}"}))
+            transport = streamable_http_client(gateway.url, http_client=http)
+            clients.append(await opened.enter_async_context(Client(transport, elicitation_callback=User().fill)))
+        owner, *others = (each.session for each in clients)
+        state = (await owner.call_tool("quiz", {"count": 1}, allow_input_required=True)).request_state
+        id = json.loads(state)["task"]
+        filled = {"answer": types.ElicitResult(action="accept", content={"answer": 5})}
+        for other in others:
+            for refused in (
+                await other.call_tool("answer_task", {"task": id, "answer": 1}),
+                await other.call_tool("answer_task", {"task": id, "answer": None, "wait": True}),
+                await other.call_tool("quiz", request_state=state, input_responses=filled),
+                await other.call_tool("quiz", request_state=state),
+            ):
+                assert refused.is_error and "Number" not in text(refused)
+        with pytest.raises(MCPError, match="requestState"):
+            await owner.call_tool("quiz", request_state="{}")
+        assert text(await owner.call_tool("quiz", request_state=state, input_responses=filled)) == "5"
+        again = await owner.call_tool("quiz", request_state=state, input_responses=filled)
+        assert again.is_error and "no longer open" in text(again)
+
+
+@pytest.mark.slow
+async def test_stdio_has_forms_and_agents_and_outlasts_its_node(node: Node, tmp_path: Any) -> None:
+    @asynccontextmanager
+    async def reachable(node: Node) -> AsyncIterator[None]:
+        server = ControlServer(node, tmp_path, leave=lambda: None, version="0")
+        await server.start()
+        try:
+            yield
+        finally:
+            await server.stop()
+
+    slow, began, may_end, changes = Agent("slow"), asyncio.Event(), asyncio.Event(), list[Any]()
+
+    @slow.task("work")
+    async def work(ctx: TaskContext) -> str:
+        ctx.progress(0.5)
+        await may_end.wait()
+        return "done"
+
+    async def on_progress(*_: Any) -> None:
+        began.set()
+
+    async def on_message(message: Any) -> None:
+        changes.append(message)
+
+    node.add(slow)
+    user, errors = User(), tmp_path / "errors"
+    arguments = ["-m", "mesh.cli", "mcp", "--data", str(tmp_path)]
+    command = StdioServerParameters(command=sys.executable, args=arguments, env=environment())
+    async with AsyncExitStack() as opened:
+        async with reachable(node):
+            transport = stdio_client(command, errlog=opened.enter_context(errors.open("w")))
+            client = await opened.enter_async_context(
+                Client(transport, mode="legacy", elicitation_callback=user.fill, message_handler=on_message)
+            )
+            await check_forms(client, user)
+            await check_late_answers(client, user, node)
+
+            node.add(shop("stall"))
+            await eventually(lambda: any(isinstance(each, types.ToolListChangedNotification) for each in changes))
+            tools = {each.title: each.name for each in (await client.list_tools()).tools}
+            for name in ("shop", "stall") * 2:
+                user.answers = [{"size": "S"}, {"answer": False}]
+                assert text(await client.call_tool(tools[f"{name}/who"])) == name
+                assert text(await client.call_tool(tools[f"{name}/order"])) == f"S False from {name}"
+
+            calling = asyncio.create_task(client.call_tool("work", progress_callback=on_progress))
+            await began.wait()
+        interrupted = await calling
+        assert interrupted.is_error and errors.read_text().count(next_call(interrupted)["task"]) == 1
+        assert "no node runs" in text(await client.call_tool("who"))
+        with pytest.raises(MCPError, match=r"no node runs.*gossamer up"):
+            await client.list_tools()
+        may_end.set()
+        async with reachable(node):
+            assert text(await client.call_tool("answer_task", next_call(interrupted))) == "done"
+
+
+@pytest.mark.parametrize(
+    ("returns", "filled", "answer"),
+    [
+        (Any, {"answer": "noon"}, "noon"),
+        (float, {"answer": 1.5}, 1.5),
+        (Literal["yes"], {"answer": "yes"}, "yes"),
+        (int | None, None, None),
+        (Order, {"size": "S"}, {"size": "S", "note": None}),
+    ],
+)
+def test_a_filled_form_is_an_answer_of_its_type(returns: Any, filled: Any, answer: Any) -> None:
+    form = form_for(answer_schema(returns))
+    assert form is not None and form.schema["required"] == [*(filled or ())]
+    assert form.answer(filled) == answer
+    check_answer(answer_schema(returns), answer)
+
+
+@pytest.mark.parametrize(
+    ("kind", "default"),
+    [(str, ""), (int, 30), (float, 95.5), (bool, False), (Literal["S", "M"], "M"), (int | None, 0), (str | None, None)],
+)
+def test_a_form_shows_the_default_of_a_field_of_a_model(kind: Any, default: Any) -> None:
+    form = form_for(answer_schema(create_model("Settings", field=(kind, default))))
+    assert form is not None
+    shown = form.schema["properties"]["field"]
+    assert (shown.get("default"), "default" in shown) == (default, default is not None)
+
+
+@pytest.mark.parametrize("returns", [list[int], dict[str, str], bytes, int | str, Literal[1, 2], Part, list[Order]])
+def test_other_types_have_no_form(returns: Any) -> None:
+    assert form_for(answer_schema(returns)) is None

@@ -1,0 +1,17 @@
+"""Three nodes, of which the second runs the kitchen."""
+
+from __future__ import annotations
+
+import pytest
+
+from sim import World
+from sim.node import SimNode
+from tests.mesh.extensions.observe.metrics.kitchen import kitchen
+
+
+@pytest.fixture
+def mesh(world: World) -> list[SimNode]:
+    nodes = world.spawn(3)
+    nodes[1].node.add(kitchen())
+    world.run_until(lambda: all(each.node.agents() for each in nodes))
+    return nodes

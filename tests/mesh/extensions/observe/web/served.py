@@ -1,0 +1,64 @@
+"""Real nodes in this process, the first of which has a page."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterable
+from contextlib import AsyncExitStack, asynccontextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import aiohttp
+
+from mesh import Agent, Node
+from mesh.control.server import ControlServer
+from mesh.extensions.observe.cli.page import WebOptions, open_page
+from tests.lan.lan import NEVER_S
+
+
+@dataclass
+class Served:
+    nodes: list[Node]
+    control: ControlServer
+    url: str
+    http: aiohttp.ClientSession
+
+    async def post(self, name: str, fields: Any = None, **options: Any) -> tuple[int, Any]:
+        """The status and the JSON of the answer to a request of the page."""
+        async with self.http.post(f"{self.url}api/{name}", json=fields or {}, **options) as response:
+            return response.status, await response.json()
+
+    async def get(self, path: str, **options: Any) -> tuple[int, str]:
+        async with self.http.get(self.url + path, **options) as response:
+            return response.status, await response.text()
+
+
+@asynccontextmanager
+async def served(
+    folder: Path,
+    agents: Iterable[Agent] = (),
+    names: Iterable[str] = ("ann",),
+    archive: bool = False,
+    has_disk: bool = False,
+    **options: Any,
+) -> AsyncIterator[Served]:
+    """The last node has the ``agents``. ``options`` are those of ``WebOptions``."""
+    async with AsyncExitStack() as opened:
+        nodes: list[Node] = []
+        for name in names:
+            others = nodes[0].addresses if nodes else ()
+            data = folder / f"node-{len(nodes)}" if has_disk else None
+            node = Node(name, data=data, listen="127.0.0.1:0", discovery=False, bootstrap=others, archive=archive)
+            await node.start()
+            opened.push_async_callback(node.stop, 0)
+            nodes.append(node)
+        for each in agents:
+            nodes[-1].add(each)
+        await asyncio.gather(*(each.wait_for_members(len(nodes), NEVER_S) for each in nodes))
+        control = ControlServer(nodes[0], folder, leave=lambda: None, version="0")
+        await control.start()
+        opened.push_async_callback(control.stop)
+        url = await opened.enter_async_context(open_page(WebOptions(address="127.0.0.1:0", **options), lambda: folder))
+        assert url is not None
+        yield Served(nodes, control, url, await opened.enter_async_context(aiohttp.ClientSession()))

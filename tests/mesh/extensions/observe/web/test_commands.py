@@ -1,0 +1,85 @@
+"""The options of the page, and the commands that serve it."""
+
+from __future__ import annotations
+
+import json
+import signal
+import socket
+from pathlib import Path
+from typing import Any
+from urllib.error import HTTPError
+from urllib.request import ProxyHandler, build_opener
+
+import pytest
+
+from mesh.control.errors import ControlError
+from mesh.extensions.agents.cli.crew import members_of, read_crew
+from mesh.extensions.agents.cli.crew_settings import NodeSettings
+from mesh.extensions.observe.cli.page import WebOptions, open_page
+from tests.lan.lan import NEVER_S
+from tests.mesh.cli.nodes import LONG, Nodes, read_until, until
+
+
+def status_of(url: str) -> int:
+    try:
+        with build_opener(ProxyHandler({})).open(url, timeout=NEVER_S) as response:
+            return int(response.status)
+    except HTTPError as refused:
+        with refused:
+            return refused.code
+
+
+@pytest.mark.parametrize(
+    ("given", "words"),
+    [
+        ({"web_write": True}, "add --web HOST:PORT"),
+        ({"web": "127.0.0.1:0", "web_host": ("https://mesh.example",)}, "NAME:PORT"),
+        ({"web": "8088"}, "127.0.0.1:8088"),
+        ({"web": "0.0.0.0:0"}, "--web-tokens"),
+        ({"web": "127.0.0.1:0", "web_client_ca": Path("ca.pem")}, "need --web-tls-cert"),
+        ({"web": "127.0.0.1:0", "web_tokens": Path("no-such-file")}, "no-such-file"),
+        ({"web": "127.0.0.1:0", "web_tls_cert": Path(__file__)}, "no certificate"),
+    ],
+)
+async def test_wrong_options_are_refused_before_anything_listens(
+    given: dict[str, Any], words: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("mesh.extensions.observe.web.server.serving", lambda *_: pytest.fail("it would listen"))
+    with pytest.raises(ControlError) as refused:
+        async with open_page(WebOptions.take(dict(given)), Path):
+            pass
+    assert words in f"{refused.value.text} {refused.value.remedy}"
+
+
+async def test_a_port_that_is_in_use_is_named() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken, pytest.raises(ControlError, match="the port is in use"):
+        async with open_page(WebOptions(address=f"127.0.0.1:{taken.getsockname()[1]}"), Path):
+            pass
+
+
+def test_only_the_first_process_of_a_crew_serves_the_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "a.py").touch()
+    (path := tmp_path / "crew.toml").write_text('[agents.a]\nfile = "a.py"\ncount = 2\n')
+    monkeypatch.setattr("mesh.extensions.agents.cli.crew.Member", lambda name, role, command, *_: command)
+    options = ["--web=127.0.0.1:0", "--web-write", "--no-discovery"]
+    first, second = members_of(read_crew(path), path, options, 1, None, NodeSettings("", ["a-1", "a-2"], []), {})
+    assert [[each for each in command if each in options] for command in (first, second)] == [options, options[2:]]
+
+
+@pytest.mark.slow
+def test_a_node_that_stops_is_healthy_and_not_ready_in_its_process_and_beside_it(tmp_path: Path) -> None:
+    with Nodes(tmp_path) as nodes:
+        node = nodes.start("ann", "--web", "127.0.0.1:0", "--grace", LONG)
+        beside = nodes.spawn("web", "--listen", "127.0.0.1:0", "--json")
+        urls = nodes.ready["ann"]["web"], json.loads(read_until(beside, '"ready"'))["web"]
+        for url in urls:
+            assert [status_of(url + each) for each in ("", "healthz", "readyz", "metrics")] == [200] * 4
+        nodes.begin("work")
+        node.send_signal(signal.SIGTERM)
+        for url in urls:
+            until(lambda url=url: status_of(url + "readyz") == 503)
+            assert status_of(url + "healthz") == 200
+        assert [status_of(url + "metrics") for url in urls] == [200, 503]
+        nodes.end_step()
+        beside.send_signal(signal.SIGINT)
+        assert node.wait(NEVER_S) == beside.wait(NEVER_S) == 0
