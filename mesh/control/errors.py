@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from typing import Any
 
 COMMANDS = {  # replacements for the Python calls that a node's errors name: the reader here has a shell
@@ -53,10 +52,6 @@ class Refused(ControlError):
         _, kind, text, _ = value
         if kind == "NoSuchRequest":
             return UnknownRequest(text)
-        if unknown := re.search(r"Invalid value ('[^']*') - at `\$\.do`", text):  # 0.3 has no class for it
-            refused = UnknownRequest(f"the member runs an earlier release, and does not know the request {unknown[1]}")
-            refused.remedy = "upgrade that member, or give --join the address of one that is upgraded"
-            return refused
         return Refused(kind, " ".join(text.split()) or kind)
 
 
@@ -68,6 +63,16 @@ class UnknownRequest(Refused):
 
         super().__init__("UnknownRequest", text)
         self.remedy = f"restart the node with this gossamer ({own_version()}), or use the gossamer that started it"
+
+
+class OutdatedNode(ControlError):
+    """The node is too old for this command to speak with it. Nothing was done."""
+
+    def __init__(self, data: object) -> None:
+        super().__init__(
+            f"the node in {data} runs a release that is too old for this gossamer",
+            "stop it with Ctrl-C or SIGTERM and upgrade it (docs/upgrading.md), or use the gossamer that started it",
+        )
 
 
 class Unanswered(ControlError):

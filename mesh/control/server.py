@@ -9,13 +9,12 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
-from mesh.control import legacy
 from mesh.control.data_directories import SOCKET
 from mesh.control.link_session import changed
 from mesh.control.node_requests import Leave, Process
 from mesh.control.requests import Head
 from mesh.control.responder import Responder
-from mesh.control.session import WINDOW, Channel, Kind, Session, pack, unpack
+from mesh.control.session import Channel, Kind, Session, pack, unpack
 from mesh.control.socket_session import HELLO, LENGTH, REQUEST_BYTES_MAX, frame
 from mesh.core.node import CoreNode
 from mesh.transport.process_forks import hold
@@ -29,6 +28,7 @@ CLIENTS_MAX = 512  # concurrent connections: enough for a shell loop with &; fur
 DISCARD_INPUT_S = 1.0  # how long the input of a refused client is still read
 CHANNEL = 1  # a connection has one request at a time, so ``CLIENTS_MAX`` bounds the requests too
 ENVELOPE_BYTES = 16  # that a message adds to its request
+OUTDATED = "this command is too old for the node: use the gossamer that started the node"
 
 
 class ControlServer:
@@ -132,10 +132,9 @@ class _ServerSession(Session):
 
     def __init__(self, writer: asyncio.StreamWriter, on_request: Callable[[Channel, bytes], None]) -> None:
         super().__init__(on_request)
-        self.is_legacy = True  # until ``HELLO`` arrives
+        self._has_greeted = False
         self.on_close = writer.close
         self._writer = writer
-        self._do = ""  # the one open request of a legacy command
 
     async def read(self, reader: asyncio.StreamReader) -> None:
         """Take messages until one is too large."""
@@ -151,30 +150,22 @@ class _ServerSession(Session):
                 self.write({"error": "Malformed", "text": str(wrong)})
 
     def _take(self, raw: bytes) -> None:
-        if not self.is_legacy:
+        if self._has_greeted:
             _, kind, value = unpack(raw)
             self.receive(CHANNEL, kind, value)
         elif raw == HELLO:
-            self.is_legacy = False
+            self._has_greeted = True
             self.write({"ok": True})
         else:
-            do = Head.of(raw).do
-            self.receive(CHANNEL, Kind.REQUEST, raw)
-            self._do = do
-            if do in legacy.STREAMS:
-                self.write({"started": True})
+            Head.of(raw)  # what is not even a request is malformed
+            self.write({"error": "Outdated", "text": OUTDATED})
 
     def send(self, number: int, kind: Kind, value: Any) -> None:
-        self.write(legacy.downgrade_answer(self._do, kind, value) if self.is_legacy else (number, kind, value))
+        self.write((number, kind, value))
 
     def write(self, message: Any) -> None:
         if not self._writer.is_closing():  # uvloop raises a RuntimeError otherwise
             self._writer.write(frame(pack(message)))
 
     async def wait(self, channel: Channel) -> None:
-        if self.is_legacy:  # such a command gives no credit, so the socket's buffer is the limit
-            await self._writer.drain()
-            await asyncio.sleep(0)
-            channel.receive(Kind.READ, WINDOW)
-        else:
-            await changed(channel)
+        await changed(channel)

@@ -18,7 +18,7 @@ from typing import Any
 
 import msgpack
 
-from crdt.root_errors import ValueRefused
+from crdt.core.root_errors import ValueRefused
 from mesh.control.errors import Refused
 
 WINDOW = 8  # items
@@ -137,7 +137,6 @@ class Session(ABC):
         self.channels: dict[int, Channel] = {}
         self.is_open = True
         self.is_leaving = False
-        self.is_legacy = False  # the other end runs 0.3 or earlier: see ``legacy``
         self.on_close: Callable[[], object] = lambda: None
         self.on_leaving: Callable[[], object] = lambda: None
         self._opened = 0

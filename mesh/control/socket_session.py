@@ -1,7 +1,7 @@
 """A client's session over the control socket: a ``local_socket`` in the data directory, for the owner alone.
 
 Each message follows four bytes with its length. The client begins with ``HELLO``, and the node answers
-``{"ok": true}`` or ``{"error": KIND, "text": …}``. Every release can read these, and earlier ones answer "Malformed".
+``{"ok": true}`` or ``{"error": KIND, "text": …}``. A node that is too old for sessions answers "Malformed".
 """
 
 from __future__ import annotations
@@ -12,9 +12,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from crdt.root_errors import ValueRefused
-from mesh.control import data_directories, legacy
-from mesh.control.errors import ConnectionLost, ControlError, NoNode, Refused, Unanswered
+from crdt.core.root_errors import ValueRefused
+from mesh.control import data_directories
+from mesh.control.errors import ConnectionLost, ControlError, NoNode, OutdatedNode, Refused, Unanswered
 from mesh.control.session import MESSAGE_BYTES_MAX, Channel, Kind, Session, pack, unpack
 from mesh.transport.system import local_socket
 
@@ -48,7 +48,6 @@ class SocketSession(Session):
         self.socket.settimeout(timeout)
         self.on_close = self.socket.close
         self._data = data
-        self._do = ""
         self._outgoing = frame(HELLO)
 
     def connect(self) -> None:
@@ -66,7 +65,6 @@ class SocketSession(Session):
 
     async def request(self, do: str, fields: dict[str, Any]) -> Channel:
         """Connect, and send the request."""
-        self._do = do
         try:
             raw = pack({**fields, "do": do})
         except ValueRefused as wrong:
@@ -76,7 +74,7 @@ class SocketSession(Session):
         self.connect()
         match await self._next_message():
             case {"error": "Malformed"}:
-                self.is_legacy = True
+                raise OutdatedNode(self._data)
             case {"error": kind, "text": text}:
                 raise Refused(kind, text)
         channel = self.open(raw)
@@ -84,16 +82,10 @@ class SocketSession(Session):
         return channel
 
     def send(self, number: int, kind: Kind, value: Any) -> None:
-        if not self.is_legacy:
-            self._outgoing += frame(pack((number, kind, value)))
-        elif kind is Kind.REQUEST:
-            self._outgoing += frame(legacy.downgrade_request(value))
+        self._outgoing += frame(pack((number, kind, value)))
 
     async def wait(self, channel: Channel) -> None:
         message = await self._next_message()
-        if self.is_legacy:
-            legacy.receive_answer(channel, self._do, message)
-            return
         try:
             self.receive(*message)
         except (ValueError, TypeError) as wrong:

@@ -23,8 +23,8 @@ from mesh.control.connection import Client
 from mesh.control.data_directories import SOCKET, socket_of
 from mesh.control.errors import ControlError, NoNode, Refused, UnknownRequest
 from mesh.control.server import ENVELOPE_BYTES
-from mesh.control.session import pack, unpack
-from mesh.control.socket_session import LENGTH, REQUEST_BYTES_MAX, frame
+from mesh.control.session import Kind, pack, unpack
+from mesh.control.socket_session import HELLO, LENGTH, REQUEST_BYTES_MAX, frame
 from mesh.transport.identity import NodeId, Origin
 from tests.lan.lan import NEVER_S
 from tests.mesh.cli.fake import EXTENSIONS, ME, OTHER, FakeNode, eventually, served
@@ -243,11 +243,12 @@ async def test_requests_out_of_bounds_are_refused_and_the_conversation_goes_on(t
     async with served(tmp_path):
         reader, writer = await asyncio.open_unix_connection(tmp_path / SOCKET)
         answers = []
-        for message in (fields, {"do": "digest"}):
-            writer.write(frame(pack(message)))
+        for message in (HELLO, *(pack((1, Kind.REQUEST, pack(request))) for request in (fields, {"do": "digest"}))):
+            writer.write(frame(message))
             answers.append(unpack(await reader.readexactly(LENGTH.unpack(await reader.readexactly(4))[0])))
-        assert answers[0]["text"].startswith("the request is not valid: ")
-        assert answers[1] == {"ok": "d1"}
+        _, (_, kind, error), digest = answers
+        assert kind == Kind.ERROR and Refused.of(error).text.startswith("the request is not valid: ")
+        assert digest == [1, Kind.END, "d1"]
         writer.close()
 
 
