@@ -12,6 +12,7 @@ from crdt.core.causal import Store
 from crdt.core.clock import VectorClock
 from crdt.core.errors import ActorReused, HistoryCut, InvalidValue, LogClosed
 from crdt.core.path import Step
+from crdt.core.root_errors import MeshError
 from crdt.core.value import Value
 from crdt.defaults import copies, declared, reconciliation
 from crdt.engine import garbage, json_values
@@ -26,7 +27,6 @@ from crdt.export.capture import capture
 from crdt.export.decoder import decode
 from crdt.export.encoder import encode
 from crdt.export.restore import Restore, Restored
-from crdt.root_errors import MeshError
 from crdt.tables.model import stored_form
 from crdt.tables.table import Record, Table
 from crdt.typed.fields import has_fields

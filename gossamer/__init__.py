@@ -309,9 +309,10 @@ if TYPE_CHECKING:
         TransactionOpen,
         TypeClash,
     )
-    from crdt.root_errors import MayHaveHappened, NotPermitted, TryAgain, UsageError
+    from crdt.core.root_errors import MayHaveHappened, NotPermitted, TryAgain, UsageError
     from crdt.typed.registration import register_type
     from mesh.agent_types import Agent
+    from mesh.base.adapter_errors import AdapterError, InvalidUrl, MissingExtra
     from mesh.base.errors import (
         AccessDenied,
         AmbiguousName,
@@ -356,7 +357,6 @@ if TYPE_CHECKING:
         WritesUndone,
     )
     from mesh.base.state_config import StateConfig
-    from mesh.base.urls.errors import AdapterError, InvalidUrl, MissingExtra
     from mesh.base.urls.url import Url
     from mesh.blocking_types import BlockingClient, BlockingNode
     from mesh.client import Client
@@ -369,11 +369,11 @@ if TYPE_CHECKING:
     from mesh.core.node import CoreNode
     from mesh.extensions.agents.call import Call
     from mesh.extensions.agents.caller import Answers
+    from mesh.extensions.agents.config import ScoreWeights
     from mesh.extensions.agents.conversation import Conversation
     from mesh.extensions.agents.errors import NoProvider, NotPrivate, ProvidersBusy, QuotaExceeded, UnexpectedResult
     from mesh.extensions.agents.pools import Pool
     from mesh.extensions.agents.records import AgentRecord, Capability
-    from mesh.extensions.agents.score_weights import ScoreWeights
     from mesh.extensions.archive.config import ArchiveConfig
     from mesh.extensions.archive.drivers import register_archive
     from mesh.extensions.archive.errors import RowRefused
@@ -639,9 +639,9 @@ else:
         "RouteWaiting": "mesh.extensions.brokers.events.RouteWaiting",
         "AdapterDown": "mesh.extensions.connections.events.AdapterDown",
         "AdapterUp": "mesh.extensions.connections.events.AdapterUp",
-        "AdapterError": "mesh.base.urls.errors.AdapterError",
-        "InvalidUrl": "mesh.base.urls.errors.InvalidUrl",
-        "MissingExtra": "mesh.base.urls.errors.MissingExtra",
+        "AdapterError": "mesh.base.adapter_errors.AdapterError",
+        "InvalidUrl": "mesh.base.adapter_errors.InvalidUrl",
+        "MissingExtra": "mesh.base.adapter_errors.MissingExtra",
         "Url": "mesh.base.urls.url.Url",
         "Registry": "mesh.extensions.registries.registry.Registry",
         "RegistryEntry": "mesh.extensions.registries.registry.RegistryEntry",
@@ -667,15 +667,15 @@ else:
         "AuditLogAltered": "mesh.extensions.audit.events.AuditLogAltered",
         "AuditConfig": "mesh.extensions.audit.config.AuditConfig",
         "MessageEnvelope": "mesh.messaging.content.metadata.Envelope",
-        "ScoreWeights": "mesh.extensions.agents.score_weights.ScoreWeights",
+        "ScoreWeights": "mesh.extensions.agents.config.ScoreWeights",
         "MemoryRegistry": "mesh.extensions.registries.memory.MemoryRegistry",
         "Discovery": "mesh.transport.base.Discovery",
         "Hint": "mesh.transport.base.Hint",
         "Announcement": "mesh.transport.base.Announcement",
-        "TryAgain": "crdt.root_errors.TryAgain",
-        "MayHaveHappened": "crdt.root_errors.MayHaveHappened",
-        "NotPermitted": "crdt.root_errors.NotPermitted",
-        "UsageError": "crdt.root_errors.UsageError",
+        "TryAgain": "crdt.core.root_errors.TryAgain",
+        "MayHaveHappened": "crdt.core.root_errors.MayHaveHappened",
+        "NotPermitted": "crdt.core.root_errors.NotPermitted",
+        "UsageError": "crdt.core.root_errors.UsageError",
         "Extension": "mesh.core.extension.Extension",
         "ExtensionContext": "mesh.core.extension.Context",
         "ControlSocket": "mesh.control.socket_extension.ControlSocket",
@@ -698,6 +698,7 @@ else:
                 return sorted({*_NAMES, *mesh.__all__})
             if name in _HOMES:
                 module, _, attribute = _HOMES[name].rpartition(".")
+                import_module("mesh.base.extensions").require_module(module, name)
                 found = getattr(import_module(module), attribute)
             else:
                 found = getattr(mesh, name, None)

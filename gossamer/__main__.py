@@ -1,10 +1,27 @@
-"""``python -m gossamer``: the command line."""
+"""The command line: ``gossamer``, or ``python -m gossamer``."""
+
+from importlib import import_module
 
 from gossamer.shadowing import require_ours
 
 require_ours("mesh", "crdt")
 
-from mesh.cli.__main__ import main
+from mesh.cli import __main__ as cli
+
+
+def add_bench() -> None:
+    """The benchmarks use the public names, so ``mesh`` cannot import them."""
+    from mesh.cli.commands.root import gossamer
+
+    summary = "Measure this machine: each figure beside its reference."
+    gossamer.add_lazy("bench", summary, lambda: import_module("gossamer.bench.cli").command)
+    gossamer.list_in("Tools", "bench", before="completion")
+
+
+def main() -> None:
+    """The entry point of the installed package."""
+    cli.main(add_bench)
+
 
 if __name__ == "__main__":
     main()

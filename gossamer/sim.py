@@ -11,6 +11,7 @@ from gossamer.shadowing import require_ours
 
 require_ours("sim", "mesh", "crdt")
 
+import sim
 from mesh.base.messages import LinkMessage
 from sim import (
     Deadlock,
@@ -24,12 +25,10 @@ from sim import (
     NotSimulated,
     SimError,
     SimNode,
-    Survived,
     World,
     check_clocks,
     converged,
     scenario,
-    survives,
 )
 from sim.base.faults import Rule
 from sim.base.plan import Broke, Plan, Planned
@@ -97,12 +96,15 @@ __all__ = [
 ]
 
 if TYPE_CHECKING:
+    from sim import Survived, survives
     from sim.chaos.strategies import schedules
 else:
     if find_spec("hypothesis") is None:
         __all__.remove("schedules")
 
     def __getattr__(name):
+        if name in ("Survived", "survives"):  # they need the extension for tasks
+            return getattr(sim, name)
         if name != "schedules":
             raise AttributeError(f"module 'gossamer.sim' has no attribute {name!r}")
         from sim.chaos.strategies import schedules

@@ -1,6 +1,6 @@
 """The implementation of a node: shared state, messages, agents and tasks. Programs import from ``gossamer``.
 
-The names here are for code that runs on a node, and for programs written against earlier releases. Each is imported
+The names here are for code that runs on a node, and for programs that import them from here. Each is imported
 on first use, so that a command that needs none of them starts quickly.
 """
 
@@ -161,7 +161,10 @@ else:
     del __all__  # ``import *`` asks ``__getattr__`` for it, and gets all that type checkers see
 
     def __getattr__(name):
+        from mesh.base.extensions import is_module_installed, require_module
+
         if name in _HOMES:
+            require_module(_HOMES[name], name)
             return getattr(import_module(_HOMES[name]), name)
         if name == "__all__":
             facts = import_module("mesh.protocol.facts")  # `import *` gets the old names, too, and no warning
@@ -172,7 +175,7 @@ else:
         if name in {"LetterDied", "LoopHeld"}:
             return getattr(import_module("mesh.protocol.facts"), name)
         if name[:1].isupper():
-            for module in map(import_module, _MODULES):
+            for module in map(import_module, filter(is_module_installed, _MODULES)):
                 if name in module.__all__:
                     return getattr(module, name)
         raise AttributeError(f"module 'mesh' has no attribute {name!r}")

@@ -15,27 +15,28 @@ from typing import TYPE_CHECKING, Self, cast
 
 from mesh.base.durations import positive_seconds
 from mesh.base.errors import Closed
+from mesh.base.extensions import require
 from mesh.base.secret_file import given_secret
 from mesh.base.simulated_process import suite_of
 from mesh.control.client import local_node
 from mesh.control.client.background import Background
 from mesh.control.client.connection import Connection
-from mesh.control.client.failover import TIMEOUT_S, Locate, Memory, locate_by_address
+from mesh.control.client.failover import TIMEOUT_S, Locate, Memory, Source, locate_by_address
 from mesh.core.blocking import Blocking
 from mesh.core.membership import Member
-from mesh.extensions.agents.client import RemoteAgents
-from mesh.extensions.blobs.client import RemoteBlobs
-from mesh.extensions.tasks.client import RemoteTasks
 from mesh.shared_methods import Work
+from mesh.transport.address import read_join
 from mesh.transport.base import Env
 from mesh.transport.system import host_name
 from mesh.trust.invite import Invite
 
 if TYPE_CHECKING:
     from mesh.blocking_types import BlockingClient
+    from mesh.extensions.agents.client import RemoteAgents
     from mesh.extensions.blobs.blobs import Blobs
     from mesh.extensions.consensus.recipes.service import Service
     from mesh.extensions.registries.registry import Registry
+    from mesh.extensions.tasks.client import RemoteTasks
 
 
 class Client(Work):
@@ -78,7 +79,7 @@ class Client(Work):
         if join is None:
             self._locate: Locate = partial(local_node.locate, None if data is None else Path(data).expanduser(), mesh)
         elif data is None:
-            self._locate = locate_by_address(join, mesh, secret, invited)
+            self._locate = locate_by_address(_places(join), mesh, secret, invited)
         else:
             raise ValueError("join=… names a member anywhere, and data=… a node on this machine: give one of them")
         self._name, self._timeout_s, self._env = name or host_name(), positive_seconds("timeout", timeout), env
@@ -166,15 +167,25 @@ class Client(Work):
     @property
     def blobs(self) -> Blobs:
         """Storage for large data, which a few members keep: ``ref = await client.blobs.put(data)``."""
+        require("blobs", "client.blobs")
+        from mesh.extensions.blobs.client import RemoteBlobs
+
         return RemoteBlobs(self._connection)
 
     def _agents(self, method: str) -> RemoteAgents:
+        require("agents", f"client.{method}()")
+        from mesh.extensions.agents.client import RemoteAgents
+
         return RemoteAgents(self._connection)
 
     def _tasks(self, method: str) -> RemoteTasks:
+        require("tasks", f"client.{method}()")
+        from mesh.extensions.tasks.client import RemoteTasks
+
         return RemoteTasks(self._connection, self._name)
 
     def _consensus(self, method: str) -> Callable[[], Service]:
+        require("consensus", f"client.{method}()")
         return self._service
 
     def _service(self) -> Service:
@@ -182,10 +193,21 @@ class Client(Work):
             from mesh.extensions.consensus.client import service_of
 
             connection.consensus = service_of(connection, self._name)
-        return connection.consensus
+        return cast("Service", connection.consensus)
 
     def __repr__(self) -> str:
         return f"<Client {self._name!r}>"
+
+
+def _places(join: object) -> tuple[str | Source, ...]:
+    """The addresses and the registries in ``join``. Raises ``ValueError``, ``TypeError`` and ``MissingExtra``."""
+    addresses, registries = read_join(join)
+    if not registries:
+        return addresses
+    require("registries", "a registry")
+    from mesh.extensions.registries import source
+
+    return (*addresses, *source.Source.all_of(registries))
 
 
 def _here() -> tuple[int, asyncio.AbstractEventLoop]:

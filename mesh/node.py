@@ -1,8 +1,6 @@
-"""``Node``: the core, and the methods that forward to its extensions. No extension imports this module.
+"""``Node``: the core, and the methods that forward to its extensions. Only their commands import this module.
 
-async with Node("kitchen", secret="…") as node:
-    await node.wait_for_members(2)
-    node.counter("visits").increment()
+An extension may be absent, so each method imports its own after ``require`` has checked that.
 """
 
 from __future__ import annotations
@@ -13,11 +11,12 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, S
 from datetime import datetime, timedelta
 from os import PathLike
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, TypeVar, cast, overload
 
 from crdt import Map
 from crdt.compat import warn_renamed
-from mesh.base.durations import to_seconds
+from mesh.base.durations import CALL_S, to_seconds
+from mesh.base.extensions import INSTALLED, load, require
 from mesh.control.extension import ClientsExtension
 from mesh.core import data_in_use
 from mesh.core.config import NodeConfig, Profile
@@ -25,21 +24,6 @@ from mesh.core.extension import Extension
 from mesh.core.holders_extension import HoldersExtension
 from mesh.core.node import DEFAULT_MESH, CoreNode
 from mesh.core.restore_extension import RestoreExtension
-from mesh.extensions.agents.extension import CALL_S, AgentsExtension
-from mesh.extensions.archive.extension import ArchiveExtension
-from mesh.extensions.audit.extension import AuditExtension
-from mesh.extensions.backup.extension import BackupExtension
-from mesh.extensions.blobs.extension import BlobsExtension
-from mesh.extensions.brokers.extension import BridgesExtension
-from mesh.extensions.connections.extension import AdaptersExtension
-from mesh.extensions.gateway.extension import GatewayExtension
-from mesh.extensions.namespaces.extension import PrivacyExtension
-from mesh.extensions.observe.metrics.extension import MetricsExtension
-from mesh.extensions.observe.tracing.extension import TracingExtension
-from mesh.extensions.observe.web.extension import WebExtension
-from mesh.extensions.quotas.extension import QuotaExtension
-from mesh.extensions.records.extension import RecordsExtension
-from mesh.loaders import ConsensusLoader, TasksLoader
 from mesh.shared_methods import Work
 from mesh.transport.address import read_advertised, read_join
 from mesh.transport.base import Discovery, Env
@@ -51,6 +35,7 @@ if TYPE_CHECKING:
     from mesh.agent_types import Agent
     from mesh.blocking_types import BlockingNode
     from mesh.extensions.agents.agent import Agent as AnyAgent
+    from mesh.extensions.agents.extension import AgentsExtension
     from mesh.extensions.archive.history import ArchiveList
     from mesh.extensions.archive.interface import Archive
     from mesh.extensions.backup.file import Backup
@@ -66,6 +51,10 @@ if TYPE_CHECKING:
     from mesh.extensions.tasks.engine import Engine
 
 A = TypeVar("A", bound="AnyAgent")
+
+
+def _if_installed(name: str, place: str) -> tuple[type[Extension], ...]:
+    return (load(name, place),) if name in INSTALLED else ()
 
 
 class Node(CoreNode, Work):
@@ -113,24 +102,25 @@ class Node(CoreNode, Work):
     running.
     """
 
-    _EXTENSIONS = (
-        AuditExtension,
+    # They open in this order, and close in the reverse.
+    _EXTENSIONS: ClassVar[tuple[type[Extension], ...]] = (
+        *_if_installed("audit", "extension:AuditExtension"),
         RestoreExtension,
-        AdaptersExtension,
-        TracingExtension,
-        WebExtension,
-        QuotaExtension,
-        BlobsExtension,
-        RecordsExtension,
-        AgentsExtension,
-        ConsensusLoader,
-        TasksLoader,
-        PrivacyExtension,
-        ArchiveExtension,
-        BackupExtension,
+        *_if_installed("connections", "extension:AdaptersExtension"),
+        *_if_installed("observe", "tracing.extension:TracingExtension"),
+        *_if_installed("observe", "web.extension:WebExtension"),
+        *_if_installed("quotas", "extension:QuotaExtension"),
+        *_if_installed("blobs", "extension:BlobsExtension"),
+        *_if_installed("records", "extension:RecordsExtension"),
+        *_if_installed("agents", "extension:AgentsExtension"),
+        *_if_installed("consensus", "loader:ConsensusLoader"),
+        *_if_installed("tasks", "loader:TasksLoader"),
+        *_if_installed("namespaces", "extension:PrivacyExtension"),
+        *_if_installed("archive", "extension:ArchiveExtension"),
+        *_if_installed("backup", "extension:BackupExtension"),
         ClientsExtension,
-        MetricsExtension,
-        BridgesExtension,
+        *_if_installed("observe", "metrics.extension:MetricsExtension"),
+        *_if_installed("brokers", "extension:BridgesExtension"),
         HoldersExtension,
     )
 
@@ -175,8 +165,11 @@ class Node(CoreNode, Work):
             alone=alone,
             profile=profile,
         )
-        ArchiveExtension.of(self).configure(archive, data=self._data, mirror=mirror, calls=archive_calls)
-        BackupExtension.of(self).data = self._data
+        if "archive" in INSTALLED or archive or archive_calls or mirror:
+            require("archive", "an archive")
+            from mesh.extensions.archive.extension import ArchiveExtension
+
+            ArchiveExtension.of(self).configure(archive, data=self._data, mirror=mirror, calls=archive_calls)
         for extension in extensions:
             if not (isinstance(extension, type) and issubclass(extension, Extension)):
                 raise TypeError(
@@ -186,6 +179,7 @@ class Node(CoreNode, Work):
             extension.of(self)
         self._advertised = read_advertised(advertise or ())
         if registries:
+            require("registries", "a registry")
             from mesh.extensions.registries.extension import RegistriesExtension
             from mesh.extensions.registries.source import Source
 
@@ -194,6 +188,7 @@ class Node(CoreNode, Work):
         if consensus is not None:
             if not isinstance(consensus, str):
                 raise TypeError(f"consensus must be str, not {type(consensus).__name__}")
+            require("consensus", "consensus=…")
             from mesh.extensions.consensus.coordination import CoordinationExtension
             from mesh.extensions.consensus.etcd.url import EtcdUrl
             from mesh.extensions.consensus.extension import ConsensusExtension
@@ -229,16 +224,15 @@ class Node(CoreNode, Work):
     def explain(self) -> builtins.list[dict[str, Any]]:
         """Why other nodes are reached, or are not: each way of discovery, each address with the result of the last
         attempt, faults of the disk and of members, and the state of each broker, registry and archive."""
-        adapters = self._use(AdaptersExtension, "node.explain()").describe()
-        return [
-            *super().explain(),
-            *RecordsExtension.of(self).explain(),
-            *RestoreExtension.of(self).explain(),
-            *({**each, "kind": "adapter", "adapter": each["kind"]} for each in adapters),
-        ]
+        rows = super().explain()
+        assert self._context is not None
+        return rows + [row for report in self._context.reports.explain for row in report()]
 
     def metrics(self) -> str:
         """The current metrics of this node in the text format of Prometheus, as ``/metrics`` serves them."""
+        require("observe", "node.metrics()")
+        from mesh.extensions.observe.metrics.extension import MetricsExtension
+
         return self._use(MetricsExtension, "node.metrics()").text()
 
     async def backup(
@@ -257,7 +251,9 @@ class Node(CoreNode, Work):
         Raises ``BackupError``, also if a member is offline or refuses, unless ``skip`` has its name or id. With
         invitations, ``all`` raises ``AccessDenied`` unless this node has the role admin.
         """
+        require("backup", "node.backup()")
         from mesh.extensions.backup.collect import write_backup
+        from mesh.extensions.backup.extension import BackupExtension
 
         skipped = [skip] if isinstance(skip, str) else [str(member) for member in skip]
         return await write_backup(self._use(BackupExtension, "node.backup()").context, file, all, skipped, progress)
@@ -273,6 +269,9 @@ class Node(CoreNode, Work):
         selects the events of the task ``id``, calls of agents, or the keys of the mirrored space ``name`` instead.
         The result's ``silent`` names the members that did not answer. Raises ``ValueError`` for an invalid filter.
         """
+        require("archive", "node.history()")
+        from mesh.extensions.archive.extension import ArchiveExtension
+
         states = [state] if isinstance(state, str) else [*state] if isinstance(state, Iterable) else state
         return await self._use(ArchiveExtension, "node.history()").history(
             kind=kind, id=id, name=name, states=() if states is None else states, since=since,
@@ -290,6 +289,9 @@ class Node(CoreNode, Work):
         An agent may also have 256 tasks, 64 tags and 64 callers. A node runs at most 1,024 agents, whose schemas and
         descriptions may take 256 KiB together.
         """
+        require("agents", "node.add()")
+        from mesh.extensions.agents.extension import AgentsExtension
+
         if self._runtime is not None:
             self._running("node.add()")
         AgentsExtension.of(self).add(agent)
@@ -334,7 +336,7 @@ class Node(CoreNode, Work):
 
         Raises the same errors as ``call``.
         """
-        return self._use(AgentsExtension, "node.call_each()").call_each(
+        return self._agents("call_each").call_each(
             capability,
             items,
             batch=batch,
@@ -350,6 +352,7 @@ class Node(CoreNode, Work):
         Raises ``AccessDenied`` if it is private, and this node has no grant for it. With ``private``, raises
         ``NotPrivate`` unless this node knows that an administrator has made it private.
         """
+        require("namespaces", "node.namespace()")
         from mesh.extensions.namespaces.namespace import Namespace
 
         self._running("node.namespace()")
@@ -364,22 +367,31 @@ class Node(CoreNode, Work):
         A score adds performance, match and free capacity, weighted by ``NodeConfig.score_weights``. A call picks two of
         the best providers at random, and uses the better one.
         """
-        return self._use(AgentsExtension, "node.explain_call()").explain(
-            capability, version=version, tags=tags, namespace=namespace
-        )
+        return self._agents("explain_call").explain(capability, version=version, tags=tags, namespace=namespace)
 
     # -- blobs --------------------------------------------------------------------------------------------------------
 
     @property
     def blobs(self) -> Blobs:
         """Storage for large data, which a few members keep and all can read: ``ref = await node.blobs.put(data)``."""
+        require("blobs", "node.blobs")
+        from mesh.extensions.blobs.extension import BlobsExtension
+
         return self._use(BlobsExtension, "node.blobs").blobs
 
     def _agents(self, method: str) -> AgentsExtension:
-        return self._use(AgentsExtension, f"node.{method}()")
+        call = f"node.{method}()"
+        require("agents", call)
+        from mesh.extensions.agents.extension import AgentsExtension
+
+        return self._use(AgentsExtension, call)
 
     def _tasks(self, method: str) -> Engine:
-        return self._use(TasksLoader, f"node.{method}()").tasks.engine
+        call = f"node.{method}()"
+        require("tasks", call)
+        from mesh.extensions.tasks.loader import TasksLoader
+
+        return self._use(TasksLoader, call).tasks.engine
 
     # -- consensus ----------------------------------------------------------------------------------------------------
 
@@ -389,9 +401,13 @@ class Node(CoreNode, Work):
 
         Raises ``ConsensusRefused`` if this node uses an etcd cluster.
         """
+        require("consensus", "node.voters")
+        from mesh.extensions.consensus.loader import ConsensusLoader
+
         return self._use(ConsensusLoader, "node.voters").consensus.voters
 
     def _consensus(self, method: str) -> Callable[[], Service]:
+        require("consensus", f"node.{method}()")
         from mesh.extensions.consensus.coordination import CoordinationExtension
 
         self._running(f"node.{method}()")
@@ -409,6 +425,9 @@ class Node(CoreNode, Work):
 
         Raises ``ValueError``, which may be ``InvalidUrl``, and ``MissingExtra``.
         """
+        require("brokers", "node.bridge()")
+        from mesh.extensions.brokers.extension import BridgesExtension
+
         return self._use(BridgesExtension, "node.bridge()").add(source, target, rejected)
 
     # -- agents and tools outside of the mesh -------------------------------------------------------------------------
@@ -433,8 +452,12 @@ class Node(CoreNode, Work):
         is cancelled with the call, or if it asks a question outside of a conversation. ``AUTH_REQUIRED`` raises
         ``HandlerFailed``. Text beside a result goes to the log ``gossamer.gateway``.
         """
-        agent = await self._use(GatewayExtension, "node.import_a2a()").import_a2a(
-            url, name=name, namespace=namespace, keys=keys, allow=allow, token=token, tls=tls, tools=tools
+        require("a2a", "node.import_a2a()")
+        self._running("node.import_a2a()")
+        from mesh.extensions.a2a.client import import_a2a
+
+        agent = await import_a2a(
+            self, url, name=name, namespace=namespace, keys=keys, allow=allow, token=token, tls=tls, tools=tools
         )
         return cast("Agent", agent)
 
@@ -458,9 +481,13 @@ class Node(CoreNode, Work):
         Bytes are sent as base64. A result whose schema has only the field ``result`` is unwrapped. A command is started
         twice, the first time to list its tools.
         """
-        agent = await self._use(GatewayExtension, "node.import_mcp()").import_mcp(
-            server, name=name, namespace=namespace, prefix=prefix, token=token, allow=allow, tls=tls, tools=tools,
-            env=env, cwd=cwd,
+        require("mcp", "node.import_mcp()")
+        self._running("node.import_mcp()")
+        from mesh.extensions.mcp.client import import_mcp
+
+        agent = await import_mcp(
+            self, server, name=name, namespace=namespace, prefix=prefix, token=token, allow=allow, tls=tls,
+            tools=tools, env=env, cwd=cwd,
         )  # fmt: skip
         return cast("Agent", agent)
 
@@ -472,5 +499,9 @@ class Node(CoreNode, Work):
         ``backend`` reaches the agent; the default finds it on any node of the mesh. To continue an earlier
         conversation, pass its ``context``.
         """
-        context = context or self._running("node.remote()").env.entropy(16).hex()
-        return self._use(GatewayExtension, "node.remote()").remote(name, context, namespace, backend)
+        require("gateway", "node.remote()")
+        from mesh.extensions.gateway.backends.on_mesh import MeshBackend
+        from mesh.extensions.gateway.backends.remote import Remote
+
+        env = self._running("node.remote()").env
+        return Remote(backend or MeshBackend(self, namespace), name, context or env.entropy(16).hex())

@@ -8,9 +8,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
 
-from mesh.base.durations import to_seconds
-from mesh.extensions.agents.extension import CALL_S
-from mesh.extensions.agents.waiting import current_holder
+from mesh.base.durations import CALL_S, to_seconds
 
 if TYPE_CHECKING:
     from mesh.extensions.agents.caller import Answers
@@ -226,9 +224,7 @@ class Work:
 
         Acquiring it raises ``LockTimeout`` and ``NoQuorum``.
         """
-        from mesh.extensions.consensus.recipes.lock import Lock
-
-        return Lock(self._consensus("lock"), "lock", name, ttl, timeout, value, current_holder)
+        return self._lock("lock", name, ttl, timeout, value)
 
     def leader(
         self, name: str, ttl: float | timedelta = 10.0, *, timeout: float | timedelta | None = None, value: Any = None
@@ -239,9 +235,17 @@ class Work:
         ``await node.leader(name).holder()`` returns who leads now. The arguments and errors are those of ``lock``, but
         a lock of the same name is another thing. Without a ``timeout`` it also waits through an outage of the voters.
         """
+        return self._lock("leader", name, ttl, timeout, value)
+
+    def _lock(
+        self, kind: Literal["lock", "leader"], name: str, ttl: float | timedelta, timeout: float | timedelta | None,
+        value: Any,
+    ) -> Lock:  # fmt: skip
+        service = self._consensus(kind)
+        from mesh.extensions.agents.waiting import current_holder
         from mesh.extensions.consensus.recipes.lock import Lock
 
-        return Lock(self._consensus("leader"), "leader", name, ttl, timeout, value, current_holder)
+        return Lock(service, kind, name, ttl, timeout, value, current_holder)
 
     def kv(self, name: str, *, values: Any = Any, timeout: float | timedelta = 5.0) -> KeyValues:
         """The linearizable keys ``name``. They need voters, or an etcd cluster.
@@ -249,6 +253,7 @@ class Work:
         ``values``: the type of all values, such as a dataclass. The default is plain values. ``timeout``: how long
         each call waits for a majority.
         """
+        service = self._consensus("kv")
         from mesh.extensions.consensus.recipes.keys import KeyValues
 
-        return KeyValues(self._consensus("kv"), name, values, timeout)
+        return KeyValues(service, name, values, timeout)

@@ -3,11 +3,12 @@
 Programs import from ``gossamer.sim``.
 """
 
-import mesh.compat.old_paths  # noqa: F401
+from typing import TYPE_CHECKING
+
+from mesh.base.extensions import require
 from sim.base.errors import Deadlock, Gone, Livelock, NotSimulated, SimError
 from sim.base.faults import Fault
 from sim.convergence import check_clocks, converged
-from sim.extensions.tasks.endurance import Survived, survives
 from sim.host import Host
 from sim.node import SimNode
 from sim.scenario import scenario
@@ -32,3 +33,15 @@ __all__ = [
     "scenario",
     "survives",
 ]
+
+if TYPE_CHECKING:
+    from sim.extensions.tasks.endurance import Survived, survives
+else:
+
+    def __getattr__(name):
+        if name not in ("Survived", "survives"):
+            raise AttributeError(f"module 'sim' has no attribute {name!r}")
+        require("tasks", name)
+        from sim.extensions.tasks import endurance
+
+        return getattr(endurance, name)

@@ -10,8 +10,8 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from mesh.transport.base import MILLISECOND, SECOND
-from mesh.transport.upkeep import Upkeep, UpkeepCall
 from sim.base.faults import Fault
+from sim.extensions import modules_named
 from sim.loop.agenda import SHORT_NS, Mark, jump, read_agenda
 from sim.loop.loop import FOR_EVER
 from sim.process.scheduler import Scheduler
@@ -104,7 +104,7 @@ class Skipper:
             self._look_at = now + RETRY_NS
             return
         self._retries = 0
-        if agenda is None or not agenda.marks or not _are_leases_renewed(agenda.marks):
+        if agenda is None or not agenda.marks or not _extensions_agree(agenda.marks):
             self._idle_since = None
             return
         runtimes = _runtimes(agenda.marks)
@@ -138,15 +138,5 @@ def _members_agree(runtimes: Sequence[Runtime]) -> bool:
     return True
 
 
-def _are_leases_renewed(marks: Sequence[Mark]) -> bool:
-    """Whether the voters and the holders have the same leases. One without a holder has to age, and to expire."""
-    from mesh.extensions.consensus.embedded.machine import KeyValueMachine
-    from mesh.extensions.consensus.group.replica import Replica
-
-    renewed = {mark.lease for mark in marks if isinstance(mark, Upkeep) and mark.lease is not None}
-    granted: set[int] = set()
-    for mark in marks:
-        voter = getattr(mark.func, "__self__", None) if isinstance(mark, UpkeepCall) else None
-        if isinstance(voter, Replica) and voter.is_leader and isinstance(voter.state.machine, KeyValueMachine):
-            granted.update(voter.state.machine.store.leases)
-    return granted == renewed
+def _extensions_agree(marks: Sequence[Mark]) -> bool:
+    return all(idle.may_skip(marks) for idle in modules_named("idle"))

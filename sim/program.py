@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
 
+from sim.extensions import modules_named
+
 
 class Program(Protocol):
     """What a world starts and stops. It is made with ``(name, *, env, data, **options)``."""
@@ -14,31 +16,29 @@ class Program(Protocol):
     async def stop(self) -> object: ...
 
 
-def _agents_of(program: object) -> AgentsExtension | None:
-    """``None`` unless the program is a ``Node``."""
+def _is_node(program: object) -> bool:
     if not hasattr(program, "_runtime"):
-        return None
+        return False
     from mesh import Node  # late: ``sim`` is imported by programs that have no mesh in them
-    from mesh.extensions.agents.extension import AgentsExtension
 
-    return AgentsExtension.of(program) if isinstance(program, Node) else None
+    return isinstance(program, Node)
 
 
 def app_of(program: Any) -> list[str]:
     """The names of a ``Node``'s agents, or else of its handlers."""
-    if (extension := _agents_of(program)) is None:
+    if not _is_node(program):
         return []
     registry = program._registry
-    agents = [f"agent {agent.name}" for agent in extension.added]
+    agents = [part for programs in modules_named("programs") for part in programs.parts_of(program)]
     handlers = [f"handler {name}" for name in registry.by_name if not name.startswith("mesh/")]
     return agents or handlers or (["on_message"] if registry.on_message else [])
 
 
 def detach_agents(program: object) -> None:
     """The program has ended without a stop. Its agents outlive it, and must not publish new functions through it."""
-    if (extension := _agents_of(program)) is not None:
-        for agent in extension.added:
-            agent.added_to.discard(extension)
+    if _is_node(program):
+        for programs in modules_named("programs"):
+            programs.detach(program)
 
 
 Factory: TypeAlias = Callable[..., Any]
@@ -48,7 +48,6 @@ if TYPE_CHECKING:
     from typing_extensions import TypeVar
 
     from mesh import Node
-    from mesh.extensions.agents.extension import AgentsExtension
 
     P = TypeVar("P", default=Node)
     Q = TypeVar("Q")

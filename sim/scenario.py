@@ -16,10 +16,10 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any, overload
 
-from sim import extensions
 from sim.base.errors import SimError
 from sim.base.place import where
 from sim.base.plan import Broke, Plan
+from sim.extensions import modules_named
 from sim.outcome import Outcome
 from sim.world import World
 
@@ -252,12 +252,11 @@ def _of(module: Any) -> list[Scenario]:
 
 def shipped() -> dict[str, Scenario]:
     """The scenarios that come along, by name."""
-    folders = ["sim.scenarios"]
-    folders += [f"sim.extensions.{each.name}.scenarios" for each in pkgutil.iter_modules(extensions.__path__)]
+    folders = [importlib.import_module("sim.scenarios"), *modules_named("scenarios")]
     modules = {
-        info.name: f"{folder}.{info.name}"
+        info.name: f"{folder.__name__}.{info.name}"
         for folder in folders
-        for info in pkgutil.iter_modules(importlib.import_module(folder).__path__)
+        for info in pkgutil.iter_modules(folder.__path__)
     }
     found: dict[str, Scenario] = {}
     for _, module in sorted(modules.items()):

@@ -18,6 +18,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Literal, cast, get_args, overload
 
 from mesh.base.escaping import escape
+from mesh.base.own_names import RESERVED_NAMESPACES
 from mesh.transport.base import MILLISECOND, Env
 from mesh.trust.admin_key import AdminKey
 from mesh.trust.statements import Access, Grant, Kind, Privacy, Role
@@ -322,9 +323,8 @@ class World(Course, Trouble, Generic[P]):
     def make_private(self, namespace: str, *, at: SimNode[Any]) -> None:
         """Do what ``gossamer namespace private --force`` does on the machine of the running node ``at``, without
         letting time pass. So earlier writes of outsiders count as far as ``at`` has them."""
-        from mesh.extensions.namespaces.cli.commands import RESERVED
 
-        if namespace in RESERVED:
+        if namespace in RESERVED_NAMESPACES:
             raise ValueError(f"all members need the namespace {namespace!r}, so it cannot be private: choose another")
 
         def sign() -> bytes:

@@ -13,20 +13,33 @@ from pathlib import Path
 
 import pytest
 
+from mesh.base import extensions
+
 ROOT = Path(__file__).resolve().parent.parent
 PACKAGES = ("crdt", "transport", "mesh", "sim")
 
 # Whom a package may import of ours, itself aside. ``mesh.cli`` may hand over to the simulator's commands, by name only.
 MAY_IMPORT: dict[str, frozenset[str]] = {
     "crdt": frozenset(),
-    "transport": frozenset(),
+    "transport": frozenset({"crdt"}),  # for the roots of all errors
     "mesh": frozenset({"crdt", "transport"}),
-    "sim": frozenset({"crdt", "transport", "mesh", "gossamer"}),  # its plugin for pytest, by the name it once had
+    "sim": frozenset({"crdt", "transport", "mesh"}),
 }
+
+# The only imports against the layers.
+UPWARDS = {
+    # Only when a program imports it by its second name.
+    ("transport/__init__.py", "mesh.compat.second_names"),
+    ("transport/__init__.py", "mesh.compat.second_names.alias_transport"),
+    # Public names, which are imported at first use.
+    *(("sim/__init__.py", f"sim.extensions.tasks.endurance{name}") for name in ("", ".Survived", ".survives")),
+    ("sim/__init__.py", "sim.extensions.tasks"),
+}
+TABLE = "mesh/base/extensions.py"
 
 # The cores: pure modules, and whole folders of them. A new core is added here the day it is written.
 CORES = (
-    "crdt/root_errors.py", "crdt/*",
+    "crdt/core/root_errors.py", "crdt/*",
     "transport/base.py", "transport/errors.py", "transport/identity.py", "transport/codec.py", "transport/frame.py",
     "transport/handshake.py", "transport/mesh_keys.py", "transport/lanes.py", "transport/packing.py",
     "transport/candidates.py", "transport/halfopen.py", "transport/repeated_refusals.py", "transport/dial_attempts.py",
@@ -37,25 +50,31 @@ CORES = (
     "mesh/messaging/topics/window.py", "mesh/base/errors.py", "mesh/base/messages.py",
     "mesh/compat/stored_names.py", "mesh/base/dispatch.py", "mesh/base/node_names.py", "mesh/base/wire.py",
     "mesh/state/holders/placement.py", "mesh/state/holders/audience.py", "mesh/messaging/topics/runs.py",
-    "mesh/protocol/*", "mesh/extensions/consensus/raft/*", "mesh/extensions/consensus/base/backend.py", "mesh/extensions/consensus/base/errors.py",
+    "mesh/protocol/*",
+    "mesh/extensions/consensus/raft/*",
+    "mesh/extensions/consensus/base/backend.py",
+    "mesh/extensions/consensus/base/errors.py",
     "mesh/extensions/records/errors.py", "mesh/extensions/storage/errors.py",
     *(f"mesh/extensions/consensus/group/{each}.py" for each in ("machine", "wire", "sessions")),
     *(f"mesh/extensions/consensus/embedded/{each}.py" for each in ("wire", "history", "store", "machine")),
     *(f"mesh/extensions/observe/web/{each}.py" for each in ("topology", "excerpts", "json_values")),
     "mesh/messaging/calls/idempotency.py", "mesh/messaging/content/metadata.py",
     *(f"mesh/extensions/tasks/journal/{each}.py" for each in ("entries", "status", "wire", "errors", "failures")),
-    *(f"mesh/extensions/tasks/journal/{each}.py" for each in ("timeline", "child_records", "head", "call_records", "rewind")),
+    *(f"mesh/extensions/tasks/journal/{each}.py"
+      for each in ("timeline", "child_records", "head", "call_records", "rewind")),
     "mesh/extensions/tasks/journal/inbox.py", "mesh/extensions/tasks/journal/child_questions.py",
     "mesh/extensions/tasks/execution/signal_names.py", "mesh/extensions/tasks/execution/child_retry.py",
     "mesh/extensions/tasks/execution/detour.py", "mesh/extensions/tasks/journal/failed_blocks.py",
     "mesh/extensions/tasks/execution/sample_sites.py", "mesh/extensions/tasks/execution/sample_sites.py",
     "mesh/extensions/tasks/scheduling/candidates.py",
     "mesh/extensions/tasks/scheduling/decisions.py", "mesh/extensions/tasks/scheduling/queue.py",
-    "mesh/extensions/tasks/execution/replay.py", "mesh/extensions/tasks/execution/pace.py", "mesh/extensions/tasks/importer/format_2.py",
+    "mesh/extensions/tasks/execution/replay.py",
+    "mesh/extensions/tasks/execution/pace.py",
+    "mesh/extensions/tasks/importer/format_2.py",
     *(f"mesh/extensions/archive/{each}.py" for each in ("errors", "interface", "items", "columns", "sql")),
-    "mesh/base/urls/errors.py", "mesh/extensions/archive/config.py", "mesh/extensions/audit/config.py",
-    "mesh/base/setting_names.py",
-    "mesh/extensions/agents/score_weights.py", "mesh/base/sizes.py",
+    "mesh/base/adapter_errors.py", "mesh/extensions/archive/config.py", "mesh/extensions/audit/config.py",
+    "mesh/base/setting_names.py", "mesh/base/manifest.py", "mesh/base/extensions.py",
+    "mesh/extensions/agents/config.py", "mesh/base/sizes.py",
     "mesh/extensions/records/task_names.py",
     "mesh/extensions/tasks/journal/lease_records.py", "mesh/extensions/tasks/execution/detour.py",
     "mesh/extensions/tasks/execution/sample_sites.py",
@@ -165,14 +184,10 @@ def _absolute(path: Path, node: ast.ImportFrom) -> str:
 
 
 def imports(path: Path, *, for_types: bool = False) -> Iterator[tuple[int, str]]:
-    """Line and name of each import; those under ``if TYPE_CHECKING`` only if asked. The roots of all errors, and the
-    old names of modules, lie below every package, so all may import them."""
+    """Line and name of each import; those under ``if TYPE_CHECKING`` only if asked."""
     found = ((line, name) for line, name, only_types in read(path)[0] if for_types or not only_types)
-    return (
-        (line, name)
-        for line, name in found
-        if not name.startswith(("crdt.root_errors", "crdt.compat", "gossamer.shadowing"))
-    )
+    upwards = {name for file, name in UPWARDS if ROOT / file == path}
+    return ((line, name) for line, name in found if name not in upwards)
 
 
 def uses(path: Path) -> list[tuple[int, str]]:
@@ -198,7 +213,7 @@ def told(path: Path, line: int, what: str) -> str:
 
 @pytest.mark.parametrize("package", PACKAGES)
 def test_arrows_of_import_point_down(package: str) -> None:
-    """``crdt`` and ``transport`` import nothing of ours, ``mesh`` both of them, ``sim`` all; also not for types."""
+    """From ``sim`` down to ``crdt``, also for types. No package imports ``gossamer``, which is above all of them."""
     allowed = MAY_IMPORT[package] | {package}
     wrong = [
         told(path, line, name)
@@ -294,12 +309,18 @@ def test_extensions_know_the_interface_of_a_node_only() -> None:
     assert not wrong, "\n".join(wrong)
 
 
+# These serve one part, and so they import it, and it imports them.
+COMPAT_OF_PARTS = tuple(f"mesh.compat.{each.parent.name}." for each in ROOT.glob("mesh/compat/*/__init__.py"))
+
+
 def folder_imports() -> dict[str, dict[str, str]]:
     """Per folder the folders that it imports from, also for types only, and one place where it does."""
     found: dict[str, dict[str, str]] = {}
     for path in sources(*(f"{package}/*" for package in PACKAGES)):
         here = path.parent.relative_to(ROOT)
-        for line, name in imports(path, for_types=True):
+        for line, name in imports(path, for_types=path != ROOT / TABLE):
+            if name.startswith(COMPAT_OF_PARTS):
+                continue
             target = Path(*name.split("."))
             there = target if (ROOT / target).is_dir() else target.parent
             is_module = (ROOT / target).with_suffix(".py").exists() or (ROOT / target).is_dir()
@@ -308,14 +329,22 @@ def folder_imports() -> dict[str, dict[str, str]]:
     return found
 
 
+def part_of(folder: str) -> str:
+    """A folder directly under ``mesh/``, an extension, or the commands of one, which use the whole node."""
+    parts = Path(folder).parts
+    if parts[:2] in (("mesh", "extensions"), ("mesh", "compat")):
+        return "/".join(parts[: 4 if parts[3:4] == ("cli",) else 3])
+    return "/".join(parts[:2])
+
+
 def part_imports() -> dict[str, dict[str, str]]:
-    """The same for the folders directly under ``mesh/``, each with all that is below it."""
+    """The same for the parts of ``mesh``, each with all that is below it."""
     found: dict[str, dict[str, str]] = {}
     for folder, imported in folder_imports().items():
-        here = "/".join(Path(folder).parts[:2])
+        here = part_of(folder)
         for other, place in imported.items():
-            there = "/".join(Path(other).parts[:2])
-            if here != there and here.startswith("mesh/") and there.startswith("mesh/"):
+            there = part_of(other)
+            if here != there and here.startswith("mesh") and there.startswith("mesh"):
                 found.setdefault(here, {}).setdefault(there, place)
     return found
 
@@ -337,6 +366,37 @@ def test_no_two_folders_import_each_other_in_a_circle(graph) -> None:
         if there in in_circles and folder in reached[there]
     ]
     assert not wrong, "\n".join(wrong)
+
+
+def test_only_the_facade_and_the_table_name_an_extension() -> None:
+    """Neither in an import, nor in a text. The facade is ``Node``, ``Client``, and the other modules beside them."""
+    allowed = {*ROOT.glob("mesh/*.py"), *sources(TABLE, "sim/__init__.py")}
+    allowed |= {*sources("mesh/extensions/*", "mesh/compat/*", "sim/extensions/*")}
+    wrong = [
+        told(path, line, text.strip())
+        for path in sources(*(f"{package}/*" for package in PACKAGES))
+        if path not in allowed
+        for line, text in enumerate(path.read_text(encoding="utf-8").splitlines(), 1)
+        if re.search(r"\b(mesh|sim)\.extensions\.\w", text)
+    ]
+    assert not wrong, "\n".join(wrong)
+
+
+def test_the_table_has_every_extension_after_those_that_it_needs() -> None:
+    folders = {each.parent.name for each in ROOT.glob("mesh/extensions/*/__init__.py")}
+    assert [*extensions.INSTALLED] == [*extensions.NAMES]
+    assert folders == {*extensions.NAMES}
+
+
+@pytest.mark.parametrize("name", extensions.NAMES)
+def test_an_extension_needs_those_that_it_imports(name: str) -> None:
+    imported = {
+        module.split(".")[2]
+        for path in sources(f"mesh/extensions/{name}/*")
+        for _, module in imports(path, for_types=True)
+        if module.startswith("mesh.extensions.")
+    }
+    assert imported - {name} <= {*extensions.INSTALLED[name].needs}
 
 
 INSIDES = ("tests/inside.py", "tests/sim/mutants/", "tests/released/")  # a mutant changes one inner part of the product
@@ -364,13 +424,18 @@ def test_every_package_says_what_it_is_for() -> None:
         tree = ast.parse(path.read_text(encoding="utf-8"))
         if not ast.get_docstring(tree):
             wrong.append(told(path, 1, "no docstring"))
-        if path.name == "__init__.py" and not any(
-            isinstance(node, ast.Assign | ast.AnnAssign)
-            and any(
-                isinstance(target, ast.Name) and target.id == "__all__"
-                for target in (node.targets if isinstance(node, ast.Assign) else [node.target])
+        is_reexported = "import __all__ as __all__" in path.read_text(encoding="utf-8")
+        if (
+            path.name == "__init__.py"
+            and not is_reexported
+            and not any(
+                isinstance(node, ast.Assign | ast.AnnAssign)
+                and any(
+                    isinstance(target, ast.Name) and target.id == "__all__"
+                    for target in (node.targets if isinstance(node, ast.Assign) else [node.target])
+                )
+                for node in tree.body
             )
-            for node in tree.body
         ):
             wrong.append(told(path, 1, "no __all__"))
     assert not wrong, "\n".join(wrong)

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Any, Literal, NamedTuple, Protocol, TypeVar
 
-from crdt.root_errors import MeshError
+from crdt.core.root_errors import MeshError
 
 from .identity import NodeId, Suite
 from .spool import Spools

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import ClassVar
 
-import crdt.root_errors as root
+import crdt.core.root_errors as root
 
 from .identity import NodeId
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from crdt.root_errors import MeshError, UsageError, ValueRefused
+from crdt.core.root_errors import MeshError, UsageError, ValueRefused
 
 if TYPE_CHECKING:
     from crdt.core.event import Event

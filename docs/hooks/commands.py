@@ -7,6 +7,7 @@ from typing import Any
 
 import click
 
+from gossamer.__main__ import add_bench
 from mesh.cli.commands.root import gossamer
 from mesh.cli.config.command import MemberCommand
 
@@ -16,6 +17,7 @@ PLACEHOLDER = "*`make docs` generates"
 def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
     if page.file.src_uri != "reference/commands.md":
         return markdown
+    add_bench()
     root = click.Context(gossamer, info_name="gossamer", terminal_width=80, **gossamer.context_settings)
     return markdown[: markdown.index(PLACEHOLDER)] + "\n\n".join(_described(root, level=1))
 

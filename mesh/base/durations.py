@@ -7,6 +7,8 @@ from typing import overload
 
 SECONDS_MAX = 1e11  # 3,000 years: a longer time is as long
 
+CALL_S = 30.0  # the default timeout for the call of an agent
+
 
 @overload
 def to_seconds(duration: float | timedelta) -> float: ...

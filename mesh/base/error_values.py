@@ -9,14 +9,14 @@ from typing import Any
 
 from crdt.compat import present_path
 from mesh.base.errors import MeshError
+from mesh.base.extensions import INSTALLED, PACKAGE
 from mesh.compat.stored_names import stored_module
 from mesh.transport.identity import NodeId
 
 MODULES = (  # the only ones in which a name from a member is looked up
-    "crdt.root_errors", "crdt.core.errors", "mesh.transport.base", "mesh.transport.errors", "mesh.base.errors",
-    "mesh.core.control_request", "mesh.extensions.agents.errors", "mesh.extensions.storage.errors", "mesh.extensions.records.errors",
-    "mesh.extensions.tasks.journal.errors", "mesh.extensions.consensus.base.errors", "mesh.base.urls.errors",
-    "mesh.extensions.archive.errors", "mesh.extensions.brokers.errors",
+    "crdt.core.root_errors", "crdt.core.errors", "mesh.transport.base", "mesh.transport.errors", "mesh.base.errors",
+    "mesh.base.adapter_errors", "mesh.core.control_request",
+    *(f"{PACKAGE}.{name}.{module}" for name, manifest in INSTALLED.items() for module in manifest.errors),
 )  # fmt: skip
 BUILT_IN = (TimeoutError, OSError, ValueError, TypeError, LookupError)
 EXPECTED = (MeshError, *BUILT_IN)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from crdt.root_errors import MayHaveHappened, MeshError, NotPermitted, TryAgain, UsageError, ValueRefused
+from crdt.core.root_errors import MayHaveHappened, MeshError, NotPermitted, TryAgain, UsageError, ValueRefused
 from mesh.transport.base import StorageFault, StorageInUse
 from mesh.transport.identity import NodeId
 

@@ -4,26 +4,11 @@ Their prefix does not identify them, since a program may use it too. A node lear
 through its context. These are the names that it can meet before that.
 """
 
-SCHEDULES = "mesh.schedules"
-RESTORED_AT = "restored"  # in that space: when a member last started from a backup, in milliseconds
+from mesh.base.extensions import MANIFESTS
 
 CORE_SPACES = frozenset(("groups", "gossamer.decisions"))
-SPACES = frozenset(
-    f"mesh.{name}"
-    for name in (
-        "a2a",
-        "agents",
-        "audiences",
-        "bookmarks",
-        "bridges",
-        "consensus",
-        "providers",
-        "quotas",
-        "schedules",
-        "voters",
-    )
-)
-REQUESTS = frozenset(
-    f"mesh/{name}"
-    for name in ("archive/fetch", "archive/find", "call-arguments", "call-result", "consensus", "drain", "load")
-)
+SPACES = frozenset({"mesh.audiences"}).union(*(manifest.spaces for manifest in MANIFESTS))
+REQUESTS = frozenset(name for manifest in MANIFESTS for name in manifest.requests)
+
+# None of them can be private: the requests and topics of the mesh begin with the last two.
+RESERVED_NAMESPACES = ("default", "mesh", "groups")

@@ -1,4 +1,4 @@
-"""The entry point: ``gossamer``, or ``python -m mesh.cli``.
+"""Runs one command. Processes that a command starts use ``python -m mesh.cli``.
 
 This module has no slow top-level imports, so that signals are handled correctly from the start.
 """
@@ -9,6 +9,7 @@ import errno
 import os
 import signal
 import sys
+from collections.abc import Callable
 
 OK, FAILED, USAGE, INTERRUPTED = 0, 1, 2, 130  # and 3: no node (``errors.NoNode``)
 # Errors of writing to standard output, apart from a broken pipe. Other system errors name a file.
@@ -88,12 +89,14 @@ def _prepare_streams() -> None:
         setattr(sys, name, stream)
 
 
-def main() -> None:
-    """``gossamer`` of the installed package."""
+def main(add_commands: Callable[[], None] | None = None) -> None:
+    """Run the command of this process, and exit. ``add_commands`` is for packages that ``mesh`` does not know."""
     if os.getpid() == 1:  # in a container: the kernel gives process 1 no signal that it has no handler for
         signal.signal(signal.SIGTERM, lambda number, _: os._exit(128 + number))
     try:
         _prepare_streams()
+        if add_commands is not None:
+            add_commands()
         code = run()
     except KeyboardInterrupt:  # while it was still being imported
         code = INTERRUPTED

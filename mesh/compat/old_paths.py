@@ -1,15 +1,15 @@
 """Where the modules of earlier releases are now. Importing this module makes their old paths work.
 
-A row for a package also covers its modules that have no row. The rows of ``crdt`` are in ``crdt/compat.py``.
+A row for a package also covers its modules that have no row. The rows of ``crdt`` are in ``crdt/compat/``.
 """
 
 from crdt.compat import OLD_PATHS
 
 OLD_PATHS |= {
-    "gossamer.root": "crdt.root_errors",
+    "gossamer.root": "crdt.core.root_errors",
     "mesh.adapters": "mesh.extensions",
     "mesh.adapters.base": "mesh.extensions.connections",
-    "mesh.adapters.base.errors": "mesh.base.urls.errors",
+    "mesh.adapters.base.errors": "mesh.base.adapter_errors",
     "mesh.adapters.base.tls": "mesh.base.urls.tls",
     "mesh.adapters.base.url": "mesh.base.urls.url",
     "mesh.adapters.bridges": "mesh.extensions.brokers",
@@ -36,6 +36,7 @@ OLD_PATHS |= {
     "mesh.base.archive_config": "mesh.extensions.archive.config",
     "mesh.base.audit_config": "mesh.extensions.audit.config",
     "mesh.base.http": "mesh.extensions.http",
+    "mesh.base.urls.errors": "mesh.base.adapter_errors",
     "mesh.blocking": "mesh.core.blocking",
     "mesh.callbacks": "mesh.base.callbacks",
     "mesh.cli.admin_commands": "mesh.cli.commands.admin",
@@ -190,6 +191,7 @@ OLD_PATHS |= {
     "mesh.metrics": "mesh.extensions.observe.metrics",
     "mesh.namespace": "mesh.extensions.namespaces.namespace",
     "mesh.observe": "mesh.extensions.observe",
+    "mesh.observe.web.access": "mesh.extensions.http.access",
     "mesh.own_loop": "mesh.base.own_loop",
     "mesh.private": "mesh.extensions.namespaces",
     "mesh.protocol.tellers": "mesh.protocol.frame_sources",
@@ -298,6 +300,7 @@ OLD_PATHS |= {
     "mesh.transport.rounds": "mesh.transport.dial_attempts",
     "mesh.transport.schedule": "mesh.transport.reconnect",
     "mesh.web": "mesh.extensions.observe.web",
+    "mesh.web.access": "mesh.extensions.http.access",
     "mesh.wire": "mesh.base.wire",
     "mesh.work": "mesh.extensions",
     "mesh.work.private": "mesh.extensions.namespaces",

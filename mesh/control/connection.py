@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Self
 
 from mesh.control import data_directories
-from mesh.control.errors import ConnectionLost, ControlError, NoNode, Unanswered
+from mesh.control.errors import ConnectionLost, ControlError, NoNode, OutdatedNode, Unanswered
 from mesh.control.session import Channel, Kind
 from mesh.control.socket_session import SocketSession
 
@@ -110,27 +110,39 @@ def _run(work: Awaitable[Any]) -> Any:
     raise AssertionError("a blocking session never suspends")
 
 
+def is_running(data: Path) -> bool:
+    """Whether a node runs with this data directory."""
+    try:
+        Client(data).close()
+    except NoNode:
+        return False
+    return True
+
+
 def running(mesh: str | None = None) -> list[dict[str, Any]]:
     """Return the status of each of this user's running nodes; with ``mesh``, only those of that mesh.
 
-    Raises ``Unanswered`` if the only nodes that were found do not answer.
+    Raises ``Unanswered`` or ``OutdatedNode`` if the only nodes that were found give no status.
     """
-    found, silent = [], None
+    found = []
+    failure: ControlError | None = None
     for data in data_directories.data_directories():
         try:
             with Client(data) as client:
                 status = client.ask("status", wait=5.0)
         except (NoNode, ConnectionLost):
             continue  # left over from a crash, or just ending
+        except OutdatedNode as outdated:
+            failure = outdated
+            continue
         except ControlError:
-            silent = data
+            remedy = "it may be suspended, hang or be overloaded; try again"
+            failure = Unanswered(f"the node in {data} does not answer", remedy)
             continue
         if mesh is None or status["mesh"] == mesh:
             found.append(status)
-    if silent is not None and not found:
-        raise Unanswered(
-            f"the node in {silent} does not answer", "it may be suspended, hang or be overloaded; try again"
-        )
+    if failure is not None and not found:
+        raise failure
     return found
 
 

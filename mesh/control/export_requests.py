@@ -13,11 +13,11 @@ from crdt.export.decoder import decode
 from crdt.export.deletions import describe_deletions
 from crdt.export.encoder import encode
 from crdt.export.restore import Restore
+from mesh.control.node_requests import Process
 from mesh.control.session import PART_BYTES
 from mesh.control.state_requests import Level, SpaceQuery
 from mesh.core.control_request import ControlStream, ControlUpload, Name, NotSo, Seconds
 from mesh.core.node import CoreNode
-from mesh.extensions.audit.extension import AuditExtension
 from mesh.state.space import Space
 from mesh.trust.policy import space_need
 
@@ -32,7 +32,7 @@ class ExportSpace(SpaceQuery, ControlStream, frozen=True, tag="export"):
     repeatable = False  # the parts of two members do not fit together
 
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
-        context = AuditExtension.of(node).context
+        context = Process.of(node).context
         # A mistyped name must not give an empty backup.
         if not node._has_space(self.space):
             raise NotSo(f"this node has no space {self.space!r}")
@@ -55,7 +55,7 @@ class ImportSpace(ControlUpload, frozen=True, tag="import"):
     timeout: Seconds = 10.0
 
     async def receive(self, node: CoreNode, items: AsyncIterator[Any]) -> Any:
-        context = AuditExtension.of(node).context
+        context = Process.of(node).context
         raw = await _joined(items)
         export = await context.offload(partial(decode, raw))
         name = export.space if self.space is None else self.space
@@ -85,7 +85,7 @@ async def _losses(node: CoreNode, name: str, export: Export) -> list[str]:
     async with node._borrow(name) as space:
         await space.ready()
         present = capture(space._doc)
-    return await AuditExtension.of(node).context.offload(partial(describe_deletions, present, export, LOSSES_SHOWN))
+    return await Process.of(node).context.offload(partial(describe_deletions, present, export, LOSSES_SHOWN))
 
 
 async def _joined(parts: AsyncIterator[bytes]) -> bytes:

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, Protocol
 
 from mesh.control.log_positions import LogPositions
 from mesh.core.extension import Context, Extension
@@ -20,12 +21,23 @@ QUEUES: dict[str, tuple[Unit, str]] = {
 }
 
 
+class AgentListing(Protocol):
+    """The agents that a client follows, if this node has the extension for them."""
+
+    def by_key(self) -> Mapping[str, Any]:
+        """Those that the caller may see: dataclasses with the field ``node``, which is a ``Member``."""
+
+    def watch(self, callback: Callable[[], None]) -> Callable[[], None]:
+        """Call ``callback`` when they change. Returns a function that ends this."""
+
+
 class ClientsExtension(Extension):
     """Creates the server when the first client connects."""
 
     def __init__(self) -> None:
         self._server: ClientServer | None = None
         self._is_leaving = False
+        self.agents: AgentListing | None = None
         self.log_positions: LogPositions  # only in a mesh with invitations
 
     def open(self, context: Context) -> None:

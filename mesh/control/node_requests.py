@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections import deque
-from collections.abc import AsyncGenerator, Callable, Mapping
+from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -16,7 +16,6 @@ from mesh.core.control_request import ControlQuery, ControlRequest, ControlStrea
 from mesh.core.diagnosis import Finding, diagnose
 from mesh.core.extension import Extension
 from mesh.core.node import CoreNode
-from mesh.extensions.connections.extension import AdaptersExtension
 from mesh.protocol.facts import ClockAhead, ClockUnset, Fact, PeerMisbehaved, PeerRefused
 from mesh.transport.identity import NodeId
 
@@ -71,20 +70,24 @@ async def diagnosis(node: CoreNode) -> list[Finding]:
     return diagnose(await Status().answer(node), await Members().answer(node), await Explain().answer(node))
 
 
+def _merged(reports: Iterable[Callable[[], dict[str, Any]]]) -> dict[str, Any]:
+    return {name: value for report in reports for name, value in report().items()}
+
+
 class Status(ControlQuery, frozen=True, tag="status"):
     """The identity and state of the node."""
 
     async def answer(self, node: CoreNode) -> Any:
         process, members = Process.of(node), node.members()
         states = {state: sum(each.state == state for each in members) for state in ("alive", "suspect", "down", "left")}
-        adapters, spaces = AdaptersExtension.of(node).describe(), node._partial_spaces()
+        spaces = node._partial_spaces()
         return {
             "id": str(node.id), "name": node.name, "mesh": node.mesh_name, "addresses": list(node.addresses),
             "data": str(process.data), "pid": os.getpid(), "version": process.version, "members": states,
             "loopback_only": node.is_loopback_only, "chaos": process.chaos, "metrics": process.metrics(),
             "join_state": node.join_state, "profile": node._profile,
             "has_secret_file": bool(process.invitation.get("secret_file")),
-            **({"adapters": adapters} if adapters else {}), **({"spaces": spaces} if spaces else {}),
+            **_merged(process.context.reports.status), **({"spaces": spaces} if spaces else {}),
             **process.standing(),
         }  # fmt: skip
 
@@ -115,19 +118,8 @@ class Invite(ControlRequest, frozen=True, tag="invite"):
             "name": node.name,
             "addresses": list(node.addresses),
             **Process.of(node).invitation,
-            **_etcd_setting(node),
+            **_merged(Process.of(node).context.reports.invite),
         }
-
-
-def _etcd_setting(node: CoreNode) -> dict[str, str]:
-    """Only a URL with credentials. Without one the other node inherits the address, and so follows a move."""
-    from mesh.extensions.consensus.etcd.url import EtcdUrl
-    from mesh.extensions.consensus.extension import ConsensusExtension
-
-    if (given := ConsensusExtension.of(node).url) is None:
-        return {}
-    url = EtcdUrl.parse(given)
-    return {} if url.local == url.public else {"consensus": url.local}
 
 
 class Admission(ControlRequest, frozen=True, tag="admission"):

@@ -10,7 +10,6 @@ from typing import Any, Literal, TypeVar, get_args, get_origin
 import msgspec
 
 from mesh.base.version import own_version
-from mesh.control import legacy
 from mesh.control.session import unpack
 from mesh.core.control_request import ControlRequest, NoSuchRequest
 
@@ -18,6 +17,7 @@ S = TypeVar("S", bound=msgspec.Struct)
 
 CORE = (
     "mesh.control.node_requests",
+    "mesh.control.mesh_requests",
     "mesh.control.state_requests",
     "mesh.control.export_requests",
     "mesh.control.message_requests",
@@ -53,8 +53,6 @@ def requests_in(modules: tuple[str, ...]) -> dict[str, type[ControlRequest]]:
 def decode(raw: bytes, modules: tuple[str, ...]) -> ControlRequest:
     """The request in ``raw``, of the core or of ``modules``. Raises ``NoSuchRequest``, and ``ValueError``."""
     tag = Head.of(raw).do
-    if tag in legacy.NAMES:
-        return decode(legacy.upgrade_request(raw), modules)
     kind = requests_in((*CORE, *modules)).get(tag)
     if kind is None:
         raise NoSuchRequest(f"the running node (gossamer {own_version()}) does not know the request {tag!r:.80}")

@@ -6,10 +6,8 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Literal, TypeAlias
 
 from crdt.compat import with_old_settings
+from mesh.base.extensions import ArchiveConfig, AuditConfig, ScoreWeights
 from mesh.base.state_config import StateConfig
-from mesh.extensions.agents.score_weights import ScoreWeights
-from mesh.extensions.archive.config import ArchiveConfig
-from mesh.extensions.audit.config import AuditConfig
 from mesh.messaging.config import MessagingConfig
 from mesh.protocol.stack import StackConfig
 from mesh.transport.address import DEFAULT_PORT

@@ -27,7 +27,7 @@ ARCHIVE = "archive.db"
 DATABASES = (STATE, ARCHIVE)
 REQUIRED_FILES = (KEY_FILE, STATE)
 FILES = (*DATABASES, KEY_FILE, data_format.FILE)  # a node makes all others anew, except for notes
-NOTE = re.compile(r"ignores-GOSSAMER_[\w.%-]+")  # see ``mesh.cli.config.older_nodes``
+NOTE = re.compile(r"ignores-GOSSAMER_[\w.%-]+")  # see ``mesh.compat.cli.ignored_variables``
 STEP_BYTES = 4 << 20
 SNAPSHOT_TRIES = 100
 

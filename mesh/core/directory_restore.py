@@ -14,7 +14,6 @@ from mesh.state.disk.restore_mark import mark_restored
 from mesh.transport.system.files import replace, sync_folder
 from mesh.transport.system.private_files import make_private_folder
 
-MARKS_SINCE = 4  # the format of the first release that reads the mark of a restore
 DRAFT = "restore.tmp"
 OF_NEW_VOLUMES = ("lost+found", "System Volume Information", "$RECYCLE.BIN")
 

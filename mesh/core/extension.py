@@ -9,7 +9,7 @@ import asyncio
 import inspect
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Mapping
 from contextlib import AsyncExitStack, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from random import Random
 from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeAlias, TypeVar
 
@@ -86,6 +86,16 @@ class Peer:
     def is_present(self) -> bool:
         """Whether it is alive, or only suspected."""
         return self.state in ("alive", "suspect")
+
+
+@dataclass(frozen=True, slots=True)
+class Reports:
+    """What extensions add to the reports of a node: fields of the requests "status" and "invite", and rows of
+    ``node.explain()``."""
+
+    status: list[Callable[[], dict[str, Any]]] = field(default_factory=list)
+    invite: list[Callable[[], dict[str, Any]]] = field(default_factory=list)
+    explain: list[Callable[[], list[dict[str, Any]]]] = field(default_factory=list)
 
 
 class Extension:
@@ -178,7 +188,8 @@ class Context:
     ``heartbeat_clock``, ``hint``, ``identity``, ``is_copy``, ``is_disk_low``, ``is_linked``, ``is_new``,
     ``is_partial``, ``is_private``, ``is_retired``, ``is_revoked``, ``joining``, ``joins``, ``left_behind``, ``listen``,
     ``may_be_alone``, ``may_keep``, ``may_see``, ``may_write``, ``member``, ``mesh``, ``name_of``, ``namespace``,
-    ``on_rights``, ``principal``, ``private``, ``query``, ``reach_mesh``, ``renew_space``, ``require``,
+    ``on_rights``, ``principal``, ``private``, ``query``, ``reach_mesh``, ``renew_space``, ``reports``,
+    ``require``,
     ``require_clearance``, ``require_open``, ``require_still_inside``, ``restore``, ``rights_changed``, ``root``,
     ``save_restore``, ``search``, ``sees_less_than_caller``, ``send``, ``skipped_s``, ``spans``, ``stopped_disks``,
     ``table``, ``title``, ``trust``, ``unheard``, ``uptime_ms``, ``voters``, ``wait_for_mesh``, ``within``.
@@ -204,6 +215,7 @@ class Context:
         self.joins = joins
         self.may_be_alone = runtime.joining.may_be_alone
         self.root = self
+        self.reports = Reports()
         self.left_behind = runtime.left_behind  # what its stop could not hand over: see ``hand_over.py``
         self.private: dict[str, Context] = {}  # of the private namespaces that this node is in
         self.entered: set[str] = set()  # those that it has been in since it started
@@ -336,7 +348,7 @@ class Context:
 
     def serve(self, name: str, handler: RequestHandler, *, timeout: float | None = None) -> None:
         """Answer requests, as ``node.on`` does. The name begins with "mesh/". ``node.instrument`` skips them. In a
-        mesh by invitation the sender needs the role writer, unless ``OPEN_TO_READERS`` has the name."""
+        mesh by invitation the sender needs the role writer, unless a manifest of gossamer says otherwise."""
         self.node.on(self._hidden(name), timeout=timeout)(handler)
 
     def request(self, to: NodeId, name: str, body: Any = None, *, timeout: float | None) -> Coroutine[Any, Any, Any]:

@@ -16,7 +16,6 @@ import msgspec
 
 from crdt import CrdtError
 from mesh.base.errors import AccessDenied, MeshError, NoHandler
-from mesh.base.own_names import RESTORED_AT, SCHEDULES
 from mesh.core.extension import JOIN_S, Context, Extension
 from mesh.messaging.content.received import Message
 from mesh.protocol.facts import NodeRestored
@@ -52,7 +51,9 @@ class RestoreExtension(Extension):
         self._spaces = context.node._running("a restore").spaces
         self._compared: set[NodeId] = set()
         self.waits: list[Callable[[], Wait | None]] = [self._wait_of_shares]
+        self.on_restored: list[Callable[[int], None]] = []  # each receives the time of the restore, in milliseconds
         self.event = None
+        context.reports.explain.append(self._explain)
         context.serve(POSITIONS, self._on_positions)
         context.serve(TIME, self._on_time)
 
@@ -65,7 +66,8 @@ class RestoreExtension(Extension):
             self.event = NodeRestored(mark.is_copy)
             context.emit(self.event)
         if not mark.has_rights:
-            self._notify_schedules(mark)
+            for notify in self.on_restored:
+                notify(mark.at_ms)
             # A mesh of one has its rights when the start returns.
             self._advance(mark)
             self._tasks.append(context.spawn(self._run(mark), "restore"))
@@ -75,13 +77,6 @@ class RestoreExtension(Extension):
         while self._tasks:
             self._tasks.pop().cancel()
         super().close()
-
-    def _notify_schedules(self, mark: RestoreMark) -> None:
-        """The nodes that submit scheduled tasks need not be the restored ones."""
-        for context in (self.context, *self.context.private.values()):
-            if context.has_space(SCHEDULES):
-                with suppress(MeshError):
-                    context.space(SCHEDULES).register(RESTORED_AT).set(mark.at_ms)
 
     async def _run(self, mark: RestoreMark) -> None:
         context = self.context
@@ -164,7 +159,7 @@ class RestoreExtension(Extension):
     def _current_waits(self) -> list[Wait]:
         return [wait for describe in self.waits if (wait := describe())]
 
-    def explain(self) -> list[dict[str, Any]]:
+    def _explain(self) -> list[dict[str, Any]]:
         """Return the row for ``node.explain()``, if this node was restored."""
         mark = self.context.restore
         if mark is None:

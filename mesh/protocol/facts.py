@@ -5,6 +5,7 @@ The name of an event is ``noun.verb``. Its fields are plain values, and never se
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, fields
 from typing import Any, ClassVar
 
@@ -33,6 +34,10 @@ class Fact:
         """Return the event as one log line. Control characters are escaped, since peers supply some of the text."""
         line = " ".join([self.name, *(f"{key}={value}" for key, value in self.fields().items())])
         return line if line.isprintable() else line.encode("unicode_escape").decode("ascii")
+
+    def _sentence(self, name_of: Callable[[NodeId], str]) -> str:
+        """How ``gossamer up`` prints an event of an extension, escaped. Without a sentence it prints the fields."""
+        return ""
 
 
 @dataclass(frozen=True, slots=True)

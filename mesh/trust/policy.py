@@ -8,23 +8,19 @@ from functools import lru_cache
 from typing import NamedTuple
 
 from mesh.base.errors import ON_MESSAGE, AccessDenied
+from mesh.base.extensions import MANIFESTS
 from mesh.trust.statements import Access, Kind, Role, is_own_space
 from mesh.trust.trust import Standing, Trust
 
-# The mesh's own requests that a reader may send. All others need the role writer.
+# The mesh's own requests that a reader may send. All others need the role writer, or admin.
 OPEN_TO_READERS = frozenset({
-    # They change nothing.
-    "mesh/load", "mesh/links", "mesh/metrics/history", "mesh/metrics/agents", "mesh/traces/spans", "mesh/traces/latest",
-    "mesh/records/3/list", "mesh/records/list", "mesh/blobs/list", "mesh/tasks/pending", "mesh/tasks/delayed",
-    "mesh/archive/find", "mesh/archive/stays", "mesh/audit/heads", "mesh/trust/positions", "mesh/tasks/running",
-    "mesh/consensus",
+    # It changes nothing.
+    "mesh/trust/positions",
     # They concern only the sender.
-    "mesh/audit/witness", "mesh/search", "mesh/boot", "mesh/boot/ask", "mesh/restore/positions", "mesh/restore/time",
-    # They carry reads and writes, and their handlers check each.
-    "mesh/records/3", "mesh/records", "mesh/blobs", "mesh/voters", "mesh/voters/request", "mesh/tasks/forward",
+    "mesh/search", "mesh/boot", "mesh/boot/ask", "mesh/restore/positions", "mesh/restore/time",
+    *(name for manifest in MANIFESTS for name in manifest.reader_requests),
 })  # fmt: skip
-
-BACKUP_REQUEST = "mesh/backup"  # its answer has the key of a node, so the role writer is not enough
+FOR_ADMINS = {name: action for manifest in MANIFESTS for name, action in manifest.admin_requests.items()}
 
 SHUT_OUT = "Members refuse it as revoked: ask for a new invitation, and use a new data directory"
 
@@ -71,14 +67,6 @@ class Need(NamedTuple):
 
 
 MESSAGE = Need("capability", ON_MESSAGE)
-PROVIDE = Need(None, "run agents")
-READ_TASKS = Need(None, "read tasks", role="reader")
-WRITE_RECORDS = Need(None, "write the records of tasks")
-WRITE_BLOBS = Need(None, "store or delete blobs")
-WRITE_KEYS = Need(None, "take locks or write keys")
-USE_QUOTAS = Need(None, "use quotas")
-BACK_UP = Need(None, "back up other members", role="admin")
-VOTE = Need(None, "vote or change the voters")
 
 
 def private_name(request: str, namespace: str) -> str:
@@ -89,8 +77,8 @@ def private_name(request: str, namespace: str) -> str:
 @lru_cache(4096)
 def request_need(name: str) -> Need:
     """For the request or stream ``name``, or for a message if that is empty."""
-    if name == BACKUP_REQUEST:
-        return BACK_UP
+    if name in FOR_ADMINS:
+        return Need(None, FOR_ADMINS[name], role="admin")
     if name.startswith("mesh/"):
         request, _, namespace = name.partition("@")
         if namespace:

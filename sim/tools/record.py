@@ -15,7 +15,7 @@ from crdt import Document
 from mesh.core.runtime import Runtime
 from mesh.transport.base import MILLISECOND, SECOND
 from sim.base.trace import mark
-from sim.extensions.tasks.taps import tap_locks, tap_tasks
+from sim.extensions import modules_named
 from sim.machine.env import SimEnv
 from sim.machine.machine import Machine, Process
 from sim.machine.network import Network
@@ -77,8 +77,8 @@ class Recorder:
         self.traffic = Traffic(timeline)
         self._describer = Describer(Writes(timeline).changes)
         tap_output(timeline)
-        tap_tasks(timeline)
-        tap_locks(timeline)
+        for taps in modules_named("taps"):
+            taps.tap(timeline)
         timeline.after(Runtime, "__init__", self._on_node)
         timeline.before(Runtime, "tell", self._on_fact)
         timeline.before(Network, "datagram", self._on_datagram)

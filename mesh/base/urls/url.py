@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 from urllib.parse import quote, unquote
 
-from mesh.base.urls.errors import AdapterError, InvalidUrl
+from mesh.base.adapter_errors import AdapterError, InvalidUrl
 from mesh.transport.address import OTHER_URL, join_address
 from mesh.transport.mesh_keys import text_of
 

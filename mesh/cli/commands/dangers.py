@@ -53,6 +53,6 @@ def ask_dangerous(client: Any, do: str, /, *, wait: float = 30.0, **fields: Any)
     except Refused:
         if is_dry_run():
             raise
-        losses = []  # the request reports its own error, and a node of 0.3 has no previews
+        losses = []  # the request reports its own error
     announce(losses)
     return client.ask(do, wait=wait, **fields)

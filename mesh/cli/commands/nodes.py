@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -23,16 +24,13 @@ from mesh.cli.input.options import (
     node_options,
 )
 from mesh.cli.output.printer import Output
-from mesh.extensions.consensus.cli.use import consensus_option
-from mesh.extensions.consensus.cli.voters import consensus_of
-from mesh.extensions.gateway.cli.commands import gateway_options
-from mesh.extensions.observe.cli.web import web_options
-from mesh.extensions.yjs.cli.plugin import yjs_options
+from mesh.cli.process.plugin import installed_plugins, options_of
+from mesh.control.errors import UnknownRequest
 from mesh.transport.system.console import protect_stdout
 
 if TYPE_CHECKING:
-    from mesh import Agent
     from mesh.cli.config.settings import Settings
+    from mesh.cli.process.up import UpOptions
     from mesh.core.config import Profile
 
 LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
@@ -73,17 +71,6 @@ LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
     help="quiet: less idle traffic and fewer disk writes, but a silent failure is noticed later.",
 )
 @click.option(
-    "--audit/--no-audit", default=None, envvar="GOSSAMER_AUDIT", help="Keep an audit log. Default: with an invitation."
-)
-@consensus_option
-@click.option(
-    "--archive", metavar="URL|off", default=None, envvar="GOSSAMER_ARCHIVE",
-    help="Also archive finished tasks in this database: postgresql://, mongodb://, redis://, sqlite://. off: nowhere.",
-)  # fmt: skip
-@click.option("--archive-calls", is_flag=True, help="Also archive the calls that this node's agents answer.")
-@click.option("--archive-bodies", is_flag=True, help="The same, with their arguments and results.")
-@click.option("--mirror", metavar="SPACE", multiple=True, help="Copy this space to the archive. May be repeated.")
-@click.option(
     "--grace", type=Seconds(), default=GRACE_S, show_default=True, envvar=GRACE_VARIABLE,
     help="Time for running steps of tasks to finish when the node stops.",
 )  # fmt: skip
@@ -94,17 +81,8 @@ LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
 @log_format_option
 @click.option("--json", "as_json", is_flag=True, help="Print events as JSON, one per line. The first is ready.")
 @click.option("--chaos", is_flag=True, help="Let commands cut links on purpose, for demos and tests.")
-@web_options()
-@yjs_options
-@gateway_options
-def up(
-    name: str | None, mesh: str, secret_file: Path | None, is_open: bool, listen: str | None, join: tuple[str, ...],
-    no_discovery: bool, data: Path | None, grace: float, log_level: str | None, as_json: bool, chaos: bool,
-    advertise: str | None = None, archive: str | None = None, archive_calls: bool = False, archive_bodies: bool = False,
-    mirror: tuple[str, ...] = (), audit: bool | None = None, invite: str | None = None, profile: Profile = "default",
-    agents: tuple[Agent, ...] = (), log_format: str = "text", consensus: str | None = None, not_alone: bool = False,
-    settings: Settings | None = None, **gateways: Any,
-) -> None:  # fmt: skip
+@options_of(installed_plugins())
+def up(**given: Any) -> None:
     """Run a node here until Ctrl-C, SIGTERM or `gossamer leave`.
 
     Without --secret-file, --invite or --open it listens on this machine only. NAME defaults to the name in the
@@ -118,6 +96,19 @@ def up(
     node. A slow reader never blocks the node: beyond 1 MiB of waiting output, lines are left out and reported as
     dropped (count).
     """
+    options = read_options(**given)
+    from mesh.cli.process.up import main
+
+    main(options)
+
+
+def read_options(
+    name: str | None, mesh: str, secret_file: Path | None, is_open: bool, listen: str | None, join: tuple[str, ...],
+    no_discovery: bool, data: Path | None, grace: float, log_level: str | None, as_json: bool, chaos: bool,
+    advertise: str | None, invite: str | None, profile: Profile, log_format: str, not_alone: bool,
+    settings: Settings | None = None, **of_plugins: Any,
+) -> UpOptions:  # fmt: skip
+    """Check the options of ``up``, and prepare this process for a node."""
     if secret_file is not None and is_open:
         raise click.UsageError("--secret-file and --open cannot be combined")
     if invite is not None and is_open:
@@ -128,28 +119,15 @@ def up(
     fetch_ahead()
     from mesh.cli.config.settings import DEFAULTS
     from mesh.cli.output.logs import show_logs
-    from mesh.cli.process.up import UpOptions, main
-    from mesh.extensions.agents.cli.crew_settings import NodeSettings
-    from mesh.extensions.gateway.cli.endpoints import Gateways
-    from mesh.extensions.observe.cli.page import WebOptions
-    from mesh.extensions.yjs.cli.rooms import YjsOptions
+    from mesh.cli.process.up import UpOptions
 
     show_logs(log_level, log_format)
-    yjs = YjsOptions.take(gateways)
     options = UpOptions(
         name=name, mesh=mesh, secret_file=secret_file, open=is_open, listen=listen, advertise=advertise, join=join,
-        discovery=not no_discovery, data=data and data.absolute(), json=as_json, chaos=chaos, agents=agents,
-        grace_s=grace, web=WebOptions.take(gateways), gateways=Gateways(**gateways), crew=NodeSettings.take(),
-        consensus=consensus, archive=archive, archive_calls="bodies" if archive_bodies else archive_calls,
-        mirror=mirror, audit=audit, invite=invite, profile=profile, alone=not not_alone, yjs=yjs,
-        settings=settings or DEFAULTS,
+        discovery=not no_discovery, data=data and data.absolute(), json=as_json, chaos=chaos, grace_s=grace,
+        invite=invite, profile=profile, alone=not not_alone, settings=settings or DEFAULTS,
     )  # fmt: skip
-    if options.crew is not None and name in options.crew.leaving:
-        from mesh.extensions.agents.cli.crew_hand_over import run as hand_over
-
-        main(options, hand_over)
-    else:
-        main(options)
+    return options.with_plugins(installed_plugins(), of_plugins)
 
 
 @command()
@@ -238,7 +216,7 @@ def status(data: Path | None, mesh: str | None, as_json: bool) -> None:
     It also shows the leader and lag of the voters, and the holders of each partial space.
     """
     with client_of(data, mesh) as client:
-        fields, (groups, etcd) = client.ask("status"), consensus_of(client)
+        fields, (groups, etcd) = client.ask("status"), _consensus_of(client)
     out = Output(json=as_json)
     if as_json:
         out.value(fields | {key: each for key, each in (("consensus", groups), ("etcd", etcd)) if each})
@@ -259,6 +237,13 @@ def status(data: Path | None, mesh: str | None, as_json: bool) -> None:
         out.note(f"{'voters':<15}{escape(summary_of(group))}", hang=15)
     if etcd:
         out.note(f"{'etcd':<15}{escape(summary_of_etcd(etcd))}", hang=15)
+
+
+def _consensus_of(client: Any) -> tuple[list[dict[str, Any]], dict[str, Any] | None]:
+    """The groups of voters that a node knows, and the state of its etcd. One without consensus has neither."""
+    with suppress(UnknownRequest):
+        return client.ask("voters.status"), client.ask("consensus.etcd")
+    return [], None
 
 
 def _holders_of(space: dict[str, Any]) -> str:
@@ -291,7 +276,7 @@ def doctor(data: Path | None, mesh: str | None, as_json: bool) -> int:
 
     with client_of(data, mesh) as client:
         status_fields, listed, explained = client.ask("status"), client.ask("members"), client.ask("explain")
-        groups, etcd = consensus_of(client)
+        groups, etcd = _consensus_of(client)
     findings = diagnose(status_fields, listed, explained, groups, etcd)
     rows = [{"is": each.level, "what": each.text, "remedy": each.remedy} for each in findings]
     full = {"well": all(each.level != "bad" for each in findings), "findings": rows, "explain": explained}

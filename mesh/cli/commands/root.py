@@ -3,26 +3,18 @@
 from __future__ import annotations
 
 import os
+from functools import partial
+from importlib import import_module
 
 import click
 
+from mesh.base.extensions import INSTALLED, load
+from mesh.base.manifest import CommandEntry
 from mesh.cli.commands import exports, messages, nodes, state
 from mesh.cli.commands.admin import admin, invite, revoke
-from mesh.cli.input.group import Group, Lazy
-from mesh.cli.input.options import ANY_MEMBER, SELECT_NODE, join_options
+from mesh.cli.input.group import Group
+from mesh.cli.input.options import REACH, SELECT_NODE, add_join_options
 from mesh.cli.output.printer import Output
-from mesh.extensions.agents.cli import commands as agents
-from mesh.extensions.archive.cli.history import history
-from mesh.extensions.audit.cli.commands import audit
-from mesh.extensions.backup.cli import commands as backups
-from mesh.extensions.blobs.cli import commands as blobs
-from mesh.extensions.consensus.cli.kv import kv
-from mesh.extensions.consensus.cli.locks import leader, lock
-from mesh.extensions.consensus.cli.use import consensus
-from mesh.extensions.consensus.cli.voters import voters
-from mesh.extensions.observe.cli.traces import trace
-from mesh.extensions.tasks.cli import commands as tasks
-from mesh.extensions.tasks.cli import schedules as overviews
 
 
 def _prepare() -> None:
@@ -39,33 +31,19 @@ gossamer = Group(
     epilog="VALUE is JSON; anything else is text. Exit codes: 0 success, 1 failure, 2 wrong usage, 3 no running node.",
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110},
     no_args_is_help=True,
-    lazy={
-        "demo": Lazy("mesh.extensions.demo.command", "demo", "Three real nodes here: cut, healed, killed, recovered."),
-        "web": Lazy("mesh.extensions.observe.cli.web", "web", "Serve a live page of the mesh, beside a running node."),
-        "top": Lazy("mesh.extensions.observe.cli.top", "top", "Show nodes, agents and tasks, live."),
-        "bench": Lazy("gossamer.bench.cli", "command", "Measure this machine: each figure beside its reference."),
-        "gateway": Lazy(
-            "mesh.extensions.gateway.cli.commands", "gateway", "Offer all agents to A2A and MCP clients, beside a running node."
-        ),
-        "bridge": Lazy("mesh.extensions.brokers.cli.commands", "bridge", "Forward messages between a broker and the mesh."),
-        "mcp": Lazy("mesh.extensions.gateway.cli.commands", "mcp", "Offer all agents as tools to an editor or assistant."),
-        "grant": Lazy("mesh.cli.commands.grants", "grant", "Give, list and withdraw rights beyond a role."),
-        "namespace": Lazy("mesh.extensions.namespaces.cli.commands", "namespace", "Make namespaces private, and list them."),
-        "sim": Lazy("sim.tools.cli", "group", "Run the same nodes in a simulated world that obeys a seed."),
-    },
     sections={
-        "Start here": ("demo", "up", "run", "members", "status", "web", "doctor", "leave"),
-        "Agents and tasks": ("agents", "call", "task", "schedules", "top", "history", "trace", "pool"),
+        "Start here": ("up", "members", "status", "doctor", "leave"),
+        "Agents and tasks": (),
         "Shared state and files": (
             "get", "put", "incr", "decr", "add", "remove", "edit", "delete", "watch", "dump", "digest", "drop-space",
-            "export", "import", "blob",
+            "export", "import",
         ),
         "Messages": ("send", "request", "publish", "subscribe", "tap", "pending-letters", "dead-letters"),
-        "Locks and consensus": ("voters", "consensus", "lock", "locks", "leader", "kv"),
-        "Other systems": ("mcp", "gateway", "bridge", "routes"),
-        "Access": ("secret", "admin", "invite", "revoke", "grant", "namespace", "audit"),
-        "Maintenance": ("backup", "restore", "drain", "retire", "id"),
-        "Tools": ("sim", "bench", "completion"),
+        "Locks and consensus": (),
+        "Other systems": (),
+        "Access": ("secret", "admin", "invite", "revoke", "grant"),
+        "Maintenance": ("retire", "id"),
+        "Tools": ("sim", "completion"),
     },
 )  # fmt: skip
 
@@ -95,18 +73,39 @@ def _result(code: int | None) -> int:
     return code or 0
 
 
-for _module in (nodes, state, exports, backups, messages, agents, overviews):
-    for _each in vars(_module).values():
-        if isinstance(_each, click.Command):
-            gossamer.add_command(_each)
-gossamer.add_command(tasks.task)  # groups: their commands are below them
-gossamer.add_command(blobs.blob)
-for _each in (audit, history, trace, voters, consensus, lock, leader, kv, admin, invite, revoke):
-    gossamer.add_command(_each)
-for _name in ANY_MEMBER & gossamer.commands.keys():
-    _each = gossamer.commands[_name]
-    for _leaf in _each.commands.values() if isinstance(_each, click.Group) else (_each,):
-        _leaf.params += join_options()
+def _with_reach(command: click.Command) -> click.Command:
+    if REACH.get(str(command.name)) == "any member":
+        add_join_options(command)
+    return command
+
+
+def _add_core_commands() -> None:
+    found = [value for module in (nodes, state, exports, messages) for value in vars(module).values()]
+    for command in (*found, admin, invite, revoke):
+        if isinstance(command, click.Command):
+            gossamer.add_command(_with_reach(command))
+    summary = "Give, list and withdraw rights beyond a role."
+    gossamer.add_lazy("grant", summary, lambda: import_module("mesh.cli.commands.grants").grant)
+    summary = "Run the same nodes in a simulated world that obeys a seed."
+    gossamer.add_lazy("sim", summary, lambda: import_module("sim.tools.cli").group)
+
+
+def _load_command(extension: str, entry: CommandEntry) -> click.Command:
+    return _with_reach(load(extension, entry.place))
+
+
+def _add_extension_commands() -> None:
+    for extension, manifest in INSTALLED.items():
+        for entry in manifest.commands:
+            gossamer.list_in(entry.section, entry.name, entry.before)
+            if entry.summary:
+                gossamer.add_lazy(entry.name, entry.summary, partial(_load_command, extension, entry))
+            else:
+                gossamer.add_command(_load_command(extension, entry))
+
+
+_add_core_commands()
+_add_extension_commands()
 
 
 @gossamer.command()

@@ -67,6 +67,7 @@ class MemberCommand(Command):
             raise
         if not ctx.resilient_parsing:
             from mesh.cli.config.configuration import Configuration
+            from mesh.compat.cli.ignored_variables import spare_older_nodes
 
             file, assignments = map(ctx.params.pop, _OWN_OPTIONS)
             is_variable = ctx.get_parameter_source("config_file") is click.core.ParameterSource.ENVIRONMENT
@@ -77,7 +78,7 @@ class MemberCommand(Command):
             if is_stray:
                 configuration.warnings.append(("GOSSAMER_CONFIG is ignored", "name a file that ends in .toml"))
             configuration.apply(ctx)
-            configuration.spare_older_nodes(ctx)
+            spare_older_nodes(configuration, ctx)
             ctx.meta[_CONFIGURATION] = configuration
         return rest
 

@@ -72,34 +72,12 @@ class Configuration:
 
             ctx.params["settings"] = settings_from(settings)
 
-    def spare_older_nodes(self, ctx: click.Context) -> None:
-        """After ``apply``, take back the variables that would give a node from before 0.4 another name or mesh."""
-        keys = [key for key in ("name", "mesh") if key in self.entries and self.entries[key].is_variable]
-        if not keys:
-            return
-        from mesh.cli.config.older_nodes import notes_at_start
-        from mesh.cli.config.selection import is_mesh_ignored
+    def override(self, key: str, value: Any) -> None:
+        """Let child processes use ``value``. They still inherit the variable of ``key``, which the app may need."""
+        self._assignments += (f"{key}={value or ''}",)
 
-        command = str(ctx.command.name)
-        former = ctx.params | {key: self._without_variable(key) for key in keys if key not in self.flags}
-        is_beside_node = command in ("gateway", "bridge") and not former.get("join")
-        for key in keys:
-            if former[key] == self.entries[key].value:
-                continue
-            if key == "mesh" and is_beside_node:
-                remedy = "unset it, or give --mesh" if is_mesh_ignored(former["data"]) else ""
-            else:
-                notes = ", ".join(map(str, notes_at_start(key, command, former)))
-                remedy = notes and f"unset it. To apply it instead, delete {notes}"
-            if remedy and key not in self.flags:
-                self.warnings.append(
-                    (f"{variable_of(key)} is ignored, so a node from before 0.4 keeps its {key}", remedy)
-                )
-                ctx.params[key] = former[key]
-                # Child processes inherit the variable, which the app may need.
-                self._assignments += (f"{key}={former[key] or ''}",)
-
-    def _without_variable(self, key: str) -> Any:
+    def without_variable(self, key: str) -> Any:
+        """The value that the option ``key`` has by the file alone."""
         for entry in from_file(self.file) if self.file else ():
             if entry.value and self._keys.find(entry) == key:
                 return option_value(self.options[key], entry)

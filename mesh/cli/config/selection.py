@@ -10,9 +10,9 @@ from click.core import ParameterSource
 
 from mesh.base.setting_names import variable_of
 from mesh.cli.config.keys import Keys
-from mesh.cli.config.older_nodes import DEFAULT_MESH, is_ignored_here
 from mesh.cli.config.sources import from_file
 from mesh.cli.output.printer import complain
+from mesh.compat.cli.ignored_variables import DEFAULT_MESH, is_ignored_here, mesh_variable
 from mesh.control.connection import running
 from mesh.control.data_directories import folder_name, used_directories
 
@@ -23,7 +23,7 @@ def select_node(ctx: click.Context, data: Path | None, mesh: str | None) -> tupl
         return data, mesh
     is_data_typed = ctx.get_parameter_source("data") is ParameterSource.COMMANDLINE
     file = {} if is_data_typed else _configured()
-    configured_mesh = _mesh_variable(data, mesh) or file.get("mesh")
+    configured_mesh = mesh_variable(data, mesh) or file.get("mesh")
     if mesh is not None and mesh != (configured_mesh or DEFAULT_MESH):
         return data, mesh  # the configured node is in another mesh than the flag names
     mesh = mesh or configured_mesh
@@ -44,20 +44,6 @@ def _configured() -> dict[str, str]:
     if found and "invite" not in found and not os.environ.get(variable_of("invite")):
         found.setdefault("mesh", DEFAULT_MESH)
     return found
-
-
-def _mesh_variable(data: Path | None, flag: str | None) -> str | None:
-    mesh = os.environ.get(variable_of("mesh"))
-    if mesh and flag is None and is_mesh_ignored(data):
-        complain("GOSSAMER_MESH is ignored, since a node from before 0.4 has kept its mesh", "unset it, or give --mesh")
-        return None
-    return mesh
-
-
-def is_mesh_ignored(data: Path | None) -> bool:
-    """Whether GOSSAMER_MESH, which is set, names no mesh here because an older node ignores it."""
-    mesh = os.environ[variable_of("mesh")]
-    return not running(mesh) and is_ignored_here("mesh", data)
 
 
 def _name_variable(ctx: click.Context, mesh: str | None) -> str | None:

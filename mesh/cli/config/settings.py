@@ -3,44 +3,41 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, fields, is_dataclass, replace
-from typing import Any
+from dataclasses import fields, is_dataclass, replace
+from typing import Any, TypeAlias
 
+from mesh.base.extensions import entry_points, load
 from mesh.cli.config.sources import Entry
 from mesh.cli.config.values import setting_value
 from mesh.control.errors import Misused
 from mesh.core.config import NodeConfig
-from mesh.extensions.http.limits import REQUEST_BYTES_MAX, Limits
-from mesh.extensions.yjs.limits import RoomLimits
+
+Settings: TypeAlias = Mapping[str, Any]
+"""A dataclass of settings for "node", and for each extension that has one. Keys begin with that name, except "node"."""
+
+DEFAULTS: Settings = {
+    "node": NodeConfig(tune_interpreter=True),
+    **{extension: load(extension, place) for extension, place in entry_points("settings").items()},
+}
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Settings:
-    """Keys begin with the names of these fields, except for those of ``node``."""
-
-    node: NodeConfig
-    gateway: Limits
-    yjs: RoomLimits
-
-
-DEFAULTS = Settings(
-    node=NodeConfig(tune_interpreter=True), gateway=Limits(body_bytes_max=REQUEST_BYTES_MAX), yjs=RoomLimits()
-)
-
-
-def setting_keys(group: Any = DEFAULTS, prefix: str = "") -> Iterator[tuple[str, type]]:
+def setting_keys() -> Iterator[tuple[str, type]]:
     """The key of each setting, with the class that declares it."""
+    for name, group in DEFAULTS.items():
+        yield from _keys(group, _prefix_of(name))
+
+
+def _keys(group: Any, prefix: str) -> Iterator[tuple[str, type]]:
     for field in fields(group):
         if is_dataclass(inner := getattr(group, field.name)):
-            yield from setting_keys(inner, _prefix_of(prefix + field.name))
+            yield from _keys(inner, f"{prefix}{field.name}.")
         else:
             yield prefix + field.name, type(group)
 
 
 def settings_from(entries: Mapping[str, Entry]) -> Settings:
     """The defaults, with the values of ``entries``. Raises ``Misused``."""
-    settings: Settings = _changed(DEFAULTS, "", entries)
-    return settings
+    return {name: _changed(group, _prefix_of(name), entries) for name, group in DEFAULTS.items()}
 
 
 def _changed(group: Any, prefix: str, entries: Mapping[str, Entry]) -> Any:
@@ -51,7 +48,7 @@ def _changed(group: Any, prefix: str, entries: Mapping[str, Entry]) -> Any:
         key = prefix + field.name
         default = getattr(group, field.name)
         if is_dataclass(default):
-            values[field.name] = _changed(default, _prefix_of(key), entries)
+            values[field.name] = _changed(default, f"{key}.", entries)
         elif key in entries:
             values[field.name] = setting_value(key, default, str(field.type), entries[key])
             places.append(entries[key].place)

@@ -35,7 +35,7 @@ def from_file(path: Path) -> list[Entry]:
     """The keys of a file, with dots after their tables. Raises ``Misused``."""
     import tomllib
 
-    from mesh.extensions.agents.cli.arguments import text_of
+    from mesh.cli.input.text_files import text_of
 
     try:
         with path.open("rb") as file:

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import importlib
 import re
-from collections.abc import Mapping, Sequence
-from importlib.util import find_spec
-from pathlib import Path
+from collections.abc import Callable, Mapping, Sequence
+from functools import cache
 from typing import NamedTuple
 
 import click
@@ -48,25 +46,29 @@ class Command(click.Command):
 
 
 class Lazy(NamedTuple):
-    """A command that lives in a module imported only when it runs."""
-
-    module: str
-    name: str
-    help: str
+    summary: str
+    load: Callable[[], click.Command]
 
 
 class Group(click.Group):
-    """Commands in sections. One that no section names is listed with the others of its module. ``lazy`` ones are
-    imported when they run, not for help."""
+    """Commands in sections. One that no section names is listed with the others of its module."""
 
     command_class = Command
 
-    def __init__(
-        self, *positional: object, lazy: Mapping[str, Lazy], sections: Mapping[str, Sequence[str]], **named: object
-    ) -> None:
+    def __init__(self, *positional: object, sections: Mapping[str, Sequence[str]], **named: object) -> None:
         super().__init__(*positional, **named)  # type: ignore[arg-type]
-        self._lazy = {name: each for name, each in lazy.items() if _is_there(each.module)}
-        self._sections = sections
+        self._lazy: dict[str, Lazy] = {}
+        self._sections = {title: [*names] for title, names in sections.items()}
+
+    def add_lazy(self, name: str, summary: str, load: Callable[[], click.Command]) -> None:
+        """Add a command that is loaded when it runs, and not for the list in the help."""
+        self._lazy[name] = Lazy(summary, cache(load))
+
+    def list_in(self, section: str, name: str, before: str = "") -> None:
+        """Show a command in ``section``: ``before`` another if that is there, else at the end."""
+        names = self._sections[section]
+        if name not in names:
+            names.insert(names.index(before) if before in names else len(names), name)
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         there = {*super().list_commands(ctx), *self._lazy}
@@ -75,10 +77,7 @@ class Group(click.Group):
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         lazy = self._lazy.get(cmd_name)
-        if lazy is None:
-            return super().get_command(ctx, cmd_name)
-        command: click.Command = getattr(importlib.import_module(lazy.module), lazy.name)
-        return command
+        return super().get_command(ctx, cmd_name) if lazy is None else lazy.load()
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
@@ -105,19 +104,6 @@ class Group(click.Group):
 
     def _help(self, ctx: click.Context, name: str) -> str:
         if name in self._lazy:
-            return self._lazy[name].help
+            return self._lazy[name].summary
         command = super().get_command(ctx, name)
         return command.get_short_help_str(limit=100) if command else ""
-
-
-def _is_there(module: str) -> bool:
-    """Whether ``package.module`` exists, found without importing the package."""
-    package, _, name = module.partition(".")
-    spec = find_spec(package)
-    if spec is None or spec.submodule_search_locations is None:
-        return False
-    inside = Path(*name.split("."))
-    return any(
-        (Path(folder) / inside).with_suffix(".py").is_file() or (Path(folder) / inside / "__init__.py").is_file()
-        for folder in spec.submodule_search_locations
-    )

@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+from mesh.cli.input.text_files import text_of
 from mesh.cli.output.printer import complain
 from mesh.control.errors import ControlError, Misused
-from mesh.extensions.agents.cli.arguments import text_of
 from mesh.transport.system.private_files import create_private_descriptor, how_to_hide, make_private_folder
 from mesh.trust.admin_key import AdminKey
 from mesh.trust.invite import PREFIX, Invite

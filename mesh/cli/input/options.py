@@ -11,6 +11,8 @@ from typing import Any, TypeVar, cast
 
 import click
 
+from mesh.base.extensions import MANIFESTS
+from mesh.base.manifest import Reach
 from mesh.cli.input.group import Command
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -18,26 +20,13 @@ F = TypeVar("F", bound=Callable[..., Any])
 GRACE_S = 10.0  # as ``NodeConfig.grace_s``, which help must not import
 GRACE_VARIABLE = "GOSSAMER_GRACE"
 SELECT_NODE = "gossamer.select_node"  # in ``ctx.meta``: what completes --data and --mesh from the configuration
-WEB_PREFIX = "--web"  # of all options of the page
-YJS_PREFIX = "--yjs"
 
-# Commands that only need some member. A client on another machine may give the first ones.
-ANY_MEMBER = frozenset({
-    "members", "get", "dump", "watch", "subscribe", "agents", "pool", "call", "task", "top", "blob", "trace",
-    "voters", "lock", "leader", "kv", "history", "audit", "export", "locks", "schedules", "routes",
-})  # fmt: skip
-ANY_NODE = (ANY_MEMBER - {"audit"}) | {
-    "put",
-    "incr",
-    "decr",
-    "add",
-    "remove",
-    "edit",
-    "delete",
-    "drop-space",
-    "import",
-    "publish",
-    "request",
+# See ``Reach``. All other commands need the node that the user means.
+REACH: dict[str, Reach] = {
+    **dict.fromkeys(("members", "get", "dump", "watch", "subscribe", "export"), "any member"),
+    **dict.fromkeys(("put", "incr", "decr", "add", "remove", "edit", "delete", "drop-space", "import"), "any node"),
+    **dict.fromkeys(("publish", "request"), "any node"),
+    **{entry.name: entry.reach for manifest in MANIFESTS for entry in manifest.commands},
 }
 
 command = partial(click.command, cls=Command)
@@ -166,6 +155,12 @@ def join_options() -> list[click.Option]:
     ]  # fmt: skip
 
 
+def add_join_options(command: click.Command) -> None:
+    """Give these options to ``command``, or to each command of a group."""
+    for leaf in command.commands.values() if isinstance(command, click.Group) else (command,):
+        leaf.params += join_options()
+
+
 def join_arguments() -> list[str]:
     """These options as they were given, without passwords."""
     from mesh.base.urls.url import without_passwords
@@ -180,7 +175,7 @@ def join_arguments() -> list[str]:
 def client_of(data: Path | None, mesh: str | None, *, is_any: bool = False) -> Any:
     """The connection of the current command: to the member of ``--join``, or to a node on this machine.
 
-    ``is_any``: any member of the mesh will do, as it does for the commands in ``ANY_NODE``.
+    ``is_any``: any member of the mesh will do, as it does for the commands that have such a ``REACH``.
     """
     from mesh.cli.output.printer import complain
 
@@ -191,7 +186,7 @@ def client_of(data: Path | None, mesh: str | None, *, is_any: bool = False) -> A
         return RemoteControl(new_client(data, mesh))
     from mesh.control.connection import connect
 
-    if ctx is not None and ctx.find_root().invoked_subcommand in ANY_NODE:
+    if ctx is not None and REACH.get(str(ctx.find_root().invoked_subcommand)) in ("any node", "any member"):
         return connect(data, mesh, is_any=True, warn=complain)
     return connect(data, mesh, is_any=is_any)
 

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterator, Mapping
 from contextlib import aclosing, contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import click
 from click.core import ParameterSource
 
 from mesh.base.error_values import EXPECTED, to_value
 from mesh.base.errors import MeshError
+from mesh.base.extensions import entry_points, load
 from mesh.cli.input.key_files import read_invite
 from mesh.cli.output.printer import complain
 from mesh.client import Client
@@ -21,11 +22,8 @@ from mesh.control.client.background import Background
 from mesh.control.client.errors import MeshUnreachable
 from mesh.control.connection import ANSWER_WAIT_S, END, connect
 from mesh.control.errors import ConnectionLost, ControlError, Misused, NoNode, Refused, Unanswered
-from mesh.control.session import Lost, pack
+from mesh.control.session import Lost
 from mesh.core.control_request import NotSo
-from mesh.extensions.blobs.client import RemoteBlobs
-from mesh.extensions.tasks.client import RemoteTasks
-from mesh.extensions.tasks.control import TaskChange
 
 CAUSE_S = 2.0  # how long a command that has lost its member tries to learn why
 REVOKED = "the member has ended the connection, since this client's invitation was revoked"
@@ -79,40 +77,34 @@ class NamedRequest(dict[str, Any]):
         return kind is not None and kind.repeatable
 
 
+class Remote(NamedTuple):
+    """The requests of an extension that cannot simply be repeated at another member, by name.
+
+    They are left to the methods of a ``Client``, so that they outlast a member too.
+    """
+
+    answers: Mapping[str, Callable[[Client, dict[str, Any]], Awaitable[Any]]] = {}
+    streams: Mapping[str, Callable[[Client, dict[str, Any]], AsyncGenerator[Any, None]]] = {}
+
+
+def _remotes() -> Iterator[Remote]:
+    return (load(extension, place) for extension, place in entry_points("remote").items())
+
+
 async def answer_through(client: Client, do: str, fields: dict[str, Any]) -> Any:
-    """What cannot simply be repeated is left to the methods of ``client``, so that it outlasts a member too."""
-    if do == "blob-put":  # the member cannot read the files of this machine
-        blobs = RemoteBlobs(client._connection, fields["namespace"])
-        ref = await blobs.put(fields["path"], fields["copies"], keep=fields["keep"])
-        return {"ref": str(ref), "bytes": ref.size, "copies": ref.copies}
-    if do == "call":
-        return await client.call(**{name: value for name, value in fields.items() if name != "is_external"})
-    kind = requests.requests_in((TaskChange.__module__,)).get(do)
-    # A client refuses the empty key, which a command accepts.
-    if kind is not None and issubclass(kind, TaskChange) and fields.get("key") != "":
-        change = requests.decode_as(pack(fields), kind)
-        session = await client._connection().session()
-        by = client._connection().members[str(session.link.peer)].name
-        try:
-            return await change.apply(RemoteTasks(client._connection, by), client)
-        except MeshUnreachable as failed:
-            failed.may_take_effect |= not session.is_open  # an earlier step may have made the change
-            raise
+    """The answer to the request ``do``."""
+    for remote in _remotes():
+        if do in remote.answers:
+            return await remote.answers[do](client, fields)
     return await client._connection().ask(NamedRequest(fields, do=do))
 
 
 async def items_through(client: Client, do: str, fields: dict[str, Any]) -> AsyncGenerator[Any, None]:
-    """The parts of a blob and the events of a task continue at another member."""
-    request = NamedRequest(fields, do=do)
-    items: Any
-    if do == "blob-get":
-        items = RemoteBlobs(client._connection, fields["namespace"]).read(fields["ref"])
-    else:
-        items = client._connection().stream(request)
+    """The items of the stream ``do``."""
+    stream = next((remote.streams[do] for remote in _remotes() if do in remote.streams), None)
+    items = client._connection().stream(NamedRequest(fields, do=do)) if stream is None else stream(client, fields)
     async with aclosing(items):
         async for item in items:
-            if do == "task-watch" and "seq" in item:
-                request["after"] = item["seq"]
             yield item
 
 

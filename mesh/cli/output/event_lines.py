@@ -12,16 +12,6 @@ from mesh.cli.output.printer import EventLines
 from mesh.control.node_requests import Process, diagnosis
 from mesh.core.diagnosis import IS_COPY, NEW_ISSUER, OUTCOMES, host_of, whom
 from mesh.core.restore_extension import RestoreExtension
-from mesh.extensions.audit.events import AuditLogAltered
-from mesh.extensions.brokers.events import (
-    RouteEnded,
-    RouteLost,
-    RouteNotDurable,
-    RouteRejected,
-    RouteResumed,
-    RouteWaiting,
-)
-from mesh.extensions.connections.events import AdapterDown, AdapterUp
 from mesh.protocol.facts import (
     CertificateExpiring,
     ClockAhead,
@@ -140,20 +130,6 @@ class EventPrinter:
         match fact:
             case LinkOpened() | LinkLost():
                 return None
-            case AdapterUp():
-                return escape(f"{fact.kind} {fact.url} is up")
-            case AdapterDown():
-                return escape(f"{fact.kind} {fact.url} is down: {fact.reason}" + (fact.remedy and f" — {fact.remedy}"))
-            case RouteWaiting():
-                return escape(f"route {fact.route} waits: {fact.reason}")
-            case RouteResumed():
-                return escape(f"route {fact.route} delivers")
-            case RouteRejected():
-                return escape(f"route {fact.route} has rejected {fact.id} ({fact.total} so far): {fact.reason}")
-            case RouteLost():
-                return escape(f"route {fact.route} has lost messages ({fact.total} counted so far): {fact.reason}")
-            case RouteNotDurable() | RouteEnded():
-                return escape(f"route {fact.route}{' has stopped' * isinstance(fact, RouteEnded)}: {fact.reason}")
             case PartitionSuspected():
                 return f"possible network partition: lost {self._brief(fact.gone)}; reachable {self._brief(fact.here)}"
             case PartitionHealed():
@@ -178,11 +154,6 @@ class EventPrinter:
                     if fact.is_copy
                     else "this node was restored from a backup: `gossamer doctor` shows what waits"
                 )
-            case AuditLogAltered():
-                return (
-                    f"{fact.name}: the audit log of {self.name_of(fact.member)} no longer has its entry {fact.seq}, "
-                    "which is expected only after a restore — `gossamer audit verify` there lists restores"
-                )
             case LogRenewed():
                 return f"this node continues in a new log: {escape(fact.reason)}"
             case ClockUnset():
@@ -191,6 +162,8 @@ class EventPrinter:
                 return f"the clock of {self._brief(fact.origin)} is {fact.by_ms / 1000:.1f} s ahead of this machine's"
             case EventLoopBlocked():
                 return f"this node was blocked for {fact.for_ms / 1000:.1f} s: others may have seen it as down"
+            case _ if text := fact._sentence(self.name_of):
+                return text
             case _:
                 details = ", ".join(f"{key} {self._brief(getattr(fact, key))}" for key in fact.fields())
                 return f"{fact.name}: {details}"

@@ -9,37 +9,32 @@ import gc
 import logging
 import socket
 import sys
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
 from importlib.metadata import version
 from pathlib import Path
-from typing import Any, Literal
+from typing import TYPE_CHECKING, Any
 
 from crdt.core.errors import CrdtError
-from mesh import Agent, Message, Node
+from mesh import Message, Node
+from mesh.base.adapter_errors import AdapterError
 from mesh.base.errors import DataOfAnotherMesh, MeshError, NotAdmitted, UnknownDataFormat
 from mesh.base.escaping import escape
-from mesh.base.urls.errors import AdapterError
 from mesh.base.version import own_version
 from mesh.cli.config.settings import DEFAULTS, Settings
 from mesh.cli.output.event_lines import EventPrinter
 from mesh.cli.output.printer import EventLines, complain
 from mesh.cli.output.values import show
+from mesh.cli.process.plugin import Plugin
 from mesh.cli.process.service import report_ready, report_stopping
 from mesh.cli.process.stopping import LINGER_S, exit_soon, handle_signals
 from mesh.control import data_directories
+from mesh.control.connection import is_running
 from mesh.control.errors import ControlError, Misused
 from mesh.control.server import ControlServer
 from mesh.core.config import DEFAULT, NodeConfig, Profile
 from mesh.core.node import HAND_OVER_S
-from mesh.extensions.agents.cli.crew_data import is_running
-from mesh.extensions.agents.cli.crew_joining import turn_to_start
-from mesh.extensions.agents.cli.crew_settings import NodeSettings
-from mesh.extensions.gateway.cli.endpoints import Gateways, prepare
-from mesh.extensions.observe.cli.page import WebOptions, open_page
-from mesh.extensions.observe.web.own_node import OwnNode
-from mesh.extensions.yjs.cli.rooms import YjsOptions, prepare_rooms
 from mesh.transport.base import StorageFault, StorageInUse
 from mesh.transport.errors import KeyFileUnsafe, TransportError
 from mesh.transport.keyfile import KEY_FILE
@@ -47,6 +42,9 @@ from mesh.transport.mesh_keys import spelled, text_of
 from mesh.transport.system.files import remove
 from mesh.transport.system.private_files import make_private_folder
 from mesh.transport.system.signals import affordable_grace_s
+
+if TYPE_CHECKING:
+    from mesh import Agent
 
 SECRET_BYTES_MAX = 4096
 SECRET_CHARS_LEAST = 12  # a shorter secret causes a warning; length alone cannot show that a phrase is strong
@@ -87,26 +85,31 @@ class UpOptions:
     advertise: str | None = None
     grace_s: float = DEFAULT.grace_s
     agents: tuple[Agent, ...] = ()
-    gateways: Gateways = field(default_factory=Gateways)
-    web: WebOptions = field(default_factory=WebOptions)
-    yjs: YjsOptions = field(default_factory=YjsOptions)
     beside: str | None = None  # the node that this one serves: it is named after it, not after the host
-    crew: NodeSettings | None = None
-    consensus: str | None = None
-    audit: bool | None = None
-    archive: str | None = None
-    archive_calls: bool | Literal["bodies"] = False
-    mirror: tuple[str, ...] = ()
+    name_prefix: str = ""  # of its name in the mesh, and not of its data directory
     invite: str | None = field(default=None, repr=False)
     profile: Profile = "default"
     alone: bool = True
-    settings: Settings = DEFAULTS
+    settings: Settings = field(default_factory=lambda: DEFAULTS)
+    plugins: tuple[Plugin, ...] = ()
+    node_arguments: Mapping[str, Any] = field(default_factory=dict)  # further ones of ``Node``, from the plugins
 
     @property
     def node_config(self) -> NodeConfig:
         """The node's settings, with those that are also options."""
-        config = replace(self.settings.node, grace_s=self.grace_s)
-        return config if self.audit is None else replace(config, audit=replace(config.audit, enabled=self.audit))
+        config: NodeConfig = replace(self.settings["node"], grace_s=self.grace_s)
+        return config
+
+    def with_plugins(self, kinds: Iterable[type[Plugin]], given: Mapping[str, Any]) -> UpOptions:
+        """These options with a plugin of each kind, which reads its part of ``given``. Raises ``Misused``."""
+        options = replace(self, plugins=tuple(kind() for kind in kinds))
+        for plugin in options.plugins:
+            options = plugin.configure(options, given)
+        return options
+
+    def with_arguments(self, **arguments: Any) -> UpOptions:
+        """These options with further arguments of ``Node``."""
+        return replace(self, node_arguments={**self.node_arguments, **arguments})
 
 
 def read_secret(path: Path | None) -> str | None:
@@ -177,16 +180,14 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
         if is_running(data):
             continue
         is_new = not (options.name or options.data or options.beside) and not (data / KEY_FILE).exists()
-        full_name = name if options.crew is None else options.crew.full_name(name)
         try:
             make_private_folder(data)
             node = Node(
-                None if is_named_by_key else full_name,
+                None if is_named_by_key else options.name_prefix + name,
                 mesh=options.mesh, secret=secret, open=options.open, listen=options.listen,
                 advertise=options.advertise, bootstrap=options.join, discovery=options.discovery, data=str(data),
-                config=options.node_config,
-                consensus=options.consensus, archive=options.archive, profile=options.profile, alone=options.alone,
-                archive_calls=options.archive_calls, mirror=options.mirror, invite=options.invite,
+                config=options.node_config, profile=options.profile, alone=options.alone, invite=options.invite,
+                **options.node_arguments,
             )  # fmt: skip
             for agent in options.agents:
                 node.add(agent)
@@ -262,20 +263,11 @@ async def stop_node(node: Node, options: UpOptions, lines: EventLines) -> None:
         notice.cancel()
 
 
-async def run(options: UpOptions, lines: EventLines) -> None:
-    """Run a node until a signal or ``gossamer leave`` arrives, then leave the mesh."""
-    own = OwnNode()
-    async with open_page(options.web, own) as page, contextlib.AsyncExitStack() as starting:
-        if options.crew is not None:
-            others = await starting.enter_async_context(turn_to_start(options.crew))
-            options = replace(options, join=(*options.join, *others))
-        await _run(options, lines, starting, own, page)
+async def run(options: UpOptions, lines: EventLines, on_listening: Callable[[], Awaitable[None]] | None = None) -> None:
+    """Run a node until a signal or ``gossamer leave`` arrives, then leave the mesh.
 
-
-async def _run(
-    options: UpOptions, lines: EventLines, starting: contextlib.AsyncExitStack, own: OwnNode, page: str | None
-) -> None:
-    """``starting`` is closed when the node answers commands. ``page`` is the URL of the page, which uses ``own``."""
+    ``on_listening`` is awaited when the node answers commands.
+    """
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(surface)
     logging.getLogger("gossamer.facts").setLevel(logging.CRITICAL)  # ``EventPrinter`` shows them
@@ -283,8 +275,29 @@ async def _run(
     handle_signals(over.set)
     if options.open:
         complain(OPEN_WARNING, "use --secret-file to choose who joins")
-    open_gateways = prepare(options.gateways, options.settings.gateway)
-    open_rooms = prepare_rooms(options.yjs, options.settings.yjs)
+    async with contextlib.AsyncExitStack() as until_exit:
+        for plugin in options.plugins:
+            await plugin.prepare(until_exit)
+        await _serve(options, lines, over, on_listening)
+
+
+async def open_servers(options: UpOptions, node: Node, until_stop: contextlib.AsyncExitStack) -> dict[str, str]:
+    """Open the servers of the plugins, and return their URLs by kind."""
+    urls: dict[str, str] = {}
+    for plugin in options.plugins:
+        urls |= await plugin.serve(node, until_stop)
+    return urls
+
+
+def print_urls(urls: Mapping[str, str], lines: EventLines) -> None:
+    """Show people what the line "ready" has for programs."""
+    for kind, url in urls.items():
+        lines.say(f"page: {url}" if kind == "web" else f"{kind.upper()} clients: {url}")
+
+
+async def _serve(
+    options: UpOptions, lines: EventLines, over: asyncio.Event, on_listening: Callable[[], Awaitable[None]] | None
+) -> None:
     node, data = await start_node(options)
     gc.freeze()
     gc.enable()
@@ -300,29 +313,27 @@ async def _run(
         invitation={"secret_file": secret_file, "open": options.open, "discovery": options.discovery},
     )  # fmt: skip
     printer = EventPrinter(node, lines)
-    link, gateways = None, contextlib.AsyncExitStack()
+    link = None
+    until_stop = contextlib.AsyncExitStack()
     beside: list[asyncio.Task[Any]] = []
     try:
         facts = node.events()
         await server.start()
-        await starting.aclose()
+        if on_listening is not None:
+            await on_listening()
         link = data_directories.announce(data)
-        urls = await gateways.enter_async_context(open_gateways(node))
-        if rooms_url := await gateways.enter_async_context(open_rooms(node)):
-            urls = {**urls, "yjs": rooms_url}
-        own.on_ready(data, node.metrics)
+        urls = await open_servers(options, node, until_stop)
+        for plugin in options.plugins:
+            plugin.on_ready(node, data)
         report_ready()
         reached_at = next(each.addresses for each in node.members() if each.id == node.id)
         lines.event(
             {"event": "ready", "id": str(node.id), "name": node.name, "mesh": node.mesh_name,
-             "addresses": list(node.addresses), "data": str(data), **urls, **({"web": page} if page else {})},
+             "addresses": list(node.addresses), "data": str(data), **urls},
             f"ready: {escape(node.name)} ({node.id.short}) of the mesh {escape(node.mesh_name)}, "
             f"at {', '.join(reached_at)}",
         )  # fmt: skip
-        for kind, url in urls.items():
-            lines.say(f"{kind.upper()} clients: {url}")
-        if page:
-            lines.say(f"page: {page}")
+        print_urls(urls, lines)
         if lines.stdout.isatty():
             lines.say(HINT)
         if node.is_loopback_only and options.listen is None:
@@ -339,10 +350,11 @@ async def _run(
         lines.say(f"{over_ctrl_c}stopping; its state stays in {escape(str(data))}")
     finally:
         report_stopping()
-        own.on_stopping()
+        for plugin in options.plugins:
+            plugin.on_stopping()
         if link is not None:
             remove(link)
-        await gateways.aclose()
+        await until_stop.aclose()
         await server.stop()
         await stop_node(node, options, lines)
         await server.end_leave_requests()

@@ -4,20 +4,14 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 import msgspec
 
-from mesh.base.errors import AccessDenied, ValueRefused
-from mesh.control import legacy
+from mesh.base.errors import AccessDenied, MeshError, ValueRefused
 from mesh.control.client.errors import MeshUnreachable
 from mesh.control.client.failover import Failover
 from mesh.control.session import Channel, Lost
-from mesh.extensions.storage.errors import UnknownRecord
-from mesh.extensions.tasks.journal.errors import UnknownTask
-
-if TYPE_CHECKING:
-    from mesh.extensions.consensus.recipes.service import Service
 
 TRIES_MAX = 8  # of one request, whose members keep failing
 
@@ -29,10 +23,16 @@ class Request(Protocol):
     def repeatable(self) -> bool: ...
 
 
+class Leases(Protocol):
+    """What the locks of a client hold."""
+
+    async def close(self) -> None: ...
+
+
 class Connection(Failover):
     """Sends each request to the member that is in use at that time."""
 
-    consensus: Service | None = None  # from the first use of a lock or a key
+    consensus: Leases | None = None  # from the first use of a lock or a key
 
     async def close(self) -> None:
         """Release its locks first."""
@@ -51,12 +51,14 @@ class Connection(Failover):
         except (OverflowError, TypeError, RecursionError) as wrong:
             raise ValueRefused(f"this value cannot be sent: {wrong}") from None
         session = await self.session(patience_s)
-        channel = session.open(legacy.downgrade_request(raw) if session.is_legacy else raw)
+        channel = session.open(raw)
         member = self.members.get(str(session.link.peer))
         try:
             yield channel
-        except (AccessDenied, UnknownRecord, UnknownTask) as refused:
+        except MeshError as refused:
             denied = refused if isinstance(refused, AccessDenied) else None
+            if denied is None and not refused._may_be_hidden:
+                raise
             if member is None or (denied is not None and denied.caller != member.name):
                 raise
             if not await self.lacks_rights(session, to_see=denied is None):

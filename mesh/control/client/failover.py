@@ -7,24 +7,24 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Self, TypeAlias
+from typing import Any, Protocol, Self, TypeAlias
 
 import msgspec
 
+from mesh.base.adapter_errors import AdapterError
 from mesh.base.errors import Closed, MeshError
-from mesh.base.urls.errors import AdapterError
+from mesh.base.urls.url import Url
 from mesh.control.client.dialing import REMEDIES, Failure, dial_any
 from mesh.control.client.errors import MeshUnreachable
 from mesh.control.client.invited_mesh import InvitedMesh
 from mesh.control.link_session import LinkSession
+from mesh.control.mesh_requests import Changes, MemberRights, WatchMesh, from_plain
 from mesh.control.session import Lost
 from mesh.core.membership import Member
 from mesh.core.node import system_env
-from mesh.extensions.agents.client_requests import Changes, MemberRights, WatchMesh, from_plain
-from mesh.extensions.agents.records import AgentRecord
-from mesh.transport.address import read_join
 from mesh.transport.backoff import Backoff
-from mesh.transport.base import Env, Link
+from mesh.transport.base import Env, Hint, Link
+from mesh.transport.errors import WrongVersion
 from mesh.transport.identity import Mesh, NodeId
 from mesh.transport.mesh_keys import admission, spelled
 from mesh.transport.offload import offloaded
@@ -34,9 +34,6 @@ from mesh.transport.tasks import start_later
 from mesh.transport.upkeep import Upkeep
 from mesh.trust.invite import Invite
 
-if TYPE_CHECKING:
-    from mesh.extensions.registries.source import Source
-
 TIMEOUT_S = 10.0  # how long a request waits for a member, by default
 SILENT_S = 5.0  # a member that sends nothing for this long has failed
 AGAIN_S, AGAIN_MAX_S = 0.05, 1.0  # between rounds over all addresses, doubled
@@ -44,7 +41,21 @@ LOOK_S, LOOK_MAX_S = 2.0, 60.0  # between looks for a better member, doubled whi
 MEMBERS_TRIED_MAX = 8  # in one round, beside the addresses that were given
 FAILURES_SHOWN = 4
 
-Locate: TypeAlias = "Callable[[], tuple[Mesh, tuple[str | Source, ...]]]"
+
+class Source(Protocol):
+    """A registry in which a client finds members."""
+
+    @property
+    def url(self) -> Url: ...
+
+    def check_world(self, *, is_simulated: bool) -> None:
+        """Raises ``ValueError`` if a simulated client would reach a real server."""
+
+    async def look_up(self, mesh: str) -> list[Hint]:
+        """The nodes of ``mesh``. Raises ``AdapterError``."""
+
+
+Locate: TypeAlias = Callable[[], tuple[Mesh, tuple[str | Source, ...]]]
 """Returns the keys of the mesh, and addresses of members or registries. It may block, and raises
 ``MeshUnreachable``."""
 
@@ -52,15 +63,9 @@ _LIVING: set[Failover] = set()  # asyncio holds their tasks only weakly
 
 
 def locate_by_address(
-    join: object, mesh: str | None, secret: str | bytes | None, invite: Invite | None = None
+    given: tuple[str | Source, ...], mesh: str | None, secret: str | bytes | None, invite: Invite | None = None
 ) -> Locate:
-    """Raises ``ValueError`` and ``TypeError`` for an argument that cannot be used, and ``MissingExtra``."""
-    addresses, registries = read_join(join)
-    given: tuple[str | Source, ...] = addresses
-    if registries:
-        from mesh.extensions.registries.source import Source
-
-        given += tuple(Source.all_of(registries))
+    """Raises ``ValueError`` and ``TypeError`` for an argument that cannot be used."""
     if not given:
         raise ValueError('join names no member: give "HOST:PORT", or leave it out for the node on this machine')
     admission(name := mesh or "default", secret=None, open=True)  # checks the name
@@ -92,7 +97,7 @@ class Failover:
         self._memory, self._loop, self._owns_env = memory, asyncio.get_running_loop(), env is None
         self.env, self._locate, self._timeout_s = env or system_env(), locate, timeout_s
         self.members: dict[str, Member] = {}
-        self.agents: dict[str, AgentRecord] = {}
+        self.agents: dict[str, Any] = {}  # the extension for agents decodes them
         self.is_open, self.users = True, 0
         self._given: tuple[str | Source, ...] = ()
         self._session: LinkSession | None = None  # the one for new requests, once it has listed the members
@@ -300,7 +305,8 @@ class Failover:
         try:
             async for plain in channel:
                 changes: Changes = from_plain(plain, Changes)
-                session.is_legacy = changes.is_legacy
+                if changes.is_outdated:
+                    raise MeshError(f"its release is too old: {WrongVersion.remedy}")
                 if changes.is_revoked and not is_chosen:
                     raise MeshError("it was revoked")
                 stronger, self.is_member_revoked = [] if is_chosen else changes.stronger, changes.is_revoked

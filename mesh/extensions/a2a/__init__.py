@@ -4,4 +4,12 @@
 what messages carry.
 """
 
-__all__ = ["cards", "gateway", "handler", "parts"]
+from mesh.base.manifest import Manifest
+
+__all__ = ["MANIFEST"]
+
+MANIFEST = Manifest(
+    needs=("http", "records", "agents", "tasks", "gateway"),
+    entry_points={"gateway": "gateway:A2AGateway"},
+    spaces=("mesh.a2a",),
+)

@@ -4,4 +4,23 @@ Programs define agents with ``agent``. ``directory`` lists the providers, ``prov
 sends calls and ``runner`` answers them. ``extension`` joins them to a node.
 """
 
-__all__ = ["agent", "caller", "directory", "provider_choice", "records", "runner"]
+from mesh.base.manifest import CommandEntry, Manifest
+
+__all__ = ["MANIFEST"]
+
+MANIFEST = Manifest(
+    needs=("records",),
+    commands=(
+        CommandEntry("run", "cli.commands:run", "Start here", before="members"),
+        CommandEntry("agents", "cli.commands:agents", "Agents and tasks", reach="any member"),
+        CommandEntry("call", "cli.commands:call", "Agents and tasks", reach="any member"),
+        CommandEntry("pool", "cli.commands:pool", "Agents and tasks", reach="any member"),
+        CommandEntry("drain", "cli.commands:drain", "Maintenance", before="retire"),
+    ),
+    entry_points={"remote": "cli.remote:REMOTE"},
+    errors=("errors",),
+    spaces=("mesh.agents", "mesh.providers"),
+    requests=("mesh/call-arguments", "mesh/call-result", "mesh/drain", "mesh/load"),
+    reader_requests=("mesh/load",),
+    member_spaces=("mesh.agents", "mesh.providers"),
+)

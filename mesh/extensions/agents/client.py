@@ -10,6 +10,7 @@ from typing import Any
 
 from mesh.base.errors import AnswerLost
 from mesh.control.client.connection import Attempt, Connection
+from mesh.control.mesh_requests import from_plain
 from mesh.control.session import Lost
 from mesh.extensions.agents.caller import RETRIES, Answers
 from mesh.extensions.agents.control import Call, CallStream, Turn
@@ -24,6 +25,14 @@ from mesh.transport.identity import NodeId
 _END = object()
 
 
+def agents_of(connection: Connection) -> builtins.list[AgentRecord]:
+    """The agents that the client's member knows."""
+    for key, agent in connection.agents.items():
+        if not isinstance(agent, AgentRecord):  # the connection has received it as plain values
+            connection.agents[key] = from_plain(agent, AgentRecord)
+    return [*connection.agents.values()]
+
+
 class RemoteAgents:
     """As ``AgentsExtension``."""
 
@@ -31,8 +40,8 @@ class RemoteAgents:
         self._connection = connection
 
     def list(self, capability: str | None, **filters: Any) -> builtins.list[AgentRecord]:
-        agents = self._connection().known("client.agents()").agents
-        found = sorted(agents.values(), key=lambda each: (each.namespace, each.name, each.node.id))
+        agents = agents_of(self._connection().known("client.agents()"))
+        found = sorted(agents, key=lambda each: (each.namespace, each.name, each.node.id))
         return matching(found, capability, **filters)
 
     def call(
@@ -134,7 +143,7 @@ async def _stream(
 
 
 def _default_retries(connection: Connection, capability: str, selected: dict[str, Any]) -> int:
-    agents = (each for each in connection.agents.values() if each.namespace == selected["namespace"])
+    agents = (each for each in agents_of(connection) if each.namespace == selected["namespace"])
     offers = [each.capabilities[capability] for each in agents if capability in each.capabilities]
     return RETRIES if offers and all(each.idempotent for each in offers) else 0
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 
-from crdt.root_errors import TryAgain, UsageError
+from crdt.core.root_errors import TryAgain, UsageError
 from mesh.base.errors import MeshError
 from mesh.transport.identity import NodeId
 

@@ -6,8 +6,9 @@ import builtins
 from collections.abc import Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any
 
-from mesh.base.durations import to_seconds
+from mesh.base.durations import CALL_S, to_seconds
 from mesh.base.errors import MeshError
+from mesh.control.extension import ClientsExtension
 from mesh.core.extension import Context, Extension
 from mesh.extensions.agents.metrics import AgentMetrics
 from mesh.transport.upkeep import UpkeepCall
@@ -20,7 +21,6 @@ if TYPE_CHECKING:
     from mesh.extensions.agents.records import AgentRecord
     from mesh.transport.base import Timer
 
-CALL_S = 30.0
 LOOK_AFTER_S = 10.0  # after members have changed: by then this node has their directory (a guess)
 SPACE = "mesh.providers"
 FORMER_SPACE = "mesh.agents"  # the directory of 0.2, which 0.3 still reads
@@ -35,7 +35,7 @@ def directory_spaces(root: Context) -> list[tuple[Context, str]]:
 class AgentsExtension(Extension):
     """``Node`` describes the methods. The extension for tasks sets ``task_runner``."""
 
-    control = ("mesh.extensions.agents.control", "mesh.extensions.agents.client_requests")
+    control = ("mesh.extensions.agents.control",)
     task_runner: TaskRunner
 
     def __init__(self) -> None:
@@ -47,6 +47,7 @@ class AgentsExtension(Extension):
 
     def open(self, context: Context) -> None:
         super().open(context)
+        ClientsExtension.of(context.node).agents = self
         self._metrics = AgentMetrics(context.metrics, lambda: self._host.runners.values() if self._host else ())
 
     def start(self) -> None:
@@ -113,6 +114,14 @@ class AgentsExtension(Extension):
     ) -> builtins.list[AgentRecord]:  # fmt: skip
         visible = (each for each in self.host.directory.records() if self.context.may_see(each.namespace))
         return matching(visible, capability, type=type, tag=tag, namespace=namespace)
+
+    def by_key(self) -> dict[str, AgentRecord]:
+        """See ``AgentListing``."""
+        return {f"{agent.namespace}/{agent.name}/{agent.node.id}": agent for agent in self.list()}
+
+    def watch(self, callback: Callable[[], None]) -> Callable[[], None]:
+        """See ``AgentListing``."""
+        return self.host.directory.watchers.add(callback)
 
     def call(
         self, capability: str, arguments: Any = None, *, timeout: float | None = CALL_S, retries: int | None = None,

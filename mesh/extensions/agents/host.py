@@ -23,10 +23,11 @@ from mesh.extensions.agents.errors import NotPrivate
 from mesh.extensions.agents.metrics import AgentMetrics
 from mesh.extensions.agents.open_calls import OpenCalls
 from mesh.extensions.agents.records import check_listable
+from mesh.extensions.agents.rights import PROVIDE
 from mesh.extensions.agents.runner import Runner
 from mesh.extensions.agents.wire import DRAIN, LOAD, handler_name
 from mesh.messaging.content.received import Request
-from mesh.trust.policy import PROVIDE, Need
+from mesh.trust.policy import Need
 
 DRAIN_S = 86_400.0  # in effect no limit: the caller decides how long to wait
 RESERVE_BYTES = 32 << 10  # of a node's record in the directory, which imported tools leave to agents that come later

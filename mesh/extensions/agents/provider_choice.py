@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Generic, TypeVar
 
-from mesh.extensions.agents.score_weights import ScoreWeights
+from mesh.extensions.agents.config import ScoreWeights
 
 K = TypeVar("K", bound=Hashable)
 

@@ -5,4 +5,15 @@
 has to do, and each driver is named for its system.
 """
 
-__all__: list[str] = []
+from mesh.base.manifest import CommandEntry, Manifest
+
+__all__ = ["MANIFEST"]
+
+MANIFEST = Manifest(
+    needs=("connections", "records", "agents", "tasks"),
+    commands=(CommandEntry("history", "cli.history:history", "Agents and tasks", reach="any member"),),
+    entry_points={"up": "cli.plugin:ArchivePlugin"},
+    errors=("errors",),
+    requests=("mesh/archive/fetch", "mesh/archive/find"),
+    reader_requests=("mesh/archive/find", "mesh/archive/stays"),
+)

@@ -8,8 +8,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from mesh.base.adapter_errors import AdapterError
 from mesh.base.errors import StorageFault
-from mesh.base.urls.errors import AdapterError
 from mesh.core.extension import Context
 from mesh.core.hand_over import Round, fate, hand_over
 from mesh.extensions.archive.collector import Collector

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from mesh.base.urls.errors import AdapterError
+from mesh.base.adapter_errors import AdapterError
 
 __all__ = ["RowRefused"]
 

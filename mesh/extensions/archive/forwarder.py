@@ -9,8 +9,8 @@ import asyncio
 import logging
 from contextlib import suppress
 
+from mesh.base.adapter_errors import AdapterError
 from mesh.base.errors import StorageFault
-from mesh.base.urls.errors import AdapterError
 from mesh.core.extension import Context
 from mesh.extensions.archive.database import Database
 from mesh.extensions.archive.drivers import keep_ms_of

@@ -11,7 +11,7 @@ from bson import DatetimeMS, Decimal128, encode
 from pymongo import AsyncMongoClient, ReplaceOne
 from pymongo.errors import BulkWriteError, ConfigurationError, InvalidDocument, OperationFailure
 
-from mesh.base.urls.errors import AdapterError
+from mesh.base.adapter_errors import AdapterError
 from mesh.base.urls.url import Url
 from mesh.extensions.archive.columns import TABLES, as_text, converted
 from mesh.extensions.archive.errors import RowRefused

@@ -9,7 +9,7 @@ from typing import Any, Self
 
 import asyncpg
 
-from mesh.base.urls.errors import AdapterError
+from mesh.base.adapter_errors import AdapterError
 from mesh.base.urls.url import Url
 from mesh.extensions.archive.drivers import checked_prefix
 from mesh.extensions.archive.errors import RowRefused

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlite3
 from contextlib import aclosing, closing
 
-from mesh.base.urls.errors import AdapterError
+from mesh.base.adapter_errors import AdapterError
 from mesh.base.urls.url import Url
 from mesh.extensions.archive import local
 from mesh.extensions.archive.drivers import DRIVERS

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import ClassVar
 
@@ -22,3 +23,9 @@ class AuditLogAltered(Fact):
     level: ClassVar[str] = "warning"
     member: NodeId
     seq: int
+
+    def _sentence(self, name_of: Callable[[NodeId], str]) -> str:
+        return (
+            f"{self.name}: the audit log of {name_of(self.member)} no longer has its entry {self.seq}, "
+            "which is expected only after a restore — `gossamer audit verify` there lists restores"
+        )

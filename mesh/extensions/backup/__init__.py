@@ -1,3 +1,15 @@
 """Backups: the file, restoring from it, and collecting the data of all members."""
 
-__all__: list[str] = []
+from mesh.base.manifest import CommandEntry, Manifest
+
+__all__ = ["MANIFEST"]
+
+MANIFEST = Manifest(
+    needs=("audit", "connections"),
+    commands=(
+        CommandEntry("backup", "cli.commands:backup", "Maintenance", before="drain"),
+        CommandEntry("restore", "cli.commands:restore", "Maintenance", before="drain"),
+    ),
+    # Its answer has the key of a node, so the role writer is not enough.
+    admin_requests={"mesh/backup": "back up other members"},
+)

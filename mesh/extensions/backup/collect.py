@@ -10,14 +10,14 @@ from typing import Any
 
 import msgspec
 
-from crdt.root_errors import TryAgain
+from crdt.core.root_errors import TryAgain
 from mesh.base.errors import AnswerLost, BackupError, MeshError, NoHandler
 from mesh.core.extension import UNREACHED, Context
 from mesh.extensions.backup.extension import ABSENT_REQUEST, BackupExtension
 from mesh.extensions.backup.file import Backup, BackupMember, BackupWriter, Progress, Stage, explained, is_valid, now
+from mesh.extensions.backup.rights import BACK_UP, BACKUP_REQUEST
 from mesh.extensions.connections.worker import Worker
 from mesh.transport.identity import NodeId
-from mesh.trust.policy import BACK_UP, BACKUP_REQUEST
 
 COPY_S = 3600.0  # for a member to copy its directory
 BLOCK_S = 120.0  # for its next block

@@ -13,9 +13,9 @@ from mesh.base.errors import BackupError, StorageFault
 from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context, Extension
 from mesh.extensions.audit.extension import AuditExtension
+from mesh.extensions.backup.rights import BACKUP_REQUEST
 from mesh.messaging.content.received import Request
 from mesh.transport.identity import NodeId
-from mesh.trust.policy import BACKUP_REQUEST
 
 ABSENT_REQUEST = "mesh/backup/absent"
 SCRATCH = "backup.tmp"  # in the data directory
@@ -30,12 +30,12 @@ class BackupExtension(Extension):
     admin, which may read all namespaces anyway."""
 
     control = ("mesh.extensions.backup.control",)
-    data: str | None = None
 
     def open(self, context: Context) -> None:
         super().open(context)
         self._turn = asyncio.Lock()  # one copy at a time bounds the use of the disk
-        self._directory = None if self.data is None or context.is_simulated else Path(self.data).absolute()
+        data = context.node._data
+        self._directory = None if data is None or context.is_simulated else Path(data).absolute()
         if self._directory is not None:
             shutil.rmtree(self._directory / SCRATCH, ignore_errors=True)  # left by a crash
         context.serve(BACKUP_REQUEST, self._serve, timeout=SERVE_S)

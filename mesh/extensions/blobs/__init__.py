@@ -4,4 +4,14 @@ A space is held by every member. A blob is held by its *keepers*: the members wi
 rendezvous hash of its id.
 """
 
-__all__: list[str] = []
+from mesh.base.manifest import CommandEntry, Manifest
+
+__all__ = ["MANIFEST"]
+
+MANIFEST = Manifest(
+    needs=("storage",),
+    commands=(CommandEntry("blob", "cli.commands:blob", "Shared state and files", reach="any member"),),
+    entry_points={"remote": "cli.remote:REMOTE"},
+    # The first carries reads and writes, and its handler checks each.
+    reader_requests=("mesh/blobs", "mesh/blobs/list"),
+)

@@ -26,13 +26,13 @@ from mesh.extensions.blobs.extension import LIST
 from mesh.extensions.blobs.listing import list_all
 from mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, TOMBSTONE_MS, is_tombstone, tombstone
 from mesh.extensions.blobs.lookup import Lookup, locate
+from mesh.extensions.blobs.rights import WRITE_BLOBS
 from mesh.extensions.blobs.shard import Shard
 from mesh.extensions.blobs.sources import Bytes, File, Readable, Source, Staged, Work, as_stream, evenly
 from mesh.extensions.blobs.temporary import OutputFile
 from mesh.extensions.blobs.upload import Upload
 from mesh.extensions.blobs.wire import COPIES, DONE, UNOWNED, Extend, Header
 from mesh.extensions.storage.errors import BlobDamaged, BlobNotDeleted, KeepersUnreachable
-from mesh.trust.policy import WRITE_BLOBS
 
 Data: TypeAlias = (
     "bytes | bytearray | memoryview | str | os.PathLike[str] | Readable | Iterable[bytes] | AsyncIterable[bytes]"

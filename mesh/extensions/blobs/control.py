@@ -20,7 +20,7 @@ from mesh.core.control_request import (
 )
 from mesh.core.node import CoreNode
 from mesh.extensions.blobs.extension import BlobsExtension
-from mesh.trust.policy import WRITE_BLOBS
+from mesh.extensions.blobs.rights import WRITE_BLOBS
 
 if TYPE_CHECKING:
     from mesh.extensions.blobs.blobs import Blobs

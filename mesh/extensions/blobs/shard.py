@@ -16,13 +16,13 @@ from mesh.extensions.blobs.placement import Placement
 from mesh.extensions.blobs.questions import QuestionBatcher
 from mesh.extensions.blobs.record_store import RecordStore
 from mesh.extensions.blobs.repair import Repair
+from mesh.extensions.blobs.rights import WRITE_BLOBS
 from mesh.extensions.blobs.wire import Answer, Header, Question, Read, decode_questions
 from mesh.extensions.storage.batcher import encode_reply
 from mesh.extensions.storage.clock_steps import KeeperClock
 from mesh.messaging.content.received import Request
 from mesh.transport.identity import NodeId
 from mesh.transport.upkeep import Upkeep
-from mesh.trust.policy import WRITE_BLOBS
 
 UPKEEP_EVERY_S = 2.0  # interval of the upkeep, which repairs copies and removes expired records
 SETTLED_S = 0.5  # members often join and leave together, so copies move only after this long without a change …

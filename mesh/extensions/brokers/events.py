@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import ClassVar
 
+from mesh.base.escaping import escape
 from mesh.protocol.facts import Fact
+from mesh.transport.identity import NodeId
 
 __all__ = ["RouteEnded", "RouteLost", "RouteNotDurable", "RouteRejected", "RouteResumed", "RouteWaiting"]
 
@@ -19,6 +22,9 @@ class RouteWaiting(Fact):
     route: str
     reason: str
 
+    def _sentence(self, name_of: Callable[[NodeId], str]) -> str:
+        return escape(f"route {self.route} waits: {self.reason}")
+
 
 @dataclass(frozen=True, slots=True)
 class RouteResumed(Fact):
@@ -26,6 +32,9 @@ class RouteResumed(Fact):
 
     name: ClassVar[str] = "route.resumed"
     route: str
+
+    def _sentence(self, name_of: Callable[[NodeId], str]) -> str:
+        return escape(f"route {self.route} delivers")
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +48,9 @@ class RouteRejected(Fact):
     reason: str
     total: int
 
+    def _sentence(self, name_of: Callable[[NodeId], str]) -> str:
+        return escape(f"route {self.route} has rejected {self.id} ({self.total} so far): {self.reason}")
+
 
 @dataclass(frozen=True, slots=True)
 class RouteLost(Fact):
@@ -50,6 +62,9 @@ class RouteLost(Fact):
     reason: str
     total: int
 
+    def _sentence(self, name_of: Callable[[NodeId], str]) -> str:
+        return escape(f"route {self.route} has lost messages ({self.total} counted so far): {self.reason}")
+
 
 @dataclass(frozen=True, slots=True)
 class RouteNotDurable(Fact):
@@ -59,6 +74,9 @@ class RouteNotDurable(Fact):
     level: ClassVar[str] = "warning"
     route: str
     reason: str = "no member has a data directory, so the tasks are only in memory"
+
+    def _sentence(self, name_of: Callable[[NodeId], str]) -> str:
+        return escape(f"route {self.route}: {self.reason}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,3 +88,6 @@ class RouteEnded(Fact):
     route: str
     reason: str
     remedy: str
+
+    def _sentence(self, name_of: Callable[[NodeId], str]) -> str:
+        return escape(f"route {self.route} has stopped: {self.reason}")

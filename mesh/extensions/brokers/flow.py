@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from math import inf
 
-from mesh.base.urls.errors import AdapterError
+from mesh.base.adapter_errors import AdapterError
 from mesh.core.extension import Context
 from mesh.extensions.brokers.bodies import as_bytes, fields_header
 from mesh.extensions.brokers.broker import ERROR, Broker, Record, RecordsRefused

@@ -14,9 +14,9 @@ from math import inf
 from operator import attrgetter
 from typing import TypeVar
 
+from mesh.base.adapter_errors import AdapterError
 from mesh.base.error_texts import summary
 from mesh.base.errors import MeshError
-from mesh.base.urls.errors import AdapterError
 from mesh.core.extension import Context
 from mesh.extensions.brokers.bookmarks import Bookmarks
 from mesh.extensions.brokers.broker import RECEIVE_S, Broker, Record

@@ -13,7 +13,7 @@ from typing import Any, Self
 
 from confluent_kafka import OFFSET_END, Consumer, KafkaError, KafkaException, Message, Producer, TopicPartition
 
-from mesh.base.urls.errors import AdapterError
+from mesh.base.adapter_errors import AdapterError
 from mesh.base.urls.url import Url
 from mesh.extensions.brokers.broker import NO_HEADERS, Broker, Record, RecordsRefused, read_ahead_of, starts_at_newest
 from mesh.extensions.connections.worker import Worker

@@ -19,7 +19,7 @@ import aio_pika
 import aiormq
 from pamqp.exceptions import AMQPInternalError
 
-from mesh.base.urls.errors import AdapterError
+from mesh.base.adapter_errors import AdapterError
 from mesh.base.urls.url import Url
 from mesh.extensions.brokers.broker import Broker, Record, RecordsRefused, read_ahead_of, starts_at_newest
 from mesh.extensions.brokers.errors import BrokerFull

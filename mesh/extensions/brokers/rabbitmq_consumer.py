@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from mesh.base.urls.errors import AdapterError
+from mesh.base.adapter_errors import AdapterError
 from mesh.extensions.brokers.broker import RECEIVE_S, Record
 from mesh.extensions.brokers.rabbitmq_bookmarks import StreamPosition
 from mesh.extensions.brokers.read_ahead import is_suspect, size_of

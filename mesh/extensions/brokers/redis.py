@@ -18,7 +18,7 @@ import msgspec
 from redis.asyncio.connection import Connection
 from redis.exceptions import RedisError, ResponseError
 
-from mesh.base.urls.errors import AdapterError
+from mesh.base.adapter_errors import AdapterError
 from mesh.base.urls.url import Url
 from mesh.extensions.brokers import redis_scripts
 from mesh.extensions.brokers.broker import (

@@ -1,3 +1,7 @@
-"""What all adapters share: URLs, passwords and TLS, the choice of a driver, and the supervisor of its connection."""
+"""What all adapters share: the choice of a driver, and the supervisor of its connection."""
 
-__all__: list[str] = []
+from mesh.base.manifest import Manifest
+
+__all__ = ["MANIFEST"]
+
+MANIFEST = Manifest()

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping
 from importlib import import_module
 from typing import Any, Generic, TypeVar
 
-from mesh.base.urls.errors import InvalidUrl, MissingExtra
+from mesh.base.adapter_errors import InvalidUrl, MissingExtra
 from mesh.base.urls.url import Url
 
 T = TypeVar("T")

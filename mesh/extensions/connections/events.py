@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import ClassVar
 
+from mesh.base.escaping import escape
 from mesh.protocol.facts import Fact
+from mesh.transport.identity import NodeId
 
 __all__ = ["AdapterDown", "AdapterUp"]
 
@@ -18,6 +21,9 @@ class AdapterUp(Fact):
     kind: str
     url: str
 
+    def _sentence(self, name_of: Callable[[NodeId], str]) -> str:
+        return escape(f"{self.kind} {self.url} is up")
+
 
 @dataclass(frozen=True, slots=True)
 class AdapterDown(Fact):
@@ -29,3 +35,6 @@ class AdapterDown(Fact):
     url: str
     reason: str
     remedy: str
+
+    def _sentence(self, name_of: Callable[[NodeId], str]) -> str:
+        return escape(f"{self.kind} {self.url} is down: {self.reason}" + (self.remedy and f" — {self.remedy}"))

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
-from mesh.base.urls.errors import AdapterError
+from mesh.base.adapter_errors import AdapterError
 from mesh.core.extension import Context, Extension
 from mesh.core.metrics import Count, Labels, Series
 
@@ -45,6 +45,8 @@ class AdaptersExtension(Extension):
             LABELS,
             self._failures.reader(lambda each: each.value),
         )
+        context.reports.status.append(self._status)
+        context.reports.explain.append(self._explain)
         context.on_exit(self._close_all)
 
     @property
@@ -68,6 +70,13 @@ class AdaptersExtension(Extension):
     def describe(self) -> list[dict[str, Any]]:
         """The state of each connection, and of the routes of all members."""
         return [*(each.describe() for each in self._in_use()), *self.describe_routes()]
+
+    def _status(self) -> dict[str, Any]:
+        adapters = self.describe()
+        return {"adapters": adapters} if adapters else {}
+
+    def _explain(self) -> list[dict[str, Any]]:
+        return [{**adapter, "kind": "adapter", "adapter": adapter["kind"]} for adapter in self.describe()]
 
     def _in_use(self) -> list[Supervisor[Any]]:
         return [each for each in self._supervisors if not each.is_closed]

@@ -10,8 +10,8 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontext
 from random import Random
 from typing import Any, Generic, Literal, TypeVar
 
+from mesh.base.adapter_errors import AdapterError
 from mesh.base.errors import Closed
-from mesh.base.urls.errors import AdapterError
 from mesh.base.urls.url import Url
 from mesh.core.metrics import Count
 from mesh.extensions.connections.events import AdapterDown, AdapterUp

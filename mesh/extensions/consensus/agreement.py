@@ -10,8 +10,8 @@ from mesh.base.dangers import Danger
 from mesh.base.errors import MeshError
 from mesh.core.extension import Context
 from mesh.extensions.consensus.base.names import CHOICES, USED_STORE
+from mesh.extensions.consensus.base.rights import VOTE
 from mesh.transport.identity import NodeId
-from mesh.trust.policy import VOTE
 
 UNKNOWN = ""  # in place of a store: the member has not answered, or has not reached its etcd
 ASK_S = 2.0

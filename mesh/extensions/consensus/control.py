@@ -15,8 +15,8 @@ from msgspec import Meta
 from mesh.base.dangers import Danger
 from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, DangerousRequest
 from mesh.core.node import CoreNode
+from mesh.extensions.consensus.base.rights import VOTE, WRITE_KEYS
 from mesh.extensions.consensus.extension import ConsensusExtension
-from mesh.trust.policy import VOTE, WRITE_KEYS
 
 if TYPE_CHECKING:
     from mesh.extensions.consensus.member_backend import MemberBackend

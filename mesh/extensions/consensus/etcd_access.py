@@ -11,8 +11,8 @@ import math
 from collections.abc import Callable, Collection
 from contextlib import suppress
 
+from mesh.base.adapter_errors import InvalidUrl
 from mesh.base.errors import MeshError
-from mesh.base.urls.errors import InvalidUrl
 from mesh.core.extension import Context
 from mesh.extensions.consensus.agreement import ASK_S, UNKNOWN, Agreement, moving
 from mesh.extensions.consensus.base.backend import Compare, Get, Put, Range, Transaction

@@ -1,4 +1,4 @@
-"""The extension for consensus. ``mesh/loaders.py`` loads it, and it imports the rest when voters are used."""
+"""The extension for consensus. ``loader.py`` loads it, and it imports the rest when voters are used."""
 
 from __future__ import annotations
 

@@ -25,11 +25,11 @@ from mesh.extensions.consensus.base.backend import (
 )
 from mesh.extensions.consensus.base.errors import ConsensusRefused, NoQuorum
 from mesh.extensions.consensus.base.names import CHOICES
+from mesh.extensions.consensus.base.rights import VOTE, WRITE_KEYS
 from mesh.extensions.consensus.choices import VOTERS, Choices
 from mesh.extensions.consensus.extension import ConsensusExtension
 from mesh.extensions.consensus.recipes.values import decode_value
 from mesh.transport.upkeep import Upkeep
-from mesh.trust.policy import VOTE, WRITE_KEYS
 
 if TYPE_CHECKING:
     from mesh.extensions.consensus.etcd.backend import EtcdBackend

@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING, Any, ClassVar
 from mesh.base.dangers import Danger
 from mesh.core.control_request import ControlQuery, ControlRequest, DangerousRequest, Name, Seconds
 from mesh.core.node import CoreNode
+from mesh.extensions.consensus.base.rights import VOTE
 from mesh.extensions.consensus.extension import ConsensusExtension
-from mesh.trust.policy import VOTE, Need
+from mesh.trust.policy import Need
 from mesh.trust.statements import Role
 
 if TYPE_CHECKING:

@@ -1,3 +1,18 @@
 """``gossamer demo``: real nodes on this machine, under faults."""
 
-__all__: list[str] = []
+from mesh.base.manifest import CommandEntry, Manifest
+
+__all__ = ["MANIFEST"]
+
+MANIFEST = Manifest(
+    needs=("agents", "tasks", "observe"),
+    commands=(
+        CommandEntry(
+            "demo",
+            "command:demo",
+            "Start here",
+            summary="Three real nodes here: cut, healed, killed, recovered.",
+            before="up",
+        ),
+    ),
+)

@@ -107,7 +107,7 @@ class Playground:
 
 async def play(address: str, out: Output) -> None:
     """Run the mesh and its page until a signal arrives. Raises ``ControlError``."""
-    options, over = WebOptions.take({"web": address, "web_write": True}), asyncio.Event()
+    options, over = WebOptions.read({"web": address, "web_write": True}), asyncio.Event()
     if not is_loopback(options.address or address):
         raise Misused("the page of the demo has no tokens, so it is for this machine only", "use 127.0.0.1:PORT")
     task = asyncio.current_task()

@@ -1,3 +1,7 @@
 """Checks of HTTP requests that the gateways and the live page share: hosts, callers, limits and TLS."""
 
-__all__: list[str] = []
+from mesh.base.manifest import Manifest
+
+__all__ = ["MANIFEST"]
+
+MANIFEST = Manifest()

@@ -4,4 +4,20 @@
 tools of a server as capabilities. ``content`` converts the results in both directions.
 """
 
-__all__ = ["client", "content", "server", "task_tools"]
+from mesh.base.manifest import CommandEntry, Manifest
+
+__all__ = ["MANIFEST"]
+
+MANIFEST = Manifest(
+    needs=("http", "agents", "tasks", "gateway"),
+    commands=(
+        CommandEntry(
+            "mcp",
+            "cli.commands:mcp",
+            "Other systems",
+            summary="Offer all agents as tools to an editor or assistant.",
+            before="gateway",
+        ),
+    ),
+    entry_points={"gateway": "server:MCPGateway"},
+)

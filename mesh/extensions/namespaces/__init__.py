@@ -1,3 +1,18 @@
-"""Private namespaces: their tasks, blobs and quotas run apart, among the members that have the right."""
+"""Namespaces. The tasks, blobs and quotas of a private one run apart, among the members that have the right."""
 
-__all__: list[str] = []
+from mesh.base.manifest import CommandEntry, Manifest
+
+__all__ = ["MANIFEST"]
+
+MANIFEST = Manifest(
+    needs=("blobs", "records", "agents", "quotas", "tasks"),
+    commands=(
+        CommandEntry(
+            "namespace",
+            "cli.commands:namespace",
+            "Access",
+            summary="Make namespaces private, and list them.",
+            before="audit",
+        ),
+    ),
+)

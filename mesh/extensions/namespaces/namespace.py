@@ -15,9 +15,10 @@ from mesh.extensions.agents.records import AgentRecord, check_word
 from mesh.extensions.blobs.extension import BlobsExtension
 from mesh.extensions.quotas.extension import QuotaExtension
 from mesh.extensions.quotas.quota import Quota
+from mesh.extensions.quotas.rights import USE_QUOTAS
 from mesh.messaging.topics.subscription import Subscription
 from mesh.state.space import Space
-from mesh.trust.policy import USE_QUOTAS, Need
+from mesh.trust.policy import Need
 
 if TYPE_CHECKING:
     from mesh.extensions.blobs.blobs import Blobs

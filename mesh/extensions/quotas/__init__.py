@@ -1,3 +1,10 @@
 """Quotas: limits that all nodes enforce together, also during a partition."""
 
-__all__: list[str] = []
+from mesh.base.manifest import Manifest
+
+__all__ = ["MANIFEST"]
+
+MANIFEST = Manifest(
+    needs=("agents",),
+    spaces=("mesh.quotas",),
+)

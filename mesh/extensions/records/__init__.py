@@ -20,4 +20,13 @@ doubted      Possibly left over from a record that has continued without this co
 present      Alive or only suspected, in this node's view. A present member that can write is *able*.
 """
 
-__all__: list[str] = []
+from mesh.base.manifest import Manifest
+
+__all__ = ["MANIFEST"]
+
+MANIFEST = Manifest(
+    needs=("storage",),
+    errors=("errors",),
+    # The first carries reads and writes, and its handler checks each.
+    reader_requests=("mesh/records/3", "mesh/records/3/list"),
+)

@@ -37,6 +37,7 @@ class RecordsExtension(Extension):
         context.serve(ASK, self._answer)
         if context.namespace is None:
             context.listen(NOTICES, self._on_notices)
+            context.reports.explain.append(self._explain)
         if context.restore is not None:
             RestoreExtension.of(context.node).waits.append(self._describe_held)
         context.metrics.computed(
@@ -90,7 +91,7 @@ class RecordsExtension(Extension):
     def finished_bytes(self) -> int:
         return self._records.keeper.store.index.size if self._records else 0
 
-    def explain(self) -> list[dict[str, Any]]:
+    def _explain(self) -> list[dict[str, Any]]:
         """Return the row for ``node.explain()`` with the size of finished tasks, if the disk is almost full."""
         context = self.context
         if not context.is_disk_low():

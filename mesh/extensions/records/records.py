@@ -42,6 +42,7 @@ from mesh.extensions.records.log import (
 from mesh.extensions.records.members import COPIES, Members
 from mesh.extensions.records.reader import Reader
 from mesh.extensions.records.repair import Repair
+from mesh.extensions.records.rights import WRITE_RECORDS
 from mesh.extensions.records.unique import create_in_turn
 from mesh.extensions.records.watches import Watches
 from mesh.extensions.records.wire import (
@@ -78,7 +79,6 @@ from mesh.messaging.content.received import Request
 from mesh.transport.backoff import Backoff
 from mesh.transport.identity import NodeId
 from mesh.transport.upkeep import Upkeep
-from mesh.trust.policy import WRITE_RECORDS
 
 CREATE_S = 15.0  # how long a creation is tried without progress
 PLACED_MS = 4000  # a client waits longer than this for a silent member before it turns to another

@@ -2,6 +2,8 @@
 
 from hashlib import blake2b
 
+SCHEDULES = "mesh.schedules"
+RESTORED_AT = "restored"  # in that space: when a member last started from a backup, in milliseconds
 FORWARD = "mesh/tasks/forward"  # see ``mesh/extensions/tasks/store/forwarding.py``
 IMPORT_ASK = "mesh/records"  # the request of format 2
 IMPORT_STORE = "mesh.records"  # and its store

@@ -1,3 +1,9 @@
 """Service registries, in which nodes announce themselves and find each other: DNS, etcd, Consul and ZooKeeper."""
 
-__all__: list[str] = []
+from mesh.base.manifest import Manifest
+
+__all__ = ["MANIFEST"]
+
+MANIFEST = Manifest(
+    needs=("connections", "agents", "consensus"),
+)

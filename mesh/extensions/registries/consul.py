@@ -16,7 +16,7 @@ from typing import Any, Self
 import aiohttp
 import msgspec
 
-from mesh.base.urls.errors import AdapterError
+from mesh.base.adapter_errors import AdapterError
 from mesh.base.urls.url import Url
 from mesh.extensions.registries.registry import DEFAULT_NAME, Registry, RegistryEntry
 from mesh.transport.address import join_address, split_address

@@ -7,7 +7,7 @@ import socket
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 
-from mesh.base.urls.errors import AdapterError
+from mesh.base.adapter_errors import AdapterError
 from mesh.base.urls.url import Url
 from mesh.extensions.connections.drivers import load
 from mesh.extensions.registries.registry import Registry, RegistryEntry

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 
-from mesh.base.urls.errors import AdapterError
+from mesh.base.adapter_errors import AdapterError
 from mesh.core.extension import Context, Extension
 from mesh.extensions.agents.extension import AgentsExtension
 from mesh.extensions.connections.extension import AdaptersExtension

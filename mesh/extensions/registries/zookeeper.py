@@ -12,7 +12,7 @@ from kazoo.exceptions import NoAuthError, NoNodeError
 from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.security import make_digest_acl
 
-from mesh.base.urls.errors import AdapterError
+from mesh.base.adapter_errors import AdapterError
 from mesh.base.urls.url import Url
 from mesh.extensions.connections.supervisor import CHECK_SERVER
 from mesh.extensions.connections.worker import Worker

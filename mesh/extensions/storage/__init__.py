@@ -1,3 +1,9 @@
 """Data that a few members store for all: the records of tasks, and blobs. The modules here are shared by both."""
 
-__all__: list[str] = []
+from mesh.base.manifest import Manifest
+
+__all__ = ["MANIFEST"]
+
+MANIFEST = Manifest(
+    errors=("errors",),
+)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from crdt.root_errors import MayHaveHappened
+from crdt.core.root_errors import MayHaveHappened
 from mesh.base.errors import MeshError, names_of
 from mesh.base.setting_names import how_to_set
 from mesh.transport.identity import NodeId
@@ -22,6 +22,8 @@ __all__ = [
 
 class UnknownRecord(MeshError):
     """No member keeps ``record``: it never existed, or it has expired."""
+
+    _may_be_hidden = True
 
     def __init__(self, record: str) -> None:
         super().__init__(f"no member keeps {record!r}: it never existed, or was removed after its time")

@@ -1,3 +1,26 @@
 """Tasks: long work that is submitted once, and finishes although nodes crash."""
 
-__all__: list[str] = []
+from mesh.base.manifest import CommandEntry, Manifest
+
+__all__ = ["MANIFEST"]
+
+MANIFEST = Manifest(
+    needs=("audit", "storage", "blobs", "records", "agents", "consensus"),
+    commands=(
+        CommandEntry("task", "cli.commands:task", "Agents and tasks", reach="any member"),
+        CommandEntry("schedules", "cli.schedules:schedules", "Agents and tasks", reach="any member"),
+    ),
+    entry_points={"remote": "cli.remote:REMOTE"},
+    errors=("journal.errors",),
+    spaces=("mesh.schedules",),
+    reader_requests=(
+        # They change nothing.
+        "mesh/records/list",
+        "mesh/tasks/delayed",
+        "mesh/tasks/pending",
+        "mesh/tasks/running",
+        # They carry reads and writes, and their handlers check each.
+        "mesh/records",
+        "mesh/tasks/forward",
+    ),
+)

@@ -14,8 +14,8 @@ from msgspec import Raw
 from msgspec.structs import replace
 
 from mesh.base.durations import to_seconds
-from mesh.base.errors import UsageError
 from mesh.control.client.connection import Attempt, Connection
+from mesh.extensions.agents.client import agents_of
 from mesh.extensions.records.errors import NoQuorum, NotWritten
 from mesh.extensions.tasks.api.handle import PATIENCE_S, TaskHandle
 from mesh.extensions.tasks.client_requests import List, Load, Note, Now, PlanTask, Read, Steer, Submit, View
@@ -123,7 +123,7 @@ class RemoteTasks(Reasons):
 
     def __init__(self, connection: Callable[[], Connection], name: str) -> None:
         super().__init__(
-            self._state_of_member, lambda: connection().agents.values(), lambda: connection().env.now() // MILLISECOND
+            self._state_of_member, lambda: agents_of(connection()), lambda: connection().env.now() // MILLISECOND
         )
         self._connection, self.name, self.store = connection, name, self
 
@@ -182,15 +182,7 @@ class RemoteTasks(Reasons):
 
     async def command(self, source: Source, status: Status, command: Command, what: str) -> None:
         request = Steer(status.id, "", encode(command), what)
-        try:
-            await self._connection().ask(request)
-        except TypeError as error:
-            if "does not know that command" not in str(error):  # 0.3 has no class for it
-                raise
-            raise UsageError(
-                f"the member that this client uses runs an earlier release, which lacks this command. The task "
-                f"{status.id} is unchanged. Upgrade that member, or open a client whose `join=` names an upgraded one"
-            ) from None
+        await self._connection().ask(request)
 
     async def list(self, **filters: Any) -> TaskList:
         connection, since = self._connection(), filters.get("since")

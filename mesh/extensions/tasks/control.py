@@ -19,6 +19,7 @@ from mesh.core.control_request import ControlQuery, ControlRequest, ControlStrea
 from mesh.core.extension import UNKNOWN_MEMBERS
 from mesh.core.membership import Member
 from mesh.core.node import CoreNode
+from mesh.extensions.records.rights import WRITE_RECORDS
 from mesh.extensions.tasks.api.handle import TaskHandle, signal_untyped
 from mesh.extensions.tasks.extension import TasksExtension
 from mesh.extensions.tasks.journal.entries import Asked, StepFailed
@@ -28,10 +29,11 @@ from mesh.extensions.tasks.journal.status import Status, TaskEvent
 from mesh.extensions.tasks.journal.timeline import TimelineEntry
 from mesh.extensions.tasks.journal.wire import RUNNING, RunningStep
 from mesh.extensions.tasks.lookup import Tasks, find_task
+from mesh.extensions.tasks.rights import READ_TASKS
 from mesh.extensions.tasks.store.listing import TaskSummary
 from mesh.transport.identity import NodeId
 from mesh.transport.upkeep import Upkeep
-from mesh.trust.policy import READ_TASKS, WRITE_RECORDS, Need
+from mesh.trust.policy import Need
 from mesh.trust.statements import Access
 
 TaskId: TypeAlias = Annotated[str, Meta(min_length=1, max_length=256)]

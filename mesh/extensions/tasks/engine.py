@@ -15,6 +15,7 @@ from mesh.extensions.agents.directory import Directory
 from mesh.extensions.agents.runner import Runner
 from mesh.extensions.consensus.extension import ConsensusExtension
 from mesh.extensions.records.records import Records
+from mesh.extensions.records.rights import WRITE_RECORDS
 from mesh.extensions.records.wire import Config
 from mesh.extensions.tasks.api.handle import TaskHandle
 from mesh.extensions.tasks.execution.children import cancel_children
@@ -36,7 +37,7 @@ from mesh.extensions.tasks.store import forwarding
 from mesh.extensions.tasks.store.listing import TaskList, list_tasks
 from mesh.extensions.tasks.store.store import TaskImporter, TaskStore
 from mesh.transport.identity import NodeId
-from mesh.trust.policy import WRITE_RECORDS, Need
+from mesh.trust.policy import Need
 
 if TYPE_CHECKING:
     from mesh.extensions.tasks.store.key_registry import KeyRegistry

@@ -23,7 +23,7 @@ class TasksExtension(Extension):
     """Creates the engine when this node first submits, runs or keeps a task.
 
     Each private namespace has an instance of its own. The public one holds the metrics and the agents of all, and
-    gets its requests from ``mesh/loaders.py``.
+    gets its requests from ``loader.py``.
     """
 
     def __init__(self) -> None:

@@ -1,3 +1,10 @@
 """Yjs rooms: documents that browsers edit over y-websocket, and that a space stores. Start with ``rooms.py``."""
 
-__all__: list[str] = []
+from mesh.base.manifest import Manifest
+
+__all__ = ["MANIFEST"]
+
+MANIFEST = Manifest(
+    needs=("http",),
+    entry_points={"up": "cli.plugin:YjsPlugin", "settings": "limits:DEFAULTS"},
+)

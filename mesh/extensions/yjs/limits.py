@@ -22,3 +22,6 @@ class RoomLimits:
     def __post_init__(self) -> None:
         if min(astuple(self)) <= 0:
             raise ValueError(f"need limits above 0, got {self}")
+
+
+DEFAULTS = RoomLimits()

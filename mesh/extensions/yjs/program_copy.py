@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from pycrdt import TransactionEvent
 
-from crdt.root_errors import MeshError
+from crdt.core.root_errors import MeshError
 from mesh.extensions.yjs.document import Document
 from mesh.extensions.yjs.wire import InvalidMessage, decode_state_vector
 

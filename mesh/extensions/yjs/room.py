@@ -9,7 +9,7 @@ from typing import Any
 
 from pycrdt import Doc
 
-from crdt.root_errors import MeshError
+from crdt.core.root_errors import MeshError
 from mesh.base.loggers import escaping_logger
 from mesh.extensions.yjs import wire
 from mesh.extensions.yjs.connection import Connection

@@ -12,7 +12,7 @@ from typing import Any, Self
 from aiohttp import web
 from pycrdt import Doc
 
-from crdt.root_errors import MeshError, TryAgain
+from crdt.core.root_errors import MeshError, TryAgain
 from mesh.base.errors import AccessDenied, Closed
 from mesh.base.loggers import escaping_logger
 from mesh.core.node import CoreNode

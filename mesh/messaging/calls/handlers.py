@@ -15,9 +15,9 @@ from math import inf
 
 from mesh.base.dispatch import Handled
 from mesh.base.errors import AccessDenied, Closed, MeshError
+from mesh.base.extensions import MANIFESTS
 from mesh.base.messages import Abandon, Reply, Send, StreamOpen
 from mesh.base.messages import Request as RequestMessage
-from mesh.extensions.consensus.base.names import REQUESTS as VOTER_REQUESTS
 from mesh.messaging.calls.answers import Answers
 from mesh.messaging.calls.idempotency import Slot
 from mesh.messaging.calls.registry import Registry
@@ -53,6 +53,7 @@ from mesh.transport.identity import NodeId
 
 HANDLERS_MAX = 1024  # at once for all peers; the next question is answered "busy", the next message dropped
 OF_ONE_PEER_MAX = 512  # so that one that asks without end leaves room for others
+LONG_POLLS = frozenset(name for manifest in MANIFESTS for name in manifest.long_polls)
 POLLS_MAX = 32_768  # requests to a voter have this limit instead, since each idle watch waits in one
 BYTES_MAX, BYTES_LEAST = 128 << 20, 1 << 20  # of what others said, while it is worked on: half for one peer alone …
 STREAMED = 512 << 10  # … a streamed body counted as its window and one item more
@@ -152,7 +153,7 @@ class Handlers:
             self._tell(peer, Reply(number, NO_HANDLER, NONE))
         elif handler is not None and handler.is_stream:
             self._tell(peer, Reply(number, MANY, NONE))
-        elif message.name == VOTER_REQUESTS and slot is None:
+        elif message.name in LONG_POLLS and slot is None:
             self._start_poll(peer, number, partial(self._answer, peer, message, handler, context), size)
         elif self._is_full(peer, size) or (slot is not None and self._answers.fault is not None):
             self._tell(peer, Reply(number, BUSY, NONE))

@@ -20,6 +20,7 @@ from crdt.types.flag import Turn
 from crdt.types.map import Delete
 from crdt.types.register import Write
 from mesh.base.errors import AccessDenied
+from mesh.base.extensions import MANIFESTS
 from mesh.protocol.generations import read_stream
 from mesh.transport.identity import LOG_BEGINS, LOG_BYTES, NodeId, Origin, fingerprint
 from mesh.trust.cut import Position, position
@@ -35,10 +36,11 @@ REMEMBERED_MAX = 8192  # limits of logs; beyond that they are computed again
 _IS_OWN: dict[str, Callable[[Op, NodeId], bool]] = {
     "groups": lambda op, key: type(op) is Put and type(op.path) is str and op.element == pack(bytes(key)),
     "gossamer.decisions": lambda op, key: type(op) is Turn and op.path == f"member {key}" and not op.on,
-    "mesh.agents": lambda op, key: type(op) in (Write, Delete) and op.path == str(key),
     "mesh.audiences": lambda op, key: type(op) in (Write, Delete) and str(op.path).startswith(f"{key} "),
-    "mesh.bridges": lambda op, key: type(op) in (Write, Delete) and op.path == str(key),
-    "mesh.providers": lambda op, key: type(op) in (Write, Delete) and op.path == str(key),
+    **dict.fromkeys(
+        (space for manifest in MANIFESTS for space in manifest.member_spaces),
+        lambda op, key: type(op) in (Write, Delete) and op.path == str(key),
+    ),
 }
 
 

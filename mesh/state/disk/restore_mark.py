@@ -11,7 +11,7 @@ from pathlib import Path
 
 from msgspec import Struct, msgpack
 
-from mesh.extensions.consensus.base import names as voter_names
+from mesh.base.extensions import MANIFESTS
 from mesh.transport.base import MILLISECOND, Env, Put, Records, Storage
 
 TABLE = "restored"
@@ -46,8 +46,8 @@ def write_mark(storage: Storage, *, as_copy: bool = False) -> None:
     # The backup of a copy gives a copy, since its writes were never meant for the mesh.
     former = read_mark(storage)
     mark = RestoreMark(as_copy or (former is not None and former.is_copy))
-    # The id that it had offered to the voters may have voted since.
-    storage.commit([mark.record], [(voter_names.TABLE, b"o", b"p")])
+    dropped = [keys for manifest in MANIFESTS for keys in manifest.dropped_at_restore]
+    storage.commit([mark.record], dropped)
 
 
 def read_mark(storage: Records) -> RestoreMark | None:

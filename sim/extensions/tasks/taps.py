@@ -1,9 +1,7 @@
-"""Records the steps of durable tasks, and who holds which lock."""
+"""Records the steps of durable tasks."""
 
 from __future__ import annotations
 
-from mesh.extensions.consensus.recipes.lease import Claim
-from mesh.extensions.consensus.recipes.lock import Lock
 from mesh.extensions.tasks.engine import Engine
 from mesh.extensions.tasks.journal import entries
 from mesh.extensions.tasks.journal.interface import Journal, Write
@@ -12,7 +10,7 @@ from sim.tools.taps.timeline import Timeline, brief
 ID_CHARS = 6
 
 
-def tap_tasks(timeline: Timeline) -> None:
+def tap(timeline: Timeline) -> None:
     """An entry is recorded before it is durable, so a step that a crash repeats appears twice."""
 
     def add(name: str, id: str, entry: entries.Entry | None) -> None:
@@ -63,19 +61,3 @@ def _describe(entry: entries.Entry | None) -> str:
             return f"{entry.state}: {entry.error or brief(entries.shown(entry.stored))}"
         case _:
             return ""
-
-
-def tap_locks(timeline: Timeline) -> None:
-    # ``Lease.remaining`` and ``lost`` are not read here: reading them can end the lease.
-    def add(claim: Claim, what: str) -> None:
-        if claim.token:
-            timeline.add("lock", f"{claim.name}: token {claim.token} {what}")
-
-    def on_release(claim: Claim) -> None:
-        if not claim.ended.is_set():
-            add(claim, "released")
-
-    timeline.before(Lock, "_acquire", lambda lock, *_: timeline.add("lock", f"{lock.name}: requested"))
-    timeline.after(Claim, "begin", lambda _, claim, *args: add(claim, "acquired"))
-    timeline.before(Claim, "_report_loss", lambda claim, cause: add(claim, f"lost: {cause}"))
-    timeline.before(Claim, "release", on_release)

@@ -1,4 +1,4 @@
-"""Records an app's writes to spaces, stores and linearizable keys, with key and value."""
+"""Records an app's writes to spaces and stores, with key and value."""
 
 from __future__ import annotations
 
@@ -9,9 +9,6 @@ from typing import Any
 from crdt.core.event import Event
 from crdt.engine.change import Change
 from mesh.core.handles import OWN_SPACES
-from mesh.extensions.consensus.base.backend import Delete, Outcome, Put
-from mesh.extensions.consensus.recipes.keys import KeyValues
-from mesh.extensions.consensus.recipes.values import decode_value
 from mesh.state.replica.replica import Replica
 from mesh.state.store import Store
 from sim.tools.taps.timeline import EVENTS_MAX, Timeline, brief, machine_of
@@ -33,7 +30,6 @@ class Writes:
         self._elements_read = 0
         timeline.before(Replica, "_on_change", self._on_change)
         timeline.after(Store, "update", self._on_stored)
-        timeline.after(KeyValues, "_write", self._on_keys_written)
 
     def _on_change(self, replica: Replica, change: Change) -> None:
         if is_internal(replica.title):
@@ -61,11 +57,3 @@ class Writes:
             self._timeline.add("change", f"store {store.name}: {key} deleted")
         for key, value in changes.items():
             self._timeline.add("change", f"store {store.name}: {key} = {brief(value)}")
-
-    def _on_keys_written(self, outcome: Outcome, keys: KeyValues, writes: Iterable[Put | Delete], *_: object) -> None:
-        if is_internal(keys.name):
-            return
-        for write in writes:
-            key = write.key.removeprefix(keys._prefix).decode()
-            effect = f"= {brief(decode_value(key, write.value))}" if isinstance(write, Put) else "deleted"
-            self._timeline.add("change", f"kv {keys.name}: {key} {effect} (version {outcome.revision})")

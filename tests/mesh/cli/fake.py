@@ -15,10 +15,11 @@ from mesh import Member
 from mesh.base.errors import HandlerFailed, UnknownMember
 from mesh.control.node_requests import Process
 from mesh.control.server import ControlServer
+from mesh.core.extension import Reports
 from mesh.core.metrics import Metrics
 from mesh.extensions.agents.extension import AgentsExtension
 from mesh.extensions.blobs.extension import BlobsExtension
-from mesh.loaders import TasksLoader
+from mesh.extensions.tasks.loader import TasksLoader
 from mesh.transport.identity import NodeId
 
 ME, OTHER = NodeId(bytes(range(32))), NodeId(bytes(range(1, 33)))
@@ -139,7 +140,7 @@ class FakeNode:
             self._extensions[kind] = kind()
             if kind is Process:  # of a mesh without invitations
                 self._extensions[kind].open(
-                    SimpleNamespace(node=self, id=self.id, trust=None, guard=None, metrics=Metrics())
+                    SimpleNamespace(node=self, id=self.id, trust=None, guard=None, metrics=Metrics(), reports=Reports())
                 )
         return self._extensions[kind]
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import re
 import runpy
 import subprocess
 import sys
@@ -256,7 +257,7 @@ async def test_topics_and_letters(node: FakeNode, capsys: pytest.CaptureFixture[
 
 def shell(*arguments: str, **environment: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        [sys.executable, "-m", "mesh.cli", *arguments], capture_output=True, text=True, timeout=NEVER_S, check=False,
+        [sys.executable, "-m", "gossamer", *arguments], capture_output=True, text=True, timeout=NEVER_S, check=False,
         env={**os.environ, "PYTHONPATH": str(ROOT), **environment},
     )  # fmt: skip
 
@@ -300,9 +301,11 @@ def test_help_is_quick_and_light() -> None:
     besides = {each for each in help_loads - libraries if not each.startswith("mesh.cli")}
     # Every command prepares its output for the system's console.
     besides -= {"mesh.transport", "mesh.transport.system", "mesh.transport.system.console", "resource", "select"}
-    packages = {"gossamer", "mesh", "mesh.base", "mesh.control"}
-    small = {"crdt.compat", "mesh.compat.old_paths", "mesh.base.escaping", "mesh.control.errors", "mesh.base.sizes"}
-    assert besides - packages == small
+    declarations = {each for each in besides if re.fullmatch(r"mesh\.extensions(\.\w+(\.cli.*)?)?", each)}
+    packages = {"crdt", "mesh", "mesh.base", "mesh.compat", "mesh.control"}
+    small = {"crdt.compat", "mesh.compat.old_paths", "mesh.compat.second_names", "mesh.control.errors"}
+    small |= {f"mesh.base.{each}" for each in ("escaping", "extensions", "manifest", "sizes")}
+    assert besides - declarations - packages == small
 
 
 async def test_keys_and_priorities(node: FakeNode) -> None:

@@ -13,6 +13,7 @@ from itertools import islice, product
 from typing import Any
 
 from mesh.cli.input.spelling import choices, nearest
+from mesh.cli.input.text_files import text_of
 from mesh.cli.output.values import DEPTH_MAX, Number, ValueUnreadable, parse
 from mesh.control.errors import Misused
 from mesh.extensions.agents.cli.schemas import BOOLEANS, Expected, WrongType
@@ -191,28 +192,12 @@ def read_json(text: str, source: str) -> Any:
         raise Misused(f"{source} is not valid JSON ({place}): {reason}", _JSON_REMEDY) from None
 
 
-def text_of(content: bytes, source: str) -> str:
-    """Decode a text file: UTF-8, UTF-16 or UTF-32, with or without a byte-order mark, and with any line ends."""
-    try:
-        text = content.decode(json.detect_encoding(content))
-    except UnicodeDecodeError as wrong:
-        line = content.count(b"\n", 0, wrong.start) + 1
-        raise Misused(f"{source} is neither UTF-8 nor UTF-16 (line {line})", "save it as UTF-8") from None
-    return text.lstrip("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
-
-
-def read_result(text: str, schema: Any, step: str) -> Reading:
-    """Read the result of ``step``, whose ``schema`` may be None. Raises ``Misused`` and ``ValueUnreadable``."""
-    from mesh.extensions.tasks.journal.values import ValueUnfit, check_answer
-
+def read_option(text: str, option: str, schema: Any) -> Reading:
+    """Read the value of ``option``, whose ``schema`` may be None. Raises ``Misused`` and ``ValueUnreadable``."""
     expected, warnings = Expected.of(schema), list[Complaint]()
-    value = _as_expected(_read_value(text, "--result", expected), expected, warnings)
+    value = _as_expected(_read_value(text, option, expected), expected, warnings)
     if doubt := _python_constant(text, value, expected) or _base64(text, value, expected):
         raise Misused(*doubt)
-    try:
-        check_answer(schema, value, remedy="give a value of the type that the step returns")
-    except ValueUnfit as wrong:
-        raise Misused(f"this is no result of the step {step!r}: {wrong}", "nothing was sent") from None
     if schema is None and isinstance(value, float) and repr(value) != text and not warnings:
         warnings.append((f"{text:.80} is sent as the float {value!r}", "for a Decimal, put it in double quotes"))
     return Reading(value, warnings)

@@ -5,13 +5,14 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import click
 
 from mesh.cli.commands.dangers import ask_dangerous, dry_run_option
-from mesh.cli.commands.nodes import up
+from mesh.cli.commands.nodes import read_options, up
 from mesh.cli.config.command import MemberCommand, current_configuration
 from mesh.cli.input.options import PathName, client_of, command, node_options
 from mesh.cli.output.printer import Output, complain
@@ -51,7 +52,7 @@ def run(file: Path, is_reloaded: bool, **options: Any) -> int:
         if click.get_current_context().get_parameter_source("name") is click.core.ParameterSource.ENVIRONMENT:
             options["name"] = None  # the crew's file names its nodes
         for only in ("a2a", "mcp"):
-            if options[only] is not None:
+            if options.get(only) is not None:
                 raise click.UsageError(f"--{only} is for a single node, and a crew has several: leave it out")
         if options["invite"]:
             _check_crew_invitation(options["invite"])
@@ -70,11 +71,29 @@ def run(file: Path, is_reloaded: bool, **options: Any) -> int:
             run_crew(file, _as_typed(options), grace_s, options["mesh"], folder, listen, advertise, options["name"])
         )
         return 0
+    _run_node(file, options)
+    return 0
+
+
+def _run_node(file: Path, given: dict[str, Any]) -> None:
+    from dataclasses import replace
+
+    from mesh.extensions.agents.cli.crew_settings import NodeSettings
     from mesh.extensions.agents.cli.program import agents_in
 
-    assert up.callback is not None
-    up.callback(agents=agents_in(file), **options)
-    return 0
+    crew = NodeSettings.take()
+    is_leaving = crew is not None and given["name"] in crew.leaving
+    agents = () if is_leaving else agents_in(file)
+    options = replace(read_options(**given), agents=agents)
+    from mesh.cli.process.up import main
+
+    if crew is None:
+        main(options)
+        return
+    from mesh.extensions.agents.cli import crew_hand_over, crew_joining
+
+    work = crew_hand_over.run if is_leaving else crew_joining.run
+    main(replace(options, name_prefix=crew.full_name("")), partial(work, crew))
 
 
 def _check_crew_invitation(given: str) -> None:
@@ -90,7 +109,7 @@ def _check_crew_invitation(given: str) -> None:
 def _as_typed(options: dict[str, Any]) -> list[str]:
     """The options of ``up`` that were given, as words for another process. Those from the environment stay there,
     and the passwords of URLs move there."""
-    from mesh.base.urls.errors import InvalidUrl
+    from mesh.base.adapter_errors import InvalidUrl
     from mesh.base.urls.url import without_passwords
     from mesh.control.errors import Misused
 

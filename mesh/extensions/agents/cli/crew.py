@@ -14,12 +14,13 @@ import click
 import msgspec
 
 from mesh.base.setting_names import variable_of
-from mesh.cli.input.options import GRACE_S, GRACE_VARIABLE, WEB_PREFIX, YJS_PREFIX, Seconds
+from mesh.cli.input.options import GRACE_S, GRACE_VARIABLE, Seconds
 from mesh.cli.output.logs import json_streams
 from mesh.cli.output.printer import complain
 from mesh.cli.output.values import show_lines
 from mesh.cli.process.service import report_ready, report_stopping
 from mesh.cli.process.stopping import handle_signals, stop_timeout_s
+from mesh.control.connection import is_running
 from mesh.control.data_directories import folder_name, state_folder
 from mesh.control.errors import Misused
 from mesh.extensions.agents.cli import crew_data
@@ -184,10 +185,10 @@ def members_of(
             msgspec.structs.replace(role, restart="never"),
         )
         for node in (*node_names(name, role), *former):
-            verb = ["up"] if node in former else ["run", str(file_of(Path(role.file), path.parent))]
+            verb = ["run", str(file_of(Path(role.file), path.parent))]
             own = [] if data is None or DATA_VARIABLE in role.env else [f"--data={data / folder_name(node)}"]
             is_first = node == nodes.staying[0]
-            shared = [option for option in options if is_first or not option.startswith((WEB_PREFIX, YJS_PREFIX))]
+            shared = [option for option in options if is_first or not option.startswith(("--web", "--yjs"))]
             if not is_first:  # also if the file or the environment has them
                 shared += [f"--set={server}=" for server in ("web", "yjs") if variable_of(server) not in role.env]
             command = [sys.executable, "-u", "-m", "mesh.cli", *verb, *shared, *own, *listening[node], "--", node]
@@ -223,11 +224,11 @@ async def _report_when_started(members: list[Member], directories: Mapping[str, 
 
     def reload() -> None:
         for member in members:
-            if crew_data.is_running(directories[member.name]):  # the signal would end one that is starting
+            if is_running(directories[member.name]):  # the signal would end one that is starting
                 member.reload()
 
     for member in members:
-        while not (member.has_ended_once or crew_data.is_running(directories[member.name])):  # noqa: ASYNC110
+        while not (member.has_ended_once or is_running(directories[member.name])):  # noqa: ASYNC110
             await asyncio.sleep(STARTED_POLL_S)
     report_ready(reload)
 

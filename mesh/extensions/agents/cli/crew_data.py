@@ -9,9 +9,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from mesh.cli.output.printer import complain
-from mesh.control.connection import Client
+from mesh.control.connection import is_running
 from mesh.control.data_directories import SOCKET, folder_name
-from mesh.control.errors import NoNode
 from mesh.transport.keyfile import KEY_FILE
 from mesh.transport.system.files import remove
 from mesh.transport.system.paths import make_link
@@ -60,15 +59,6 @@ def prepare(folder: Path, nodes: Mapping[str, Sequence[str]]) -> dict[str, str]:
         (folder / folder_name(name) / HANDED_OVER).unlink(missing_ok=True)
     leaving = found.leaving.items()
     return {name: agent for name, agent in leaving if not (folder / folder_name(name) / HANDED_OVER).exists()}
-
-
-def is_running(data: Path) -> bool:
-    """Whether a node runs with this data directory."""
-    try:
-        Client(data).close()
-    except NoNode:
-        return False
-    return True
 
 
 @contextmanager

@@ -10,9 +10,9 @@ import msgspec
 from msgspec import Meta
 
 from mesh.cli.input.spelling import choices
+from mesh.cli.input.text_files import text_of
 from mesh.cli.output.printer import complain
 from mesh.control.errors import Misused
-from mesh.extensions.agents.cli.arguments import text_of
 from mesh.extensions.agents.cli.program import file_of
 from mesh.extensions.agents.records import check_word
 

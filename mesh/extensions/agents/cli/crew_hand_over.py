@@ -28,10 +28,8 @@ POLL_S = 0.05
 _REMEDY = "its data is unchanged, and it tries again when the crew starts again"
 
 
-async def run(options: UpOptions, lines: EventLines) -> None:
+async def run(crew: NodeSettings, options: UpOptions, lines: EventLines) -> None:
     """Join the crew without agents, and leave it gracefully. Raises ``ControlError`` if something stays behind."""
-    crew = options.crew
-    assert crew is not None
     asyncio.get_running_loop().set_exception_handler(surface)
     logging.getLogger("gossamer.facts").setLevel(logging.CRITICAL)
     if not await _until(lambda: addresses_of(crew), CREW_S):

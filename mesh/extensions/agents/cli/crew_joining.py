@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import ExitStack, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 
-from mesh.cli.output.printer import complain
+from mesh.cli.output.printer import EventLines, complain
+from mesh.cli.process import up
 from mesh.control.connection import Client
 from mesh.control.data_directories import folder_name
 from mesh.control.errors import ControlError
@@ -51,3 +53,10 @@ async def turn_to_start(crew: NodeSettings) -> AsyncIterator[tuple[str, ...]]:
                 "this node starts anyway; if it stays alone, allow discovery or use --join",
             )
         yield addresses_of(crew)
+
+
+async def run(crew: NodeSettings, options: up.UpOptions, lines: EventLines) -> None:
+    """Run a node as ``gossamer up`` does, when it is its turn to start."""
+    async with AsyncExitStack() as starting:
+        others = await starting.enter_async_context(turn_to_start(crew))
+        await up.run(replace(options, join=(*options.join, *others)), lines, on_listening=starting.aclose)

@@ -11,6 +11,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING
 
+from mesh.compat.cli.program_names import add_former_name
 from mesh.control.errors import ControlError
 from mesh.extensions.agents.cli.crew_settings import AGENT_VARIABLE, AgentSettings
 
@@ -106,26 +107,15 @@ def _load(path: Path) -> ModuleType:
     root = import_root(path)
     _add_to_path(root, path.parent, Path.cwd())
     if root == path.parent or "." in path.stem:
-        _add_former_name(path, path.stem)
+        add_former_name(path, path.stem)
         return _import_file(path) or _execute(f"agent_{path.stem}", path)
     top, *below = path.relative_to(root).with_suffix("").parts
     if not _is_imported_from(top, root / top):  # an installed package has its name, such as `agents`
         _execute(alias := f"agent_{top}", root / top / "__init__.py")
         top = alias
     name = ".".join((top, *below)).removesuffix(".__init__")
-    _add_former_name(path, name)
+    add_former_name(path, name)
     return importlib.import_module(name)
-
-
-def _add_former_name(path: Path, name: str) -> None:
-    """Release 0.2 ran ``app.py`` as ``agent_app``, and the program's pickles name their classes by that. The alias
-    exists before the module ``name``, which may read them while it is imported."""
-    former = f"agent_{path.stem}"
-    if "." in former or former in sys.modules or importlib.util.find_spec(former) is not None:
-        return
-    alias = importlib.util.module_from_spec(ModuleSpec(former, None))
-    vars(alias)["__getattr__"] = lambda attribute: getattr(sys.modules.get(name), attribute)
-    sys.modules[former] = alias
 
 
 def _import_file(path: Path) -> ModuleType | None:

@@ -133,7 +133,7 @@ def _source(archive: str | None, data: Path | None, mesh: str | None) -> Iterato
     import asyncio
     from urllib.parse import quote
 
-    from mesh.base.urls.errors import AdapterError, InvalidUrl
+    from mesh.base.adapter_errors import AdapterError, InvalidUrl
     from mesh.extensions.archive.control import as_answer
     from mesh.extensions.archive.drivers import DRIVERS
     from mesh.extensions.archive.history import checked_query

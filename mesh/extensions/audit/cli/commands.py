@@ -17,7 +17,7 @@ import click
 
 from mesh.base.escaping import escape
 from mesh.cli.input.group import Command
-from mesh.cli.input.options import PathName, client_of, node_options
+from mesh.cli.input.options import PathName, add_join_options, client_of, node_options
 from mesh.cli.output.printer import Output, complain
 from mesh.control.errors import ControlError, Misused, NoNode, Refused
 
@@ -232,3 +232,7 @@ def export(data: Path | None, mesh: str | None, as_json: bool) -> None:
     for line in _from_node(data, mesh):  # as ASCII, which no terminal obeys and no code page changes
         text = re.sub(r"[^ -~]", lambda found: json.dumps(found[0])[1:-1], line.decode(errors="replace"))
         sys.stdout.write(text + "\n")
+
+
+# Each node has a log of its own, so without --join the user has to choose one.
+add_join_options(audit)

@@ -13,18 +13,14 @@ import click
 from mesh.base.escaping import escape
 from mesh.base.sizes import show_size
 from mesh.cli.input.options import PathName, client_of, command, node_options
-from mesh.cli.output.printer import Output, complain
+from mesh.cli.output.printer import Output
 from mesh.cli.output.progress import ProgressLine
-from mesh.control.errors import ControlError, NoNode, Unanswered
+from mesh.control.errors import ControlError, NoNode, OutdatedNode, Unanswered
 
 if TYPE_CHECKING:
     from mesh.extensions.backup.file import Backup
 
 STATUS_WAIT_S = 5.0
-OLDER_RELEASE = (
-    "warning: this backup is of release 0.3 or earlier. If you start such a release there, it holds nothing: open "
-    "tasks continue at once, and can repeat a `once`"
-)
 
 
 @command()
@@ -84,8 +80,7 @@ def restore(file: Path, data: Path, member: str | None, as_copy: bool, as_json: 
 
     The JSON has the keys name, id, data and copy.
     """
-    from mesh.core.directory_restore import MARKS_SINCE
-    from mesh.core.stopped_node import predates_format
+    from mesh.compat.cli.restores import warn_if_older
     from mesh.extensions.backup.local import restore_backup
 
     with _working() as progress:
@@ -98,8 +93,7 @@ def restore(file: Path, data: Path, member: str | None, as_copy: bool, as_json: 
     else:
         out.note("Start the node there with its former options, and never start the original again.")
         out.note("To continue the tasks that this version then holds: gossamer task resolve --accept --all")
-        if predates_format(data.expanduser(), MARKS_SINCE):
-            complain(OLDER_RELEASE, "start its nodes without agents first, and cancel the tasks that are done")
+        warn_if_older(data.expanduser())
 
 
 @contextmanager
@@ -118,7 +112,7 @@ def _working() -> Iterator[ProgressLine]:
 
 
 def _directories(data: Path | None, mesh: str | None) -> dict[str, Path]:
-    """A running node is asked only for its name, so it may be of an earlier release, or hang."""
+    """A running node is asked only for its name, so it may be too old for this command, or hang."""
     from mesh.control.data_directories import stopped_directory
     from mesh.core.directory_copy import is_data_directory
     from mesh.extensions.backup.local import directories_in
@@ -129,8 +123,10 @@ def _directories(data: Path | None, mesh: str | None) -> dict[str, Path]:
                 return directories_in(client.data)
             try:
                 return {client.ask("status", wait=STATUS_WAIT_S)["name"]: client.data}
-            except Unanswered:
+            except (Unanswered, OutdatedNode):
                 return directories_in(client.data)
+    except OutdatedNode as outdated:
+        raise ControlError(outdated.text, "give its data directory with --data") from None
     except NoNode as absent:
         if data is None:
             raise NoNode(absent.text, f"{absent.remedy}; --data also reads a stopped node") from None

@@ -14,12 +14,14 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from mesh import Node
+from mesh.base.adapter_errors import AdapterError
 from mesh.base.escaping import escape
-from mesh.base.urls.errors import AdapterError
 from mesh.base.version import own_version
+from mesh.cli.config.settings import DEFAULTS, Settings
 from mesh.cli.input.options import client_of
 from mesh.cli.output.event_lines import EventPrinter
 from mesh.cli.output.printer import EventLines, complain
+from mesh.cli.process.beside import check_invited, listen_address
 from mesh.cli.process.service import report_ready, report_stopping
 from mesh.cli.process.stopping import handle_signals
 from mesh.cli.process.up import OPEN_WARNING, ROOTS, UpOptions, read_secret, start_node, stop_node, surface
@@ -30,7 +32,6 @@ from mesh.control.server import ControlServer
 from mesh.extensions.brokers.ends import Ends
 from mesh.extensions.brokers.errors import RouteStopped
 from mesh.extensions.brokers.via import digest
-from mesh.extensions.gateway.cli.member import check_invited, listen_address
 from mesh.extensions.observe.cli.page import WebOptions, open_page
 from mesh.extensions.observe.web.own_node import OwnNode
 
@@ -41,7 +42,8 @@ NAME_CHARS_MAX = 40  # of the part of the bridge's name that it takes from the h
 def main(
     source: str, target: str, rejected: str | None, data: Path | None, *, name: str | None, mesh: str | None,
     secret_file: Path | None, is_open: bool, join: tuple[str, ...], no_discovery: bool, grace: float, as_json: bool,
-    **others: Any,
+    listen: str | None, advertise: str | None, invite: str | None, consensus: str | None,
+    settings: Settings = DEFAULTS, **web: Any,
 ) -> None:  # fmt: skip
     """Run the route until a signal arrives. Raises ``ControlError``."""
     if secret_file is not None and is_open:
@@ -55,14 +57,15 @@ def main(
     options = UpOptions(
         name=name, mesh=mesh or "default", secret_file=secret_file, open=is_open, join=join, discovery=not no_discovery,
         data=data.absolute() if data and join else None, json=as_json, chaos=False, grace_s=grace,
-        web=WebOptions.take(others), **others,
+        listen=listen, advertise=advertise, invite=invite, settings=settings, node_arguments={"consensus": consensus},
     )  # fmt: skip
+    page = WebOptions.read(web)
     if not join:
         options = _beside_node(options, data, mesh)
     host = next(names_after(options.beside or socket.gethostname()))[:NAME_CHARS_MAX]
     if options.invite is None:
         options = replace(options, name=name or f"{host}-bridge-{digest(str(ends).encode())[:4]}")
-    run_until_left(options, partial(_run, ends=(source, target, rejected)))
+    run_until_left(options, partial(_run, ends=(source, target, rejected), web=page))
 
 
 def _beside_node(options: UpOptions, data: Path | None, mesh: str | None) -> UpOptions:
@@ -79,7 +82,8 @@ def _beside_node(options: UpOptions, data: Path | None, mesh: str | None) -> UpO
     return replace(
         options, beside=found["name"], mesh=found["mesh"], secret_file=options.secret_file or known, open=found["open"],
         listen=options.listen or listen_address(found), join=tuple(found["addresses"]),
-        discovery=options.discovery and found["discovery"], consensus=options.consensus or found.get("consensus"),
+        discovery=options.discovery and found["discovery"],
+        node_arguments={"consensus": options.node_arguments["consensus"] or found.get("consensus")},
     )  # fmt: skip
 
 
@@ -114,7 +118,7 @@ async def _shown_on_page(node: Node, own: OwnNode, over: asyncio.Event) -> Async
             await server.stop()
 
 
-async def _run(options: UpOptions, lines: EventLines, *, ends: tuple[str, str, str | None]) -> None:
+async def _run(options: UpOptions, lines: EventLines, *, ends: tuple[str, str, str | None], web: WebOptions) -> None:
     asyncio.get_running_loop().set_exception_handler(surface)
     logging.getLogger("gossamer.facts").setLevel(logging.CRITICAL)  # ``EventPrinter`` shows them
     over, own = asyncio.Event(), OwnNode()
@@ -122,7 +126,7 @@ async def _run(options: UpOptions, lines: EventLines, *, ends: tuple[str, str, s
     if options.open:
         complain(OPEN_WARNING, "use --secret-file to choose who joins")
     async with AsyncExitStack() as opened:
-        page = await opened.enter_async_context(open_page(options.web, own))
+        page = await opened.enter_async_context(open_page(web, own))
         node = await _start(options)
         tasks: list[asyncio.Task[Any]] = []
         opened.push_async_callback(_cancel, tasks)

@@ -11,7 +11,8 @@ from click.core import ParameterSource
 from mesh.cli.commands.nodes import up
 from mesh.cli.config.command import MemberCommand, config_options
 from mesh.cli.input.options import PathName, command
-from mesh.extensions.observe.cli.web import web_options
+from mesh.cli.process.plugin import options_of
+from mesh.extensions.observe.cli.web import WebPlugin
 
 AS_IN_UP = (
     "secret_file", "is_open", "listen", "advertise", "join", "no_discovery", "grace", "log_level", "log_format",
@@ -34,7 +35,7 @@ AS_IN_UP = (
     "--data", type=PathName(), metavar="NODE", default=None, envvar="GOSSAMER_DATA",
     help="Name or data directory of the node, if several run here. With --join: a data directory for the bridge.",
 )  # fmt: skip
-@web_options()
+@options_of([WebPlugin])
 def bridge(source: str, target: str, rejected: str | None, data: Path | None, **options: Any) -> None:
     """Forward messages between a broker and the mesh, until Ctrl-C.
 

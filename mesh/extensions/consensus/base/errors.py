@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 
-from crdt.root_errors import NotPermitted, TryAgain
+from crdt.core.root_errors import NotPermitted, TryAgain
 from mesh.base.errors import MeshError
 from mesh.extensions.records.errors import NoQuorum
 from mesh.transport.identity import NodeId

@@ -1,4 +1,4 @@
-"""``gossamer lock`` and ``gossamer leader``. Slow imports are deferred, so that help answers at once."""
+"""``gossamer lock``, ``leader`` and ``locks``. Slow imports are deferred, so that help answers at once."""
 
 from __future__ import annotations
 
@@ -10,9 +10,11 @@ from click.core import ParameterSource
 
 from mesh.cli.commands.dangers import announce, dry_run_option, is_dry_run
 from mesh.cli.input.group import Command
-from mesh.cli.input.options import Seconds, node_options
+from mesh.cli.input.options import Seconds, client_of, command, node_options
 from mesh.cli.output.printer import Output, complain
 from mesh.control.errors import Misused
+
+LIST_WAIT_S = 30.0  # the node asks other members
 
 _HELP = """{first}
 
@@ -138,3 +140,19 @@ def _holding(kind: str, ttl_s: float, first: str) -> click.Command:
 
 lock = _holding("lock", 30.0, "Run COMMAND while holding the lock NAME, like flock.")
 leader = _holding("leader", 10.0, "Wait to become the leader of NAME, and run COMMAND.")
+
+
+@command()
+@click.argument("prefix", default="")
+@node_options
+def locks(prefix: str, data: Path | None, mesh: str | None, as_json: bool) -> None:
+    """List the locks and leaders that are held.
+
+    PREFIX selects by the beginning of the name. Each JSON object has the keys kind, name, holder, token and waiters.
+    """
+    with client_of(data, mesh) as client:
+        found = client.ask("locks", wait=LIST_WAIT_S, prefix=prefix)
+    cells = [{**row, "waiters": ", ".join(row["waiters"])} for row in found["locks"]]
+    Output(json=as_json).table(cells, ("kind", "name", "holder", "token", "waiters"), full=found["locks"])
+    if found["has_more"]:
+        complain("the list is incomplete", "give the beginning of a name")

@@ -14,13 +14,6 @@ from mesh.cli.output.printer import Output
 consensus = click.Group("consensus", help="Choose between voters and etcd.")
 consensus.command_class = Command
 
-consensus_option = click.option(
-    "--consensus",
-    metavar="URL",
-    envvar="GOSSAMER_CONSENSUS",
-    help="Keep locks, leaders and kv in this etcd cluster (etcd://HOST:PORT). Default: what the mesh uses.",
-)
-
 
 @consensus.command()
 @click.argument("target", type=click.Choice(("etcd", "voters")))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -18,15 +17,6 @@ ANSWER_S = 10.0  # beyond the node's own limit, so that its error comes first
 
 voters = click.Group("voters", help="Found and change the voters, which locks, leaders and kv need.")
 voters.command_class = Command
-
-
-def consensus_of(client: Any) -> tuple[list[dict[str, Any]], dict[str, Any] | None]:
-    """The groups of voters that a node knows, and the state of its etcd. One of an older version has neither."""
-    from mesh.control.errors import UnknownRequest
-
-    with suppress(UnknownRequest):
-        return client.ask("voters.status"), client.ask("consensus.etcd")
-    return [], None
 
 
 def _change(function: F) -> click.Command:

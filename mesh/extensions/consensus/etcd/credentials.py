@@ -6,7 +6,7 @@ import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-from mesh.base.urls.errors import AdapterError
+from mesh.base.adapter_errors import AdapterError
 from mesh.base.urls.url import Url
 from mesh.extensions.consensus.base.errors import ConsensusRefused
 

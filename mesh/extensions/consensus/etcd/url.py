@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from urllib.parse import quote, urlencode
 
-from mesh.base.urls.errors import InvalidUrl
+from mesh.base.adapter_errors import InvalidUrl
 from mesh.base.urls.url import FILE_OPTIONS, Url
 from mesh.transport.address import join_address
 

@@ -18,6 +18,7 @@ from mesh.base.errors import Closed, MeshError
 from mesh.core.extension import Context
 from mesh.core.restore_extension import RestoreExtension, Wait
 from mesh.extensions.consensus.base.names import NOTES, REQUESTS
+from mesh.extensions.consensus.base.rights import VOTE, WRITE_KEYS
 from mesh.extensions.consensus.group import wire
 from mesh.extensions.consensus.group.directory import Directory
 from mesh.extensions.consensus.group.disk import DISK_FAILS, LOST, REJOINS, Disk, Head
@@ -34,7 +35,6 @@ from mesh.extensions.consensus.raft.wire import Config, Snapshot
 from mesh.protocol.facts import PeerMisbehaved
 from mesh.transport.identity import NodeId
 from mesh.transport.upkeep import Upkeep
-from mesh.trust.policy import VOTE, WRITE_KEYS
 
 T = TypeVar("T")
 TRANSFER_S = 2.0  # a node that stops waits at most this long for another leader

@@ -14,13 +14,13 @@ from mesh.base.durations import to_seconds
 from mesh.base.errors import AmbiguousName, UnknownMember
 from mesh.core.extension import Context
 from mesh.extensions.consensus.base.errors import ConsensusRefused, NoQuorum, no_quorum
+from mesh.extensions.consensus.base.rights import VOTE
 from mesh.extensions.consensus.group import dangers, wire
 from mesh.extensions.consensus.group.directory import Directory
 from mesh.extensions.consensus.group.disk import DISK_FAILS, REJOINS
 from mesh.extensions.consensus.group.status import Voter, VoterGroup
 from mesh.extensions.consensus.group.wire import Report, Roster, node_of
 from mesh.transport.identity import NodeId
-from mesh.trust.policy import VOTE
 
 T = TypeVar("T")
 VOTERS_MAX = 9  # each further voter makes every write dearer

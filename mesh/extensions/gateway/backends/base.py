@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Protocol, TypeAlias, TypeVar
 
-from crdt.root_errors import TryAgain, UsageError
+from crdt.core.root_errors import TryAgain, UsageError
 from mesh.extensions.gateway.base.values import to_json
 from mesh.messaging.content.part import Part
 

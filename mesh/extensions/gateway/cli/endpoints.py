@@ -1,26 +1,22 @@
-"""Opens the gateways of ``gossamer up`` and of ``gossamer mcp``."""
+"""Opens the gateways of ``gossamer up`` and of ``gossamer gateway``."""
 
 from __future__ import annotations
 
-import logging
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from functools import partial
-from importlib import import_module
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from mesh import Node
-from mesh.cli.output.printer import complain
+from mesh.base.extensions import entry_points, load
 from mesh.control.errors import ControlError, Misused
 from mesh.extensions.http.limits import Limits
 
 if TYPE_CHECKING:
     from mesh.extensions.gateway.http.endpoint import Endpoint
     from mesh.extensions.http.tls import Tls
-
-KINDS = {"a2a": ("mesh.extensions.a2a.gateway", "A2AGateway"), "mcp": ("mesh.extensions.mcp.server", "MCPGateway")}
 
 AS_TYPED = {
     "give tokens, or certificates of clients, or say no_auth=True": (
@@ -47,6 +43,11 @@ class Gateways:
     hosts: tuple[str, ...] = ()
     public_url: str | None = None
     proxies: tuple[str, ...] = ()
+
+    @classmethod
+    def read(cls, given: Mapping[str, Any]) -> Gateways:
+        """Read its values among the options of a command."""
+        return cls(**{field.name: given[field.name] for field in fields(cls) if field.name in given})
 
     @property
     def callers(self) -> Any:
@@ -86,7 +87,7 @@ def prepare(
 
     Returns a function that opens them for a node, and yields their URLs by kind. Raises ``ControlError``.
     """
-    kinds = {kind: load(kind) for kind in KINDS if getattr(options, kind) is not None}
+    kinds = {kind: load_gateway(kind) for kind in entry_points("gateway") if getattr(options, kind) is not None}
     if not kinds and options != Gateways():
         raise Misused("these options are for a gateway", "add --a2a HOST:PORT or --mcp HOST:PORT")
     tls, callers = options.tls, options.callers
@@ -103,11 +104,10 @@ def prepare(
     return open_all
 
 
-def load(kind: str) -> Any:
+def load_gateway(kind: str) -> Any:
     """The class of a gateway. Raises ``ControlError`` if its packages are not installed."""
-    module, name = KINDS[kind]
     try:
-        return getattr(import_module(module), name)
+        return load(kind, entry_points("gateway")[kind])
     except ImportError as lacking:
         if (lacking.name or "").partition(".")[0] in ("mesh", "gossamer"):
             raise
@@ -139,20 +139,3 @@ async def _opened(
         yield made
     finally:
         await made.__aexit__(None, None, None)
-
-
-async def serve_stdio(data: Path, namespace: str) -> None:
-    """Answer an MCP client on standard input and output, with the agents that the node of ``data`` knows."""
-    load("mcp")
-    from mesh.extensions.mcp.cli.node_access import ControlAccess
-    from mesh.extensions.mcp.server import ToolServer
-
-    logging.getLogger("mcp").setLevel(logging.ERROR)
-    log = logging.getLogger("gossamer.gateway")  # clients keep standard error, so the ids of tasks outlast this process
-    log.setLevel(logging.INFO)
-    log.addHandler(logging.StreamHandler())
-    access = ControlAccess(data, namespace)
-    try:
-        await ToolServer(lambda _: access, name="gossamer").run_stdio()
-    except ControlError as failed:
-        complain(failed.text, failed.remedy)

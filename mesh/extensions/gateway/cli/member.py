@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -14,16 +14,16 @@ from mesh import MembersMissing
 from mesh.base.escaping import escape
 from mesh.cli.config.settings import DEFAULTS, Settings
 from mesh.cli.output.printer import EventLines, complain
+from mesh.cli.process.beside import check_invited, listen_address
 from mesh.cli.process.service import report_ready, report_stopping
 from mesh.cli.process.stopping import handle_signals
-from mesh.cli.process.up import UpOptions, start_node, stop_node, surface
+from mesh.cli.process.up import UpOptions, open_servers, print_urls, start_node, stop_node, surface
 from mesh.cli.process.up import main as run_until_left
 from mesh.control import data_directories
-from mesh.control.connection import running
+from mesh.control.connection import is_running, running
 from mesh.control.errors import ControlError, Misused
-from mesh.extensions.agents.cli.crew_data import is_running
-from mesh.extensions.gateway.cli.endpoints import Gateways, prepare
-from mesh.transport.address import host_of
+from mesh.extensions.gateway.cli.endpoints import Gateways
+from mesh.extensions.gateway.cli.plugin import GatewayPlugin
 
 JOIN_S = 30.0
 INVITATION = "invitation.json"  # in the gateway's data directory. It names the secret file, and has no secret
@@ -40,7 +40,7 @@ def main(
     **gateways: Any,
 ) -> None:
     """Run a gateway node that joins with the settings of the node that gave the invitation."""
-    wanted = Gateways(**gateways)
+    wanted = Gateways.read(gateways)
     if wanted.a2a is wanted.mcp is None:
         raise Misused("no gateway was named", "add --a2a HOST:PORT or --mcp HOST:PORT")
     check_invited(invitation, invite, "gateway")
@@ -49,18 +49,11 @@ def main(
         name=None, beside=f"{invitation['name'].replace('.', '-')}-gateway", mesh=invitation["mesh"],
         secret_file=secret_file or (known and Path(known)), open=invitation["open"], listen=listen_address(invitation),
         join=tuple(invitation["addresses"]), discovery=invitation["discovery"], data=None, json=as_json, chaos=False,
-        consensus=consensus or invitation.get("consensus"),
-        gateways=wanted, invite=invite, settings=settings, grace_s=settings.node.grace_s,
+        invite=invite, settings=settings, grace_s=settings["node"].grace_s,
     )  # fmt: skip
+    options = options.with_arguments(consensus=consensus or invitation.get("consensus"))
+    options = options.with_plugins([GatewayPlugin], gateways)
     run_until_left(options, partial(_run, invitation=invitation))
-
-
-def check_invited(invitation: dict[str, Any], invite: str | None, what: str) -> None:
-    """Raises ``Misused`` if the settings of the other node are not enough to join."""
-    if invitation.get("needs_invite") and invite is None:
-        raise Misused(
-            f"a {what} is a member, and this mesh admits only by invitation", "give it its own, with --invite"
-        )
 
 
 def last_invitation(node: Path | None, mesh: str | None) -> dict[str, Any] | None:
@@ -80,12 +73,6 @@ def last_invitation(node: Path | None, mesh: str | None) -> dict[str, Any] | Non
     return found.popitem()[1] if len(found) == 1 else None
 
 
-def listen_address(invitation: dict[str, Any]) -> str | None:
-    """Return the address to listen on: the other node's interface, if it has only one."""
-    hosts = {host_of(each) for each in invitation["addresses"]}
-    return f"{hosts.pop()}:0" if len(hosts) == 1 else None
-
-
 async def _run(options: UpOptions, lines: EventLines, *, invitation: dict[str, Any]) -> None:
     """Serve clients until a signal arrives, then leave the mesh."""
     loop = asyncio.get_running_loop()
@@ -93,7 +80,13 @@ async def _run(options: UpOptions, lines: EventLines, *, invitation: dict[str, A
     logging.getLogger("gossamer.facts").setLevel(logging.CRITICAL)  # the other node shows them
     over = asyncio.Event()
     handle_signals(over.set)
-    open_gateways = prepare(options.gateways, options.settings.gateway)
+    async with AsyncExitStack() as until_exit:
+        for plugin in options.plugins:
+            await plugin.prepare(until_exit)
+        await _serve(options, lines, invitation, over)
+
+
+async def _serve(options: UpOptions, lines: EventLines, invitation: dict[str, Any], over: asyncio.Event) -> None:
     node, data = await start_node(options)
     beside = invitation["name"]
     try:
@@ -107,7 +100,8 @@ async def _run(options: UpOptions, lines: EventLines, *, invitation: dict[str, A
                 why = f"{beside} does not let the gateway in: {failed}"
                 raise ControlError(why, "was its secret changed?") from None
             (data / INVITATION).write_text(json.dumps(invitation))
-        async with open_gateways(node) as urls:
+        async with AsyncExitStack() as until_stop:
+            urls = await open_servers(options, node, until_stop)
             report_ready()
             lines.event(
                 {
@@ -120,8 +114,7 @@ async def _run(options: UpOptions, lines: EventLines, *, invitation: dict[str, A
                 },
                 f"ready: {escape(node.name)} ({node.id.short}), beside {escape(beside)}",
             )
-            for kind, url in urls.items():
-                lines.say(f"{kind.upper()} clients: {url}")
+            print_urls(urls, lines)
             await over.wait()
             report_stopping()
     finally:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from mesh.base.own_names import RESERVED_NAMESPACES
 from mesh.cli.commands.admin import Ending, administer, key_option
 from mesh.cli.input.group import Command
 from mesh.cli.input.options import client_of, join_options, node_options
@@ -17,7 +18,7 @@ from mesh.control.errors import ControlError
 if TYPE_CHECKING:
     from mesh.trust.trust import Trust
 
-RESERVED = ("default", "mesh", "groups")  # the mesh's own requests and topics begin with the last two
+
 NAME_BYTES_MAX = 64  # so that the names of its own spaces and stores fit
 
 namespace = click.Group("namespace", help="Make a namespace private, and list who is in it.")
@@ -52,7 +53,7 @@ def private(name: str, key_file: Path, force: bool, data: Path | None, mesh: str
     from mesh.cli.input.key_files import read_key
     from mesh.trust.statements import Privacy
 
-    if name in RESERVED:
+    if name in RESERVED_NAMESPACES:
         raise click.BadParameter(f"all members need {name!r}: choose another name", param_hint="NAME")
     if not re.fullmatch(r"[\w-]+", name) or len(name.encode()) > NAME_BYTES_MAX:
         raise click.BadParameter(f"use letters, digits, - and _, at most {NAME_BYTES_MAX} bytes", param_hint="NAME")

@@ -11,7 +11,7 @@ from typing import Any
 
 import click
 
-from mesh.cli.input.options import client_of, command, join_options, node_options
+from mesh.cli.input.options import client_of, command, node_options
 from mesh.cli.input.times import read_since
 from mesh.cli.output.printer import Output
 
@@ -19,7 +19,7 @@ RECENT = "1h"  # of the tasks that have ended, only those count that were submit
 ACTIVE = ("initializing", "processing", "checkpointing")
 
 
-@command(params=join_options())
+@command()
 @click.option("--every", type=click.FloatRange(min=0.2, max=3600), default=2.0, show_default=True, help="Seconds.")
 @click.option("--once", is_flag=True, help="Print it once, and end.")
 @node_options

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from mesh.cli.input.options import WEB_PREFIX, PathName, ServerOption, client_of, command, node_options
+from mesh.cli.input.options import PathName, ServerOption, client_of, command, node_options
+from mesh.cli.process.plugin import Plugin, with_options
 
-F = TypeVar("F", bound=Callable[..., Any])
+if TYPE_CHECKING:
+    from contextlib import AsyncExitStack
+
+    from mesh import Node
+    from mesh.cli.process.up import UpOptions
 
 ADDRESS = "127.0.0.1:8088"
 
@@ -25,29 +30,55 @@ _OPTIONS: dict[str, dict[str, Any]] = {
 }
 
 
-def web_options(*, is_alone: bool = False) -> Callable[[F], F]:
-    """Add the options of the page. ``is_alone``: the command has no other subject, so they need no prefix."""
+def _web_options(*, is_alone: bool) -> list[Callable[[Any], Any]]:
+    """``is_alone``: the command has no other subject, so they need no prefix."""
+    address = click.option(
+        *(["--listen"] if is_alone else []),
+        "--web",
+        "web",
+        metavar="HOST:PORT",
+        default=ADDRESS if is_alone else None,
+        show_default=is_alone,
+        help="Serve a live page of the mesh there, with /metrics, /healthz and /readyz.",
+    )
+    options = [address]
+    for name, settings in _OPTIONS.items():
+        short = [f"--{name}"] if is_alone else []
+        names = (*short, f"--web-{name}", f"web_{name}".replace("-", "_"))
+        options.append(click.option(*names, cls=ServerOption, servers=("web",), **settings))
+    return options
 
-    def add(function: F) -> F:
-        for name, settings in reversed(_OPTIONS.items()):
-            short = [f"--{name}"] if is_alone else []
-            names = (*short, f"{WEB_PREFIX}-{name}", f"web_{name}".replace("-", "_"))
-            function = click.option(*names, cls=ServerOption, servers=("web",), **settings)(function)
-        return click.option(
-            *(["--listen"] if is_alone else []),
-            WEB_PREFIX,
-            "web",
-            metavar="HOST:PORT",
-            default=ADDRESS if is_alone else None,
-            show_default=is_alone,
-            help="Serve a live page of the mesh there, with /metrics, /healthz and /readyz.",
-        )(function)
 
-    return add
+class WebPlugin(Plugin):
+    """The page opens before the node starts, and closes after it has stopped, so that /healthz always answers."""
+
+    options = _web_options(is_alone=False)
+
+    def configure(self, options: UpOptions, given: Mapping[str, Any]) -> UpOptions:
+        from mesh.extensions.observe.cli.page import WebOptions
+        from mesh.extensions.observe.web.own_node import OwnNode
+
+        self._page = WebOptions.read(given)
+        self._own = OwnNode()
+        return options
+
+    async def prepare(self, until_exit: AsyncExitStack) -> None:
+        from mesh.extensions.observe.cli.page import open_page
+
+        self._url = await until_exit.enter_async_context(open_page(self._page, self._own))
+
+    async def serve(self, node: Node, until_stop: AsyncExitStack) -> dict[str, str]:
+        return {"web": self._url} if self._url else {}
+
+    def on_ready(self, node: Node, data: Path) -> None:
+        self._own.on_ready(data, node.metrics)
+
+    def on_stopping(self) -> None:
+        self._own.on_stopping()
 
 
 @command()
-@web_options(is_alone=True)
+@with_options(_web_options(is_alone=True))
 @node_options
 def web(data: Path | None, mesh: str | None, as_json: bool, **options: Any) -> None:
     """Serve a live page of the mesh beside a running node, until Ctrl-C.
@@ -65,4 +96,4 @@ def web(data: Path | None, mesh: str | None, as_json: bool, **options: Any) -> N
 
     with client_of(data, mesh, is_any=True) as client:
         folder = client.data
-    asyncio.run(serve_beside(WebOptions.take(options), folder, Output(json=as_json)))
+    asyncio.run(serve_beside(WebOptions.read(options), folder, Output(json=as_json)))

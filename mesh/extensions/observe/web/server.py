@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -12,22 +11,17 @@ from aiohttp import web
 
 from mesh.control import errors
 from mesh.control.socket_session import REQUEST_BYTES_MAX
+from mesh.extensions.http.access import Access, Audience
 from mesh.extensions.http.admission import Refused
-from mesh.extensions.http.tls import Tls
+from mesh.extensions.http.server import serving_app
 from mesh.extensions.observe.web import json_values, typed_values
-from mesh.extensions.observe.web.access import Access, Audience
 from mesh.extensions.observe.web.api import Api
-from mesh.transport.address import ALL_INTERFACES, join_address, split_address
-from mesh.transport.process_forks import hold
-from mesh.transport.system.network import keep_accepting
 
 STATIC = Path(__file__).with_name("static")
 TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
 PROMETHEUS = "text/plain; version=0.0.4; charset=utf-8"
 
 BODY_S = 30.0  # time limit for a body to arrive
-IDLE_S = 75.0  # a connection without a request is closed after this long
-STOP_S = 0.5  # for open requests when the server stops; then they are cancelled
 
 # Even if markup from a peer reached the page, the browser would neither run it nor load anything from elsewhere.
 HEADERS = {
@@ -41,7 +35,6 @@ HEADERS = {
     "Cache-Control": "no-store",
 }
 
-HEADER_BYTES_MAX = 256 << 10  # Chromium's limit. A browser sends the cookies of all ports of a host, in one header
 
 Handler = Callable[[web.Request, str], Awaitable[web.Response]]
 
@@ -52,38 +45,6 @@ async def serving(address: str, access: Access, api: Api) -> AsyncIterator[str]:
     # A page that was closed leaves no work in the node.
     async with serving_app(_Routes(access, api).application(), address, access.tls, cancels_handlers=True) as url:
         yield url
-
-
-@asynccontextmanager
-async def serving_app(
-    app: web.Application, address: str, tls: Tls | None, *, cancels_handlers: bool
-) -> AsyncIterator[str]:
-    """The same for any application. ``cancels_handlers``: a handler is cancelled when its client leaves."""
-    host, port = split_address(address)
-    runner = web.AppRunner(
-        app,
-        access_log=None,
-        max_field_size=HEADER_BYTES_MAX,
-        handler_cancellation=cancels_handlers,
-        keepalive_timeout=IDLE_S,
-        shutdown_timeout=STOP_S,
-    )
-    await runner.setup()
-    try:
-        listening = hold(_listen(host, port))
-        keep_accepting(listening)
-        await web.SockSite(runner, listening, ssl_context=tls.context() if tls else None).start()
-        shown = "localhost" if host in (ALL_INTERFACES, "0.0.0.0", "::") else host
-        yield f"{'https' if tls else 'http'}://{join_address(shown, listening.getsockname()[1])}/"
-    finally:
-        await runner.cleanup()
-
-
-def _listen(host: str, port: int) -> socket.socket:
-    if host == ALL_INTERFACES and socket.has_dualstack_ipv6():
-        return socket.create_server(("", port), family=socket.AF_INET6, dualstack_ipv6=True)
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    return socket.create_server(("" if host == ALL_INTERFACES else host, port), family=family)
 
 
 class _Routes:

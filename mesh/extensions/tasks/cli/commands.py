@@ -25,7 +25,6 @@ task = Group(
     help="Long work that is submitted once and ends, whatever dies meanwhile.",
     epilog="ID is the id of a task, the beginning of that, or its key.",
     no_args_is_help=True,
-    lazy={},
     sections={
         "Tasks": (
             "submit",
@@ -378,7 +377,8 @@ def resolve(
     After --accept, recorded calls keep their outcomes and new ones run, also a `once` that was only renamed. In place
     of ID it takes filters or --all, and then asks before it continues the held tasks that match.
     """
-    from mesh.extensions.agents.cli.arguments import Reading, read_result
+    from mesh.extensions.agents.cli.arguments import Reading
+    from mesh.extensions.tasks.cli.results import read_result
 
     is_for_many = _is_for_many(() if id is None else (id,), selection)
     if accept:

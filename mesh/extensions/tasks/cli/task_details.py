@@ -77,7 +77,7 @@ def print_details(out: Output, task: dict[str, Any], options: list[str]) -> None
 def _print_running(out: Output, task: dict[str, Any]) -> None:
     running = task.get("running", [])
     if running is None:
-        text = f"not known, since {task['node']} does not report it. It may be blocked, or run an older release"
+        text = f"not known, since {task['node']} does not report it. It may be blocked"
         _print_field(out, "running", text)
     for number, step in enumerate(running or ()):
         text = "code outside of steps"
@@ -88,7 +88,7 @@ def _print_running(out: Output, task: dict[str, Any]) -> None:
 
 
 def open_questions(task: dict[str, Any]) -> list[dict[str, Any]]:
-    """Return the open questions in an answer to ``task-show``. A node of an older version reports only one."""
+    """Return the open questions in an answer to ``task-show``."""
     only = [] if task["question"] is None else [{"name": task["question"], "data": task["data"]}]
     return list(task.get("questions", only))
 

@@ -16,7 +16,6 @@ TEXT_CHARS_MAX = 100
 
 
 def print_history(out: Output, task: dict[str, Any]) -> None:
-    """A node of an older release reports none."""
     timeline = task.get("timeline", [])
     if not timeline:
         return

@@ -13,7 +13,6 @@ import click
 from mesh.cli.input.spelling import choices, nearest
 from mesh.cli.output.printer import Output, complain
 from mesh.control.connection import TASK_WAIT_S
-from mesh.control.errors import ControlError
 from mesh.extensions.tasks.journal.head import ENDED, State
 
 TERMINAL_ROWS = 50  # about one screen; programs that read a pipe or JSON get all rows
@@ -52,7 +51,7 @@ class Filters:
 
     @property
     def searches(self) -> dict[str, Any]:
-        """Those of the given filters that 0.3 lacks, and that its rows are not enough for."""
+        """Those of the given filters that only the node can apply."""
         given = {"is_held": self.is_held or None, "key": self.key, "argument": self.argument}
         return {name: value for name, value in given.items() if value is not None}
 
@@ -69,10 +68,8 @@ class Filters:
         return [{**fields, "state": each} for each in self.states] or [{**fields, "is_open": self.is_open}]
 
     def apply(self, *answers: dict[str, Any]) -> tuple[list[dict[str, Any]], bool]:
-        """Return the rows to show, and whether the limit left some out. An older node ignores all filters."""
+        """Return the rows to show, and whether the limit left some out."""
         newest = {row["id"]: row for found in answers for row in found["tasks"]}
-        if self.searches and any("held" not in row for row in newest.values()):
-            raise ControlError("this node runs an older release, which lacks that filter", "ask an upgraded node")
         wanted = {"name": self.name, "namespace": self.namespace, "version": self.version}
         rows = [
             row

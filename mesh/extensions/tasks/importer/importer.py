@@ -21,6 +21,7 @@ from mesh.base.loggers import escaping_logger
 from mesh.core.extension import JOIN_S, Context
 from mesh.extensions.blobs.listing import list_all, pages
 from mesh.extensions.blobs.wire import COPIES, DONE, FENCED, Answer, Extend, Header, Offer, Read, decode_answers
+from mesh.extensions.records.rights import WRITE_RECORDS
 from mesh.extensions.records.task_names import IMPORT_ASK, IMPORT_STORE
 from mesh.extensions.storage.batcher import LATER, Batcher, encode_reply
 from mesh.extensions.tasks.importer import format_2
@@ -30,7 +31,6 @@ from mesh.extensions.tasks.importer.task_import import TaskImport
 from mesh.extensions.tasks.journal.head import Head
 from mesh.messaging.content.received import Request
 from mesh.transport.identity import NodeId
-from mesh.trust.policy import WRITE_RECORDS
 
 if TYPE_CHECKING:
     from mesh.extensions.tasks.store.store import TaskStore

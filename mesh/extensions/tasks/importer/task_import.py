@@ -25,6 +25,7 @@ from mesh.extensions.blobs.wire import DONE, Answer, Header, Line, Read
 from mesh.extensions.records.events import TaskDuplicated
 from mesh.extensions.records.log import stamp_of
 from mesh.extensions.records.records import CREATE_S
+from mesh.extensions.records.rights import WRITE_RECORDS
 from mesh.extensions.records.wire import CREATED, Place
 from mesh.extensions.storage.batcher import Batcher
 from mesh.extensions.storage.errors import KeepersUnreachable
@@ -41,7 +42,6 @@ from mesh.extensions.tasks.store.duplicates import Record, dropped, find_all, is
 from mesh.extensions.tasks.store.record_journal import Bodies, add_lines
 from mesh.transport.errors import WrongVersion
 from mesh.transport.identity import NodeId
-from mesh.trust.policy import WRITE_RECORDS
 
 if TYPE_CHECKING:
     from mesh.extensions.tasks.store.store import TaskStore

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from crdt.root_errors import MayHaveHappened, TryAgain, UsageError
+from crdt.core.root_errors import MayHaveHappened, TryAgain, UsageError
 from mesh.base.errors import MeshError
 from mesh.transport.errors import ValueRefused
 
@@ -88,6 +88,8 @@ class TooFewCopies(MayHaveHappened):
 
 class UnknownTask(MeshError):
     """No reachable member knows ``task``. It never existed, or it ended long ago and was removed."""
+
+    _may_be_hidden = True
 
     def __init__(self, task: str) -> None:
         super().__init__(f"there is no task {task!r:.80}, or it ended long ago; `node.tasks()` lists those there are")

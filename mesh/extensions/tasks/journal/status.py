@@ -14,7 +14,7 @@ from typing import Any, Literal, NamedTuple, TypeAlias
 from msgspec import Raw
 from msgspec.structs import replace
 
-from crdt.root_errors import UsageError
+from crdt.core.root_errors import UsageError
 from mesh.base.errors import MeshError
 from mesh.extensions.tasks.journal import failed_blocks, rewind
 from mesh.extensions.tasks.journal.call_records import CallRecords

@@ -14,11 +14,11 @@ from zlib import crc32
 from mesh.base.clock_steps import is_unset
 from mesh.base.errors import MeshError, StorageFault
 from mesh.base.loggers import escaping_logger
-from mesh.base.own_names import RESTORED_AT, SCHEDULES
 from mesh.core.extension import Context
 from mesh.extensions.agents.cron import when
 from mesh.extensions.agents.task_function import TaskFunction
 from mesh.extensions.records.clock import SharedClock
+from mesh.extensions.records.task_names import RESTORED_AT, SCHEDULES
 from mesh.extensions.storage.errors import KeepersUnreachable
 from mesh.extensions.tasks.api.handle import TaskHandle
 from mesh.extensions.tasks.journal.errors import KeyTaken, UnknownTask

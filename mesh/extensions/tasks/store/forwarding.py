@@ -16,6 +16,7 @@ from mesh.base.error_values import EXPECTED, from_value, to_value
 from mesh.base.errors import Closed, MeshError, ValueRefused
 from mesh.core.extension import Context
 from mesh.extensions.agents.large_values import CHUNK_BYTES, VALUE_BYTES_MAX
+from mesh.extensions.records.rights import WRITE_RECORDS
 from mesh.extensions.records.task_names import FORWARD
 from mesh.extensions.tasks.journal import values
 from mesh.extensions.tasks.journal.entries import Command, large_of
@@ -23,7 +24,7 @@ from mesh.extensions.tasks.journal.history import History, Journals
 from mesh.extensions.tasks.journal.submission import Submission
 from mesh.extensions.tasks.journal.wire import id_of
 from mesh.transport.identity import NodeId
-from mesh.trust.policy import WRITE_RECORDS, Need
+from mesh.trust.policy import Need
 
 WRITERS_MAX = 3  # how many writers a reader tries
 ANSWER_S = 30.0  # above the time for which a writer waits for a majority

@@ -18,6 +18,7 @@ from mesh.extensions.blobs.extension import BlobsExtension
 from mesh.extensions.records.electorate import electors
 from mesh.extensions.records.labels import Query
 from mesh.extensions.records.records import CREATE_S, Created, Found, Records
+from mesh.extensions.records.rights import WRITE_RECORDS
 from mesh.extensions.records.wire import CREATED, Header, Place
 from mesh.extensions.storage.errors import KeepersUnreachable, UnknownRecord
 from mesh.extensions.tasks.journal.audit_entries import audit_command
@@ -33,7 +34,7 @@ from mesh.extensions.tasks.store.record_source import RecordSource
 from mesh.transport.backoff import Backoff
 from mesh.transport.identity import NodeId
 from mesh.transport.upkeep import Upkeep
-from mesh.trust.policy import WRITE_RECORDS, Need
+from mesh.trust.policy import Need
 
 if TYPE_CHECKING:
     from mesh.extensions.tasks.store.key_registry import KeyRegistry

@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Mapping
+from contextlib import AsyncExitStack
+from typing import TYPE_CHECKING, Any
 
 import click
 
-from mesh.cli.input.options import YJS_PREFIX, PathName, ServerOption
-from mesh.extensions.observe.cli.web import F
+from mesh.cli.input.options import PathName, ServerOption
+from mesh.cli.process.plugin import Plugin
+
+if TYPE_CHECKING:
+    from mesh import Node
+    from mesh.cli.process.up import UpOptions
+
 
 _FILE: dict[str, Any] = {"type": PathName(dir_okay=False), "default": None}
 _OPTIONS: dict[str, dict[str, Any]] = {
@@ -20,9 +27,29 @@ _OPTIONS: dict[str, dict[str, Any]] = {
 }
 
 
-def yjs_options(function: F) -> F:
-    for suffix, settings in reversed(_OPTIONS.items()):
-        function = click.option(YJS_PREFIX + suffix, cls=ServerOption, servers=("yjs",), **settings)(function)
-    return click.option(
-        YJS_PREFIX, metavar="HOST:PORT", help="Serve Yjs rooms to y-websocket clients, at ws://HOST:PORT/ROOM."
-    )(function)
+class YjsPlugin(Plugin):
+    options = (
+        click.option(
+            "--yjs", metavar="HOST:PORT", help="Serve Yjs rooms to y-websocket clients, at ws://HOST:PORT/ROOM."
+        ),
+        *(
+            click.option(f"--yjs{suffix}", cls=ServerOption, servers=("yjs",), **settings)
+            for suffix, settings in _OPTIONS.items()
+        ),
+    )
+
+    def configure(self, options: UpOptions, given: Mapping[str, Any]) -> UpOptions:
+        from mesh.extensions.yjs.cli.rooms import YjsOptions
+
+        self._rooms = YjsOptions.read(given)
+        self._limits = options.settings["yjs"]
+        return options
+
+    async def prepare(self, until_exit: AsyncExitStack) -> None:
+        from mesh.extensions.yjs.cli.rooms import prepare_rooms
+
+        self._open = prepare_rooms(self._rooms, self._limits)
+
+    async def serve(self, node: Node, until_stop: AsyncExitStack) -> dict[str, str]:
+        url = await until_stop.enter_async_context(self._open(node))
+        return {"yjs": url} if url else {}

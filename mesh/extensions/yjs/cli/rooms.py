@@ -8,20 +8,18 @@ from dataclasses import dataclass
 from importlib.util import find_spec
 from typing import ClassVar
 
-from mesh.cli.config.settings import DEFAULTS
-from mesh.cli.input.options import YJS_PREFIX
 from mesh.control.errors import ControlError, Misused
 from mesh.core.node import CoreNode
+from mesh.extensions.http.cli.options import ServerOptions, listening, read_access
 from mesh.extensions.http.limits import Limits
-from mesh.extensions.observe.cli.page import ServerOptions, listening, read_access
-from mesh.extensions.yjs.limits import RoomLimits
+from mesh.extensions.yjs.limits import DEFAULTS, RoomLimits
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class YjsOptions(ServerOptions):
     """Where rooms are served, and who may use them."""
 
-    option: ClassVar[str] = YJS_PREFIX
+    option: ClassVar[str] = "--yjs"
     subject: ClassVar[str] = "the Yjs server"
     exposed: ClassVar[str] = "read and edit all rooms"
 
@@ -29,7 +27,7 @@ class YjsOptions(ServerOptions):
 
 
 def prepare_rooms(
-    options: YjsOptions, limits: RoomLimits = DEFAULTS.yjs
+    options: YjsOptions, limits: RoomLimits = DEFAULTS
 ) -> Callable[[CoreNode], AbstractAsyncContextManager[str | None]]:
     """Return what serves the rooms of a node and yields their URL, or None without ``--yjs``."""
     if (address := options.address) is None:

@@ -8,12 +8,12 @@ from contextlib import asynccontextmanager, suppress
 
 from aiohttp import web
 
-from crdt.root_errors import MeshError
+from crdt.core.root_errors import MeshError
 from mesh.core.node import CoreNode
+from mesh.extensions.http.access import Access
 from mesh.extensions.http.admission import Refused
 from mesh.extensions.http.refusal_log import RefusalLog
-from mesh.extensions.observe.web.access import Access
-from mesh.extensions.observe.web.server import serving_app
+from mesh.extensions.http.server import serving_app
 from mesh.extensions.yjs.connection import Permit, close_socket
 from mesh.extensions.yjs.limits import RoomLimits
 from mesh.extensions.yjs.rights import RoomRights

@@ -8,8 +8,6 @@ from contextlib import suppress
 from typing import Any
 
 from mesh import Agent, MeshError, Node, TaskContext
-from mesh.extensions.observe.metrics.control import AgentMetrics
-from mesh.extensions.observe.tracing.control import ListTraces
 from mesh.trust.statements import Access, Grant, Privacy, Statement, Withdrawal
 from sim.base.faults import Fault
 from sim.base.verdict import Violated
@@ -147,6 +145,10 @@ class Office:
             with suppress(MeshError, TimeoutError):
                 async with asyncio.timeout(3.0):
                     self.tap.search(node.name, repr(await question(*arguments)).encode())
+
+        # Imported here, so that the other scenarios can be listed without that extension.
+        from mesh.extensions.observe.metrics.control import AgentMetrics
+        from mesh.extensions.observe.tracing.control import ListTraces
 
         team = node.namespace(NAMESPACE)
         team.space(SPACE)

@@ -14,8 +14,8 @@ from gossamer import AccessDenied, BackupError, Node, NodeConfig, restore_backup
 from mesh.core.stopped_node import read_space
 from mesh.extensions.audit.extension import AuditExtension
 from mesh.extensions.backup.extension import BackupExtension
+from mesh.extensions.backup.rights import BACKUP_REQUEST
 from mesh.trust.admin_key import AdminKey
-from mesh.trust.policy import BACKUP_REQUEST
 from tests.mesh.extensions.backup.test_files import node_in
 
 

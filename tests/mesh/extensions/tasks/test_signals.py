@@ -19,7 +19,6 @@ from gossamer import (
     TaskContext,
     TaskOver,
     UnfitValue,
-    UsageError,
 )
 from gossamer.sim import World, survives
 from tests.mesh.extensions.tasks.support import SECRET, result_of, start, submit
@@ -208,12 +207,6 @@ def test_a_client_sends_signals(world: World, monkeypatch: pytest.MonkeyPatch) -
     addresses = program.node.node.addresses
     (client,) = world.spawn(1, program=lambda name, env, data: Client(addresses, secret=SECRET, name=name, env=env))
     task = client.node.task(program.id)
-    with monkeypatch.context() as older:
-        older.setattr(
-            "mesh.extensions.tasks.client_requests.decode", lambda _: None
-        )  # as for an entry that it does not know
-        with pytest.raises(UsageError, match=r"earlier release.*Upgrade that member"):
-            world.run_in(client, task.signal("shipped", 6))
     world.run_in(client, task.signal("shipped", 7))
     with pytest.raises(SignalsFull):
         world.run_in(client, task.signal("shipped", 8))

@@ -183,7 +183,7 @@ async def test_a_client_certificate_names_the_author(node: Node, tmp_path: Path)
 )
 def test_wrong_options_are_refused_before_anything_listens(options: dict, remedy: str) -> None:
     with pytest.raises(ControlError) as raised:
-        prepare_rooms(YjsOptions.take(options))
+        prepare_rooms(YjsOptions.read(options))
     assert remedy in raised.value.remedy
 
 

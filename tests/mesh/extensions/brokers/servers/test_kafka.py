@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from gossamer import Agent, Node
-from mesh.base.urls.errors import AdapterError, InvalidUrl
+from mesh.base.adapter_errors import AdapterError, InvalidUrl
 from mesh.base.urls.url import Url
 from mesh.extensions.brokers.broker import Record, RecordsRefused
 from tests.mesh.extensions.brokers.servers.support import Place, bodies, driver, numbered, take, until

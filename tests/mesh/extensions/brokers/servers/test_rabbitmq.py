@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from mesh.base.urls.errors import AdapterError, InvalidUrl
+from mesh.base.adapter_errors import AdapterError, InvalidUrl
 from mesh.base.urls.url import Url
 from mesh.extensions.brokers.broker import Record, RecordsRefused
 from mesh.extensions.brokers.ends import DRIVERS

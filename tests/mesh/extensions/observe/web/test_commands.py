@@ -46,7 +46,7 @@ async def test_wrong_options_are_refused_before_anything_listens(
 ) -> None:
     monkeypatch.setattr("mesh.extensions.observe.web.server.serving", lambda *_: pytest.fail("it would listen"))
     with pytest.raises(ControlError) as refused:
-        async with open_page(WebOptions.take(dict(given)), Path):
+        async with open_page(WebOptions.read(dict(given)), Path):
             pass
     assert words in f"{refused.value.text} {refused.value.remedy}"
 

@@ -19,9 +19,9 @@ from mesh.control.errors import NoNode
 from mesh.control.requests import CORE, requests_in
 from mesh.control.socket_session import REQUEST_BYTES_MAX
 from mesh.core.extension import Extension
+from mesh.extensions.http.access import Access, Unprotected
 from mesh.extensions.http.admission import Limits
 from mesh.extensions.observe.web import api, control
-from mesh.extensions.observe.web.access import Access, Unprotected
 from mesh.extensions.observe.web.own_node import OwnNode
 from mesh.extensions.observe.web.server import STATIC, serving
 from tests.lan.lan import NEVER_S
@@ -71,7 +71,7 @@ async def test_other_sites_are_refused(tmp_path: Path) -> None:
 
 
 async def test_probes_need_no_host_and_are_not_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("mesh.extensions.observe.web.access.LIMITS", Limits(requests_per_s=1e-9, burst=1))
+    monkeypatch.setattr("mesh.extensions.http.access.LIMITS", Limits(requests_per_s=1e-9, burst=1))
     async with served(tmp_path) as page:
         assert [(await page.get(each))[0] for each in ("healthz", "", "", "healthz")] == [200, 200, 429, 200]
         probes = (page.get("readyz") for _ in range(2 * api.PROBES_AT_ONCE))

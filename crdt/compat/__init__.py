@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 else:
     Loader = object  # on Python 3.11 ``importlib.abc`` loads twenty modules, for each command
 
+__all__ = ["OLD_PATHS", "Renamed", "alias_spec", "present_path", "warn_renamed", "with_old_settings"]
+
 T = TypeVar("T")
 
 INSIDE = frozenset({"gossamer", "mesh", "crdt", "sim", "dataclasses"})  # where no program is warned

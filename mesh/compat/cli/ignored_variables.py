@@ -13,9 +13,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+import click
+
 from mesh.base.errors import MeshError, StorageFault
 from mesh.base.setting_names import variable_of
+from mesh.cli.config.configuration import Configuration
 from mesh.cli.config.sources import from_file
+from mesh.cli.output.printer import complain
+from mesh.control.connection import running
 from mesh.control.data_directories import data_directories, folder_name, names_after, used_directories
 from mesh.control.errors import Misused
 from mesh.transport.keyfile import KEY_FILE
@@ -23,6 +28,46 @@ from mesh.transport.system.files import sync_folder
 
 FIRST_FORMAT = 4  # of the releases that read these variables
 DEFAULT_MESH = "default"
+
+
+def spare_older_nodes(configuration: Configuration, ctx: click.Context) -> None:
+    """Take back the variables that would give a node from before 0.4 another name or mesh."""
+    keys = [key for key in ("name", "mesh") if key in configuration.entries and configuration.entries[key].is_variable]
+    if not keys:
+        return
+
+    command = str(ctx.command.name)
+    former = ctx.params | {key: configuration.without_variable(key) for key in keys if key not in configuration.flags}
+    is_beside_node = command in ("gateway", "bridge") and not former.get("join")
+    for key in keys:
+        if former[key] == configuration.entries[key].value:
+            continue
+        if key == "mesh" and is_beside_node:
+            remedy = "unset it, or give --mesh" if is_mesh_ignored(former["data"]) else ""
+        else:
+            notes = ", ".join(map(str, notes_at_start(key, command, former)))
+            remedy = notes and f"unset it. To apply it instead, delete {notes}"
+        if remedy and key not in configuration.flags:
+            configuration.warnings.append(
+                (f"{variable_of(key)} is ignored, so a node from before 0.4 keeps its {key}", remedy)
+            )
+            ctx.params[key] = former[key]
+            configuration.override(key, former[key])
+
+
+def mesh_variable(data: Path | None, flag: str | None) -> str | None:
+    """The value of GOSSAMER_MESH for a command, unless the node that it may mean ignores that."""
+    mesh = os.environ.get(variable_of("mesh"))
+    if mesh and flag is None and is_mesh_ignored(data):
+        complain("GOSSAMER_MESH is ignored, since a node from before 0.4 has kept its mesh", "unset it, or give --mesh")
+        return None
+    return mesh
+
+
+def is_mesh_ignored(data: Path | None) -> bool:
+    """Whether GOSSAMER_MESH, which is set, names no mesh here because an older node ignores it."""
+    mesh = os.environ[variable_of("mesh")]
+    return not running(mesh) and is_ignored_here("mesh", data)
 
 
 def _note(directory: Path, key: str) -> Path:
@@ -46,9 +91,9 @@ def _existing_notes(directories: Iterable[Path], key: str) -> list[Path]:
 
 def is_ignored_here(key: str, data: Path | None) -> bool:
     """Whether a command may mean a node that has ignored the variable of ``key``."""
-    running = data_directories()
+    announced = data_directories()
     given = [] if data is None else [data]
-    return any(map(_is_older, running)) or bool(_existing_notes([*given, *running, *used_directories()], key))
+    return any(map(_is_older, announced)) or bool(_existing_notes([*given, *announced, *used_directories()], key))
 
 
 def notes_at_start(key: str, command: str, options: Mapping[str, Any]) -> list[Path]:

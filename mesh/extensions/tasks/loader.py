@@ -1,25 +1,26 @@
-"""Loads tasks and consensus when they are first needed: by a call, a request of another member, or stored data.
+"""Loads tasks when they are first needed: by a call, a request of another member, or stored data.
 
-A program that only shares state imports no module of them.
+A program that only shares state imports no other module of them.
 """
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
+from mesh.base.errors import MeshError
 from mesh.core.extension import Context, Extension
+from mesh.core.restore_extension import RestoreExtension
 from mesh.extensions.agents.extension import AgentsExtension
-from mesh.extensions.consensus.base.names import NOTES, REQUESTS, SPACE, TABLE, USED_STORE
 from mesh.extensions.records.extension import RecordsExtension
-from mesh.extensions.records.task_names import FORWARD, IMPORT_ASK, IMPORT_STORE
+from mesh.extensions.records.task_names import FORWARD, IMPORT_ASK, IMPORT_STORE, RESTORED_AT, SCHEDULES
 from mesh.messaging.content.received import Request
 
 if TYPE_CHECKING:
     from mesh.core.node import CoreNode
     from mesh.extensions.agents.runner import Runner
-    from mesh.extensions.consensus.extension import ConsensusExtension
     from mesh.extensions.tasks.extension import TasksExtension
 
 
@@ -48,6 +49,7 @@ class TasksLoader(Extension):
         records.on_change = lambda key: self.tasks.on_task(key)
         records.has_old = lambda: self.tasks.has_pending_import()
         context.extension(AgentsExtension).task_runner = self
+        RestoreExtension.of(context.node).on_restored.append(self._notify_schedules)
         context.metrics.defer(lambda: self.tasks)
         context.serve(IMPORT_ASK, self._on_import_request)
         if context.guard is not None:
@@ -64,43 +66,15 @@ class TasksLoader(Extension):
     def release(self) -> None:
         self.tasks.release()
 
+    def _notify_schedules(self, at_ms: int) -> None:
+        """The nodes that submit scheduled tasks need not be the restored ones."""
+        for context in (self.context, *self.context.private.values()):
+            if context.has_space(SCHEDULES):
+                with suppress(MeshError):
+                    context.space(SCHEDULES).register(RESTORED_AT).set(at_ms)
+
     async def _on_import_request(self, request: Request[bytes]) -> bytes:
         return await self.tasks.on_import_request(request)
 
     async def _on_forward(self, request: Request[AsyncIterator[bytes]]) -> list[Any]:
         return await self.tasks.on_forward(request)
-
-
-class ConsensusLoader(Extension):
-    """Passes on what other members ask of ``ConsensusExtension``, and starts a voter that has a log."""
-
-    _loads = "mesh.extensions.consensus.extension"
-    control = ("mesh.extensions.consensus.voter_requests", "mesh.extensions.consensus.control")
-    is_idle = True
-    _node: CoreNode
-
-    @cached_property
-    def consensus(self) -> ConsensusExtension:
-        from mesh.extensions.consensus.extension import ConsensusExtension
-
-        return ConsensusExtension.of(self._node)
-
-    def open(self, context: Context) -> None:
-        super().open(context)
-        self._node = context.node
-        context.metrics.defer(lambda: self.consensus)
-        context.dangers.voter_groups = lambda: self.consensus.voter_groups() if context.has_space(SPACE) else []
-        context.listen(NOTES, lambda sender, body: self.consensus.on_note(sender, body))
-        context.serve(REQUESTS, self._on_request)
-        context.serve(USED_STORE, self._used_store)
-
-    def start(self) -> None:
-        table = self.context.table(TABLE)
-        if table.get(b"h") is not None or table.get(b"o") is not None or table.is_damaged:
-            _ = self.consensus.group
-
-    async def _used_store(self, request: Request[None]) -> str | None:
-        return await self.consensus.used_store()
-
-    async def _on_request(self, request: Request[bytes]) -> bytes:
-        return await self.consensus.on_request(request)

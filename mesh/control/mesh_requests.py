@@ -9,12 +9,11 @@ from typing import Any
 
 import msgspec
 
+from mesh.control.extension import ClientsExtension
 from mesh.core.control_request import ControlQuery, ControlStream
 from mesh.core.extension import Context
 from mesh.core.membership import Member
 from mesh.core.node import CoreNode
-from mesh.extensions.agents.extension import AgentsExtension
-from mesh.extensions.agents.records import AgentRecord
 from mesh.transport.identity import NodeId
 from mesh.trust.policy import Need
 
@@ -27,15 +26,15 @@ class Changes(msgspec.Struct):
     ``stronger``: the keys of all members at which the client could use more of its rights than at this one.
     ``is_outside``: this member is not in one of the client's private namespaces, and so knows none of its tasks.
     ``is_revoked``: this member is, so that its data is out of date.
-    ``is_legacy``: this member runs 0.3, which does not send the field.
+    ``is_outdated``: this member is too old for the client. Such a one leaves the field out, so all others send False.
     """
 
     members: dict[str, Member | None]
-    agents: dict[str, AgentRecord | None]
+    agents: dict[str, Any]
     stronger: list[str] = []
     is_outside: bool = False
     is_revoked: bool = False
-    is_legacy: bool = True
+    is_outdated: bool = msgspec.field(default=True, name="is_legacy")
 
 
 def to_plain(value: Any) -> Any:
@@ -52,18 +51,22 @@ class WatchMesh(ControlQuery, ControlStream, frozen=True, tag="watch-mesh"):
     """All members and agents, and then what changes: a stream of ``Changes``."""
 
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
-        extension, changed = AgentsExtension.of(node), asyncio.Event()
-        directory, known = extension.host.directory, Changes({}, {})
-        ends = [extension.context.on_members(changed.set), directory.watchers.add(changed.set)]
-        if (guard := extension.context.guard) is not None:
+        extension = ClientsExtension.of(node)
+        context = extension.context
+        changed = asyncio.Event()
+        known = Changes({}, {})
+        ends = [context.on_members(changed.set)]
+        if extension.agents is not None:
+            ends.append(extension.agents.watch(changed.set))
+        if (guard := context.guard) is not None:
             ends += guard.on_change.add(lambda *_: changed.set()), guard.on_shut_out.add(changed.set)
         try:
             while True:
                 changed.clear()
-                agents = {f"{each.namespace}/{each.name}/{each.node.id}": each for each in extension.list()}
-                now = Changes({str(each.id): each for each in node.members()}, {**agents})
+                agents = {} if extension.agents is None else {**extension.agents.by_key()}
+                now = Changes({str(each.id): each for each in node.members()}, agents)
                 changes = _changes(known.members, now.members), _changes(known.agents, now.agents)
-                yield to_plain(_with_rights(extension.context, *changes))
+                yield to_plain(_with_rights(context, *changes))
                 known = now
                 await changed.wait()
                 await asyncio.sleep(GATHER_S)
@@ -76,12 +79,12 @@ class MemberRights(ControlQuery, frozen=True, tag="member-rights"):
     """``Changes`` without members and agents. A client that was refused asks, since its stream may lag."""
 
     async def answer(self, node: CoreNode) -> Any:
-        return to_plain(_with_rights(AgentsExtension.of(node).context, {}, {}))
+        return to_plain(_with_rights(ClientsExtension.of(node).context, {}, {}))
 
 
 def _with_rights(context: Context, members: dict[str, Any], agents: dict[str, Any]) -> Changes:
     is_revoked = context.guard is not None and context.guard.is_out
-    return Changes(members, agents, _stronger(context), context.sees_less_than_caller(), is_revoked, is_legacy=False)
+    return Changes(members, agents, _stronger(context), context.sees_less_than_caller(), is_revoked, is_outdated=False)
 
 
 def _stronger(context: Context) -> list[str]:
@@ -105,8 +108,8 @@ def _stronger(context: Context) -> list[str]:
 def _changes(old: dict[str, Any], new: dict[str, Any]) -> dict[str, Any]:
     def essence(value: Any) -> Any:
         """Without the round-trip time, which differs each time."""
-        if isinstance(value, AgentRecord):
-            return replace(value, node=essence(value.node))
-        return value and replace(value, rtt_ms=None)
+        if isinstance(value, Member):
+            return replace(value, rtt_ms=None)
+        return value and replace(value, node=essence(value.node))
 
     return {key: new.get(key) for key in {**old, **new} if essence(old.get(key)) != essence(new.get(key))}

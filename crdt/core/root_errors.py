@@ -13,6 +13,8 @@ __all__ = ["MayHaveHappened", "MeshError", "NotPermitted", "TryAgain", "UsageErr
 class MeshError(Exception):
     """Root of all that a node raises. State is unchanged unless a subclass says otherwise."""
 
+    _may_be_hidden = False  # the error says that something does not exist, but a member with more rights may see it
+
     def __reduce__(self) -> tuple[Any, ...]:
         """Copy and pickle it without ``__init__``, which takes the fields, whereas ``args`` has the text."""
         state = {"args": self.args, **vars(self)}

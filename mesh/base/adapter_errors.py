@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from crdt.root_errors import MeshError, UsageError
+from crdt.core.root_errors import MeshError, UsageError
 
 __all__ = ["AdapterError", "InvalidUrl", "MissingExtra"]
 
@@ -23,4 +23,4 @@ class InvalidUrl(AdapterError, UsageError, ValueError):
 
 
 class MissingExtra(AdapterError, UsageError, ImportError):
-    """The client library of a driver is not installed. ``remedy`` has the ``pip install`` command."""
+    """The client library of a driver, or a part of gossamer, is not installed. ``remedy`` is how to install it."""

@@ -1,0 +1,108 @@
+"""The table of extensions: the only place where the core names them. Any of their folders may be absent."""
+
+from __future__ import annotations
+
+from importlib import import_module
+from typing import TYPE_CHECKING, Any
+
+from mesh.base.manifest import Manifest
+
+PACKAGE = "mesh.extensions"
+
+# Each one imports only those above it.
+NAMES = (
+    "audit",
+    "connections",
+    "http",
+    "storage",
+    "blobs",
+    "records",
+    "agents",
+    "quotas",
+    "consensus",
+    "tasks",
+    "namespaces",
+    "archive",
+    "backup",
+    "registries",
+    "gateway",
+    "a2a",
+    "mcp",
+    "yjs",
+    "observe",
+    "brokers",
+    "demo",
+)
+
+
+def _read_manifests() -> dict[str, Manifest]:
+    installed: dict[str, Manifest] = {}
+    for name in NAMES:
+        module = f"{PACKAGE}.{name}"
+        try:
+            # A deleted folder in which only ``__pycache__`` is left can still be imported, and has no manifest.
+            manifest = getattr(import_module(module), "MANIFEST", None)
+        except ModuleNotFoundError as missing:
+            if missing.name not in (PACKAGE, module):
+                raise
+            continue
+        if manifest is not None and all(needed in installed for needed in manifest.needs):
+            installed[name] = manifest
+    return installed
+
+
+INSTALLED = _read_manifests()
+MANIFESTS = tuple(INSTALLED.values())
+
+
+def require(name: str, what: str) -> None:
+    """Raise ``MissingExtra`` unless the extension ``name`` is installed. ``what`` is the call that needs it."""
+    if name not in INSTALLED:
+        from mesh.base.adapter_errors import MissingExtra
+
+        raise MissingExtra(
+            f"{what} needs the extension {name!r}, but mesh/extensions lacks that folder or one that it needs",
+            "Install the whole of gossamer",
+        )
+
+
+def is_module_installed(module: str) -> bool:
+    """False if ``module`` belongs to an extension that is not installed."""
+    return not module.startswith(f"{PACKAGE}.") or module.split(".")[2] in INSTALLED
+
+
+def require_module(module: str, what: str) -> None:
+    """As ``require``, for the extension that ``module`` belongs to, if any."""
+    if not is_module_installed(module):
+        require(module.split(".")[2], what)
+
+
+def load(name: str, place: str) -> Any:
+    """Import what is at ``place`` in the extension ``name``."""
+    module, _, attribute = place.partition(":")
+    return getattr(import_module(f"{PACKAGE}.{name}.{module}"), attribute)
+
+
+def entry_points(group: str) -> dict[str, str]:
+    """The place that each installed extension declares for ``group``, by the name of the extension."""
+    return {
+        name: manifest.entry_points[group] for name, manifest in INSTALLED.items() if group in manifest.entry_points
+    }
+
+
+# ``NodeConfig`` has a field for each of these groups of settings, and type checkers have to know its class.
+if TYPE_CHECKING:
+    from mesh.extensions.agents.config import ScoreWeights as ScoreWeights
+    from mesh.extensions.archive.config import ArchiveConfig as ArchiveConfig
+    from mesh.extensions.audit.config import AuditConfig as AuditConfig
+else:
+    _OWNERS = {"ScoreWeights": "agents", "ArchiveConfig": "archive", "AuditConfig": "audit"}
+
+    def __getattr__(group):
+        if group not in _OWNERS:
+            raise AttributeError(f"module {__name__!r} has no attribute {group!r}")
+        if _OWNERS[group] in INSTALLED:
+            return load(_OWNERS[group], f"config:{group}")
+        from dataclasses import make_dataclass
+
+        return make_dataclass(group, fields=(), frozen=True)

@@ -1,0 +1,59 @@
+"""What an extension declares to the core. Its ``__init__.py`` has one ``Manifest``, and imports nothing else.
+
+A manifest is plain data, since every command and every node reads all of them. It refers to code by a *place*:
+"module:name", where the module is relative to the extension's folder.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Literal, NamedTuple, TypeAlias
+
+Reach: TypeAlias = Literal["chosen node", "any node", "any member"]
+"""What can answer a command: the node that the user means, any node of its mesh on this machine, or with ``--join``
+also a member on another machine."""
+
+
+class CommandEntry(NamedTuple):
+    """A subcommand of ``gossamer``. The help lists it in ``section``, at the end or ``before`` another command.
+
+    With a ``summary`` for that list, its module is imported only when the command runs.
+    """
+
+    name: str
+    place: str
+    section: str
+    reach: Reach = "chosen node"
+    summary: str = ""
+    before: str = ""
+
+
+class Manifest(NamedTuple):
+    """One extension. It counts as installed if its folder is there, and those that it ``needs`` are installed."""
+
+    needs: tuple[str, ...] = ()
+    commands: tuple[CommandEntry, ...] = ()
+
+    # Places by group. The core reads three groups, and an extension may read others:
+    #   "up"        a ``Plugin``: its options of ``gossamer up``
+    #   "settings"  a dataclass with defaults, whose keys in a configuration begin with the extension's name
+    #   "remote"    a ``Remote``: the requests of its commands that take another way with ``--join``
+    entry_points: Mapping[str, str] = {}
+
+    # The modules with the errors that a member may send to a client.
+    errors: tuple[str, ...] = ()
+
+    # Names that a node can meet before the extension has used them. Programs neither see nor drop these.
+    spaces: tuple[str, ...] = ()
+    requests: tuple[str, ...] = ()
+
+    # Rights in a mesh by invitation. A request that is not listed needs the role writer.
+    reader_requests: tuple[str, ...] = ()
+    admin_requests: Mapping[str, str] = {}  # each with the words that complete "X may not …"
+    member_spaces: tuple[str, ...] = ()  # even a reader may write one key there: its own id
+
+    # Requests that mostly wait. They have a limit of their own, so that they leave a peer's slots to other requests.
+    long_polls: tuple[str, ...] = ()
+
+    # What a restored data directory must not keep: a table, its first key, and the key after its last.
+    dropped_at_restore: tuple[tuple[str, bytes, bytes], ...] = ()

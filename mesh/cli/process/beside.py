@@ -1,0 +1,22 @@
+"""For a member that joins through a running node, with that node's answer to the request "invite"."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from mesh.control.errors import Misused
+from mesh.transport.address import host_of
+
+
+def check_invited(invitation: dict[str, Any], invite: str | None, what: str) -> None:
+    """Raises ``Misused`` if the settings of the other node are not enough to join."""
+    if invitation.get("needs_invite") and invite is None:
+        raise Misused(
+            f"a {what} is a member, and this mesh admits only by invitation", "give it its own, with --invite"
+        )
+
+
+def listen_address(invitation: dict[str, Any]) -> str | None:
+    """Return the address to listen on: the other node's interface, if it has only one."""
+    hosts = {host_of(each) for each in invitation["addresses"]}
+    return f"{hosts.pop()}:0" if len(hosts) == 1 else None

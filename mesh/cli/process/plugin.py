@@ -1,0 +1,63 @@
+"""How an extension takes part in ``gossamer up``, and in the other commands that run a node."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, ClassVar
+
+from mesh.base.extensions import entry_points, load
+from mesh.cli.input.options import F
+
+if TYPE_CHECKING:
+    from contextlib import AsyncExitStack
+    from pathlib import Path
+
+    from mesh import Node
+    from mesh.cli.process.up import UpOptions
+
+
+class Plugin:
+    """Its methods are called in the order in which they stand here, and raise ``ControlError``.
+
+    The help imports every plugin, so a plugin imports the rest of its extension in its methods.
+    """
+
+    options: ClassVar[Sequence[Callable[[Any], Any]]] = ()  # decorators of click, in the order of the help
+
+    def configure(self, options: UpOptions, given: Mapping[str, Any]) -> UpOptions:
+        """Read the values of its options from ``given``. Returns ``options`` with what they mean for the node."""
+        return options
+
+    async def prepare(self, until_exit: AsyncExitStack) -> None:
+        """The node is about to start. ``until_exit`` is closed when it has stopped."""
+
+    async def serve(self, node: Node, until_stop: AsyncExitStack) -> dict[str, str]:
+        """The node runs. Returns the URLs of its servers, by kind. ``until_stop`` is closed before the node stops."""
+        return {}
+
+    def on_ready(self, node: Node, data: Path) -> None:
+        """All servers listen, and the node answers commands in the directory ``data``."""
+
+    def on_stopping(self) -> None:
+        """The node is about to close its servers and its control socket."""
+
+
+def installed_plugins() -> list[type[Plugin]]:
+    """Those of all extensions."""
+    return [load(extension, place) for extension, place in entry_points("up").items()]
+
+
+def options_of(plugins: Iterable[type[Plugin]]) -> Callable[[F], F]:
+    """Add the options of ``plugins`` to a command."""
+    return with_options([option for plugin in plugins for option in plugin.options])
+
+
+def with_options(options: Sequence[Callable[[Any], Any]]) -> Callable[[F], F]:
+    """One decorator for several of click."""
+
+    def add(function: F) -> F:
+        for option in reversed(options):
+            function = option(function)
+        return function
+
+    return add

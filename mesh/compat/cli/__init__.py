@@ -1,0 +1,3 @@
+"""What the command line keeps for programs and data directories of earlier releases."""
+
+__all__: list[str] = []

@@ -1,0 +1,18 @@
+"""Releases before 0.4 know no restores, and a user may go back to one with a backup."""
+
+from pathlib import Path
+
+from mesh.cli.output.printer import complain
+from mesh.core.stopped_node import predates_format
+
+MARKS_SINCE = 4  # the first format whose release holds the open tasks of a restored directory
+OLDER_RELEASE = (
+    "warning: this backup is of release 0.3 or earlier. If you start such a release there, it holds nothing: open "
+    "tasks continue at once, and can repeat a `once`"
+)
+
+
+def warn_if_older(restored: Path) -> None:
+    """Warn if the release that has written this data directory would not hold its tasks."""
+    if predates_format(restored, MARKS_SINCE):
+        complain(OLDER_RELEASE, "start its nodes without agents first, and cancel the tasks that are done")

@@ -1,0 +1,15 @@
+"""``gossamer call`` with ``--join``. The client knows which calls it may repeat at another member."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from mesh.cli.input.own_client import Remote
+from mesh.client import Client
+
+
+async def _call(client: Client, fields: dict[str, Any]) -> Any:
+    return await client.call(**{name: value for name, value in fields.items() if name != "is_external"})
+
+
+REMOTE = Remote(answers={"call": _call})

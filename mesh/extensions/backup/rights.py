@@ -1,0 +1,6 @@
+"""The rights that this extension checks in a mesh by invitation."""
+
+from mesh.trust.policy import request_need
+
+BACKUP_REQUEST = "mesh/backup"
+BACK_UP = request_need(BACKUP_REQUEST)

@@ -1,0 +1,22 @@
+"""``gossamer blob`` with ``--join``. The member cannot read this machine's files, and another one can continue."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from mesh.cli.input.own_client import Remote
+from mesh.client import Client
+from mesh.extensions.blobs.client import RemoteBlobs
+
+
+async def _put(client: Client, fields: dict[str, Any]) -> dict[str, Any]:
+    blobs = RemoteBlobs(client._connection, fields["namespace"])
+    ref = await blobs.put(fields["path"], fields["copies"], keep=fields["keep"])
+    return {"ref": str(ref), "bytes": ref.size, "copies": ref.copies}
+
+
+def _get(client: Client, fields: dict[str, Any]) -> Any:
+    return RemoteBlobs(client._connection, fields["namespace"]).read(fields["ref"])
+
+
+REMOTE = Remote(answers={"blob-put": _put}, streams={"blob-get": _get})

@@ -1,0 +1,83 @@
+"""The options for the addresses of gateways, and for the authentication of their clients."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import AsyncExitStack
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from mesh.base.extensions import entry_points
+from mesh.cli.input.options import PathName, ServerOption
+from mesh.cli.process.plugin import Plugin
+
+if TYPE_CHECKING:
+    from mesh import Node
+    from mesh.cli.process.up import UpOptions
+
+
+KINDS = entry_points("gateway")  # the class of each protocol's server
+
+_detail = partial(click.option, cls=ServerOption, servers=tuple(KINDS))
+
+
+class GatewayPlugin(Plugin):
+    options = (
+        *(
+            click.option(f"--{kind}", metavar="HOST:PORT", help=f"Offer all agents to {kind.upper()} clients there.")
+            for kind in KINDS
+        ),
+        _detail(
+            "--audience", default="gossamer", show_default=True, help="For whom tokens of that provider have to be."
+        ),
+        _detail(
+            "--oidc", metavar="URL", default=None,
+            help="Who may call at gateways: all with a token of this OpenID Connect provider.",
+        ),
+        _detail(
+            "--tokens", type=PathName(dir_okay=False), default=None, envvar="GOSSAMER_TOKENS",
+            help="Who may call at gateways: a file with a token a line.",
+        ),
+        _detail(
+            "--tls-cert", type=PathName(dir_okay=False), default=None,
+            help="Answer at gateways over TLS, with this certificate (PEM).",
+        ),
+        _detail(
+            "--tls-key", type=PathName(dir_okay=False), default=None,
+            help="Its private key, if that is in another file.",
+        ),
+        _detail(
+            "--client-ca", type=PathName(dir_okay=False), default=None,
+            help="Who may call at gateways: all with a certificate that one of these authorities has signed.",
+        ),
+        _detail("--no-auth", is_flag=True, help="Let in all who reach a gateway at another address."),
+        _detail(
+            "--host", "hosts", metavar="NAME", multiple=True,
+            help="A further host name that gateways without tokens accept. May be repeated.",
+        ),
+        _detail(
+            "--public-url", metavar="URL", default=None,
+            help="Where clients reach the gateways through a proxy, such as https://example.com/team.",
+        ),
+        _detail(
+            "--proxy", "proxies", metavar="NETWORK", multiple=True,
+            help="Trust the X-Forwarded headers of this IP address or network, besides loopback. May be repeated.",
+        ),
+    )  # fmt: skip
+
+    def configure(self, options: UpOptions, given: Mapping[str, Any]) -> UpOptions:
+        from mesh.extensions.gateway.cli.endpoints import Gateways
+
+        self._gateways = Gateways.read(given)
+        self._limits = options.settings["gateway"]
+        return options
+
+    async def prepare(self, until_exit: AsyncExitStack) -> None:
+        from mesh.extensions.gateway.cli.endpoints import prepare
+
+        self._open = prepare(self._gateways, self._limits)
+
+    async def serve(self, node: Node, until_stop: AsyncExitStack) -> dict[str, str]:
+        return await until_stop.enter_async_context(self._open(node))

@@ -1,0 +1,3 @@
+"""What the options of HTTP servers share."""
+
+__all__: list[str] = []

@@ -1,0 +1,53 @@
+"""Serves an application of aiohttp at an address."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+from aiohttp import web
+
+from mesh.extensions.http.tls import Tls
+from mesh.transport.address import ALL_INTERFACES, join_address, split_address
+from mesh.transport.process_forks import hold
+from mesh.transport.system.network import keep_accepting
+
+IDLE_S = 75.0  # a connection without a request is closed after this long
+STOP_S = 0.5  # for open requests when the server stops; then they are cancelled
+HEADER_BYTES_MAX = 256 << 10  # Chromium's limit. A browser sends the cookies of all ports of a host, in one header
+
+
+@asynccontextmanager
+async def serving_app(
+    app: web.Application, address: str, tls: Tls | None, *, cancels_handlers: bool
+) -> AsyncIterator[str]:
+    """Serve ``app`` during the block, and yield its URL. Raises ``OSError`` if it cannot listen at ``address``.
+
+    ``cancels_handlers``: a handler is cancelled when its client leaves.
+    """
+    host, port = split_address(address)
+    runner = web.AppRunner(
+        app,
+        access_log=None,
+        max_field_size=HEADER_BYTES_MAX,
+        handler_cancellation=cancels_handlers,
+        keepalive_timeout=IDLE_S,
+        shutdown_timeout=STOP_S,
+    )
+    await runner.setup()
+    try:
+        listening = hold(_listen(host, port))
+        keep_accepting(listening)
+        await web.SockSite(runner, listening, ssl_context=tls.context() if tls else None).start()
+        shown = "localhost" if host in (ALL_INTERFACES, "0.0.0.0", "::") else host
+        yield f"{'https' if tls else 'http'}://{join_address(shown, listening.getsockname()[1])}/"
+    finally:
+        await runner.cleanup()
+
+
+def _listen(host: str, port: int) -> socket.socket:
+    if host == ALL_INTERFACES and socket.has_dualstack_ipv6():
+        return socket.create_server(("", port), family=socket.AF_INET6, dualstack_ipv6=True)
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    return socket.create_server(("" if host == ALL_INTERFACES else host, port), family=family)

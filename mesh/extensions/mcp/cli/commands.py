@@ -1,0 +1,50 @@
+"""``gossamer mcp``. Slow imports are deferred, so that help answers at once."""
+
+from __future__ import annotations
+
+import logging
+from pathlib import Path
+
+import click
+
+from mesh.cli.input.options import PathName, client_of, command
+from mesh.cli.output.printer import complain
+from mesh.control.errors import ControlError
+
+
+@command()
+@click.option("--namespace", default="default", show_default=True, help="Of which agents.")
+@click.option("--mesh", default=None, help="Only a node of this mesh.")
+@click.option(
+    "--data", type=PathName(), metavar="NODE", default=None, envvar="GOSSAMER_DATA",
+    help="Which node, where several run: its name or its data directory.",
+)  # fmt: skip
+def mcp(namespace: str, data: Path | None, mesh: str | None) -> None:
+    """Offer the agents of the mesh as tools, on standard input and output.
+
+    For editors and assistants that speak MCP: give them `gossamer mcp` as the command of a server.
+    """
+    import asyncio
+
+    with client_of(data, mesh) as client:
+        folder = client.data
+    asyncio.run(serve_stdio(folder, namespace))
+
+
+async def serve_stdio(data: Path, namespace: str) -> None:
+    """Answer an MCP client on standard input and output, with the agents that the node of ``data`` knows."""
+    from mesh.extensions.gateway.cli.endpoints import load_gateway
+
+    load_gateway("mcp")  # names the extra, if that is missing
+    from mesh.extensions.mcp.cli.node_access import ControlAccess
+    from mesh.extensions.mcp.server import ToolServer
+
+    logging.getLogger("mcp").setLevel(logging.ERROR)
+    log = logging.getLogger("gossamer.gateway")  # clients keep standard error, so the ids of tasks outlast this process
+    log.setLevel(logging.INFO)
+    log.addHandler(logging.StreamHandler())
+    access = ControlAccess(data, namespace)
+    try:
+        await ToolServer(lambda _: access, name="gossamer").run_stdio()
+    except ControlError as failed:
+        complain(failed.text, failed.remedy)

@@ -1,0 +1,47 @@
+"""``gossamer task`` with ``--join``. A change is made once, and events continue, although a member fails."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from functools import partial
+from typing import Any
+
+from mesh.cli.input.own_client import NamedRequest, Remote
+from mesh.client import Client
+from mesh.control import requests
+from mesh.control.client.errors import MeshUnreachable
+from mesh.control.session import pack
+from mesh.extensions.tasks.client import RemoteTasks
+from mesh.extensions.tasks.control import TaskChange
+
+
+async def _change(do: str, kind: type[TaskChange], client: Client, fields: dict[str, Any]) -> Any:
+    connection = client._connection()
+    if fields.get("key") == "":  # a client refuses the empty key, which a command accepts
+        return await connection.ask(NamedRequest(fields, do=do))
+    change = requests.decode_as(pack(fields), kind)
+    session = await connection.session()
+    by = connection.members[str(session.link.peer)].name
+    try:
+        return await change.apply(RemoteTasks(client._connection, by), client)
+    except MeshUnreachable as failed:
+        failed.may_take_effect |= not session.is_open  # an earlier step may have made the change
+        raise
+
+
+async def _watch(client: Client, fields: dict[str, Any]) -> AsyncGenerator[Any, None]:
+    request = NamedRequest(fields, do="task-watch")
+    async with aclosing(client._connection().stream(request)) as events:
+        async for event in events:
+            if "seq" in event:
+                request["after"] = event["seq"]  # where another member continues
+            yield event
+
+
+_REQUESTS = requests.requests_in((TaskChange.__module__,))
+
+REMOTE = Remote(
+    answers={do: partial(_change, do, kind) for do, kind in _REQUESTS.items() if issubclass(kind, TaskChange)},
+    streams={"task-watch": _watch},
+)

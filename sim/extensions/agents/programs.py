@@ -1,0 +1,16 @@
+"""The agents of a simulated node: see ``sim/program.py``."""
+
+from __future__ import annotations
+
+from mesh import Node
+from mesh.extensions.agents.extension import AgentsExtension
+
+
+def parts_of(node: Node) -> list[str]:
+    return [f"agent {agent.name}" for agent in AgentsExtension.of(node).added]
+
+
+def detach(node: Node) -> None:
+    extension = AgentsExtension.of(node)
+    for agent in extension.added:
+        agent.added_to.discard(extension)

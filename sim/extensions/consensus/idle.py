@@ -1,0 +1,21 @@
+"""Leases count time, so idle time cannot always be skipped."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from mesh.extensions.consensus.embedded.machine import KeyValueMachine
+from mesh.extensions.consensus.group.replica import Replica
+from mesh.transport.upkeep import Upkeep, UpkeepCall
+
+
+def may_skip(marks: Sequence[object]) -> bool:
+    """Whether the voters and the holders have the same leases. One without a holder has to age, and to expire."""
+
+    renewed = {mark.lease for mark in marks if isinstance(mark, Upkeep) and mark.lease is not None}
+    granted: set[int] = set()
+    for mark in marks:
+        voter = getattr(mark.func, "__self__", None) if isinstance(mark, UpkeepCall) else None
+        if isinstance(voter, Replica) and voter.is_leader and isinstance(voter.state.machine, KeyValueMachine):
+            granted.update(voter.state.machine.store.leases)
+    return granted == renewed

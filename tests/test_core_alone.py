@@ -1,0 +1,98 @@
+"""The core runs without its extensions. Each test uses a copy of the source from which their folders are deleted."""
+
+import contextlib
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from mesh.base.extensions import INSTALLED, NAMES
+from tests.test_docs import ROOT, Reader, blocks, environment
+
+pytestmark = pytest.mark.posix
+
+CALLS = """
+import asyncio
+import gossamer
+from gossamer import Client, MissingExtra, Node
+
+async def main():
+    options = {"secret": "a secret for tests", "listen": "127.0.0.1:0", "discovery": False}
+    async with Node("ann", **options) as node, Client(node.addresses, secret=options["secret"]) as client:
+        assert [member.name for member in client.members()] == ["ann"]
+        calls = [
+            lambda: node.submit("report"), lambda: node.call("f"), lambda: node.blobs, lambda: node.lock("l"),
+            lambda: node.kv("k"), lambda: node.voters, lambda: node.metrics(), lambda: node.namespace(),
+            lambda: node.history(), lambda: node.backup("file"), lambda: node.remote("a"),
+            lambda: node.bridge("redis://h?stream=s", "task:t"), lambda: node.import_a2a("http://h"),
+            lambda: node.import_mcp("http://h"), lambda: Node(bootstrap="dns://name"), lambda: Node(archive=True),
+            lambda: Node(consensus="etcd://h"), lambda: client.submit("report"), lambda: client.call("f"),
+            lambda: client.blobs, lambda: client.lock("l"), lambda: gossamer.Agent, lambda: gossamer.BlobRef,
+        ]
+        for call in calls:
+            try:
+                await call()
+            except MissingExtra as missing:
+                print(missing)
+
+asyncio.run(main())
+"""
+ALL_THAT_IS_LEFT = """
+from gossamer import Node
+from mesh.base.extensions import INSTALLED
+from mesh.cli.__main__ import run
+from sim.scenario import shipped
+
+with Node(listen="127.0.0.1:0", discovery=False) as node:
+    node.explain()
+assert run(["up", "--help"]) == 0 and "split" in shipped()
+print(*INSTALLED)
+"""
+
+
+def source_without(names, folder):
+    """A copy of the packages. Bytecode comes along, except into the deleted folders."""
+    for package in ("crdt", "gossamer", "mesh", "sim", "transport"):
+        shutil.copytree(ROOT / package, folder / package, symlinks=True)
+    for name in names:
+        shutil.rmtree(folder / "mesh" / "extensions" / name)
+    return folder
+
+
+@pytest.fixture(scope="module")
+def core(tmp_path_factory):
+    return source_without(NAMES, tmp_path_factory.mktemp("core"))
+
+
+def output_of(program, source):
+    variables = {**environment(), "PYTHONPATH": str(source)}
+    return subprocess.check_output([sys.executable, "-c", program], cwd=source, env=variables, text=True)
+
+
+def test_the_three_uses_of_the_readme_run(core, tmp_path):
+    _, *uses = blocks("README.md")
+    uses = uses[: next(at for at, (_, text) in enumerate(uses) if "TaskContext" in text)]
+    with contextlib.ExitStack() as cleanup:
+        reader = Reader(tmp_path, cleanup)
+        reader.variables["PYTHONPATH"] = str(core)
+        reader.follow(uses)
+        assert not reader.succeeds("gossamer task --help"), "the commands have to come from the copy"
+    assert "visits.py" in (tmp_path / "visits.html").read_text(encoding="utf-8")
+
+
+def test_each_call_of_an_extension_names_the_one_that_is_missing(core):
+    errors = output_of(CALLS, core).splitlines()
+    assert len(errors) == CALLS.count("lambda")
+    assert errors[0].startswith("node.submit() needs the extension 'tasks'")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", NAMES)
+def test_one_extension_takes_only_those_along_that_need_it(name, tmp_path):
+    absent = {name}
+    for other, manifest in INSTALLED.items():
+        if absent.intersection(manifest.needs):
+            absent.add(other)
+    left = output_of(ALL_THAT_IS_LEFT, source_without([name], tmp_path)).splitlines()[-1]
+    assert left.split() == [other for other in NAMES if other not in absent]
