@@ -1,0 +1,40 @@
+"""A program that plain ``pyinstaller`` has built runs a node, with the extensions that it loads late."""
+
+import subprocess
+import sys
+
+import pytest
+
+pytest.importorskip("PyInstaller")
+
+PROGRAM = """
+import asyncio
+import gossamer
+from gossamer import Agent, Client, Node, TaskContext
+
+agent = Agent("press")
+
+@agent.task("report")
+async def report(ctx: TaskContext, topic: str) -> str:
+    return await ctx.step("write", str.upper, topic)
+
+async def main() -> None:
+    async with Node(secret="a secret for tests", listen="127.0.0.1:0", discovery=False, data="data") as node:
+        node.counter("visits").increment()
+        node.add(agent)
+        async with Client(node.addresses, secret="a secret for tests") as client:
+            task = await client.submit("report", {"topic": "tea"})
+            print(node.counter("visits").value, await task, gossamer.__version__ in node.metrics())
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(1200)
+def test_a_frozen_program_runs_twice_on_its_data(tmp_path):
+    (tmp_path / "visits.py").write_text(PROGRAM)
+    subprocess.run([sys.executable, "-m", "PyInstaller", "--log-level", "ERROR", "visits.py"], cwd=tmp_path, check=True)
+    program = tmp_path / "dist" / "visits" / "visits"
+    for visits in (1, 2):
+        assert subprocess.check_output([program], cwd=tmp_path, text=True) == f"{visits} TEA True\n"
