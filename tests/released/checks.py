@@ -22,20 +22,16 @@ import pytest
 HERE = Path(__file__).resolve().parent
 RELEASES = sorted(each.parent for each in HERE.glob("*/api.json"))
 LIMIT_S = 240  # only what hangs takes that long
-SLOW = {f"0.2-{each}" for each in ("commands.sh", "test_press.py", "mcp_clients.py", "crew.py", "tasks-later")}
-EXTRAS = ("a2a", "mcp")  # each is also the name of its SDK's module, and begins the names of what needs it
+EXTRAS = {"a2a": "a2a", "mcp": "mcp", "yjs": "pycrdt"}  # each with its module; it begins the names of what needs it
 
 
 def expected(folder: str) -> list[Any]:
     """A parameter for each entry of that folder's ``expected.json``, in each release."""
-    missing = [each for each in EXTRAS if find_spec(each) is None]
+    missing = [extra for extra, module in EXTRAS.items() if find_spec(module) is None]
     return [
         pytest.param(
             release, name, output, id=f"{release.name}-{name}",
-            marks=[
-                *(pytest.mark.skip(f"needs the extra {each}") for each in missing if name.startswith(each)),
-                *[pytest.mark.slow] * (f"{release.name}-{name}" in SLOW or release.name == "0.3"),
-            ],
+            marks=[pytest.mark.skip(f"needs the extra {extra}") for extra in missing if name.startswith(extra)],
         )
         for release in RELEASES
         for name, output in json.loads((release / folder / "expected.json").read_text(encoding="utf-8")).items()
@@ -46,7 +42,7 @@ def run(*command: Any, cwd: Path) -> str:
     """What it prints. Fails the test if it fails."""
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("GOSSAMER_", "OTEL_"))}
     environment |= {"PYTHON": sys.executable, "XDG_STATE_HOME": str(cwd)}
-    environment |= {"NO_PROXY": "127.0.0.1", "no_proxy": "127.0.0.1"}
+    environment |= {"NO_PROXY": "127.0.0.1", "no_proxy": "127.0.0.1", "PYTHONUTF8": "1"}
     environment["PATH"] = f"{sysconfig.get_path('scripts')}:{environment['PATH']}"  # where our ``gossamer`` is
     pipes: dict[str, Any] = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
     with subprocess.Popen(command, cwd=cwd, env=environment, start_new_session=True, text=True, **pipes) as process:

@@ -11,7 +11,11 @@ import pytest
 
 from tests.released.checks import HERE, RELEASES, holds, run
 
+pytestmark = pytest.mark.released
+
 EARLY, LATER = RELEASES[:2], RELEASES[2:]  # from 0.3 on, a release has its own ``read_api.py``
+PARTS = [(release, part) for release in LATER for part in ("names", "secret", "invited")]
+PARTS += [(release, "config") for release in LATER[1:]]  # from 0.4 on
 
 
 @pytest.fixture(scope="module")
@@ -22,15 +26,12 @@ def broken(tmp_path_factory: pytest.TempPathFactory) -> dict[Path, list[str]]:
     return {Path(file).parent: lines for file, lines in json.loads(output).items()}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("release", EARLY, ids=lambda release: release.name)
 def test_public_names_commands_and_json_keys_are_still_there(release: Path, broken: dict[Path, list[str]]) -> None:
     holds(release, broken[release])
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("part", ["names", "secret", "invited"])
-@pytest.mark.parametrize("release", LATER, ids=lambda release: release.name)
+@pytest.mark.parametrize(("release", "part"), PARTS, ids=lambda each: getattr(each, "name", each))
 def test_names_commands_routes_and_metrics_are_still_there(release: Path, part: str, tmp_path: Path) -> None:
     for folder in ("parts", "programs"):
         shutil.copytree(release / folder, tmp_path / folder)

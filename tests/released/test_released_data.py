@@ -9,6 +9,8 @@ import pytest
 
 from tests.released.checks import check_data, expected
 
+pytestmark = pytest.mark.released
+
 
 @pytest.mark.parametrize(("release", "kind", "was"), expected("data"))
 def test_data_opens_whole(release: Path, kind: str, was: dict[str, Any], tmp_path: Path) -> None:
