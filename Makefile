@@ -18,12 +18,14 @@ SUPPORTED := >=3.11,<3.15
 # Where this is set (many containers do) each process compiles everything anew: 0.3 s of a processor for every node.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo test test-services test-windows soak fuzz lint docs bench performance format clean
+.PHONY: help demo quick test test-releases test-services test-windows soak fuzz lint docs bench performance format clean
 .SILENT:
 
 help:
 	echo "make demo    three real nodes on this machine: discover, share, cut, heal, kill, recover"
+	echo "make quick   the tests of the core, with fewer examples; about a minute"
 	echo "make test    all tests but the slowest, TESTS='-m slow' (those that need network namespaces are skipped where there are none)"
+	echo "make test-releases   the programs and data of all releases still work"
 	echo "make test-services   the tests with outside servers, for those that are installed (.ci/install-services $(SERVICES))"
 	echo "make test-windows    the tests that apply to Windows, under Wine (Linux on x86-64, with micromamba)"
 	echo "make soak    the product held to its figures: overload, cuts, 100 kills; minutes, and root for namespaces"
@@ -36,8 +38,16 @@ help:
 demo: $(READY)
 	$(BIN)/gossamer demo
 
+CORE := tests/crdt tests/transport tests/mesh/protocol tests/mesh/state tests/mesh/messaging tests/mesh/test_node.py
+
+quick: $(STAMP)
+	$(BIN)/python -m pytest --numprocesses auto --dist loadfile --hypothesis-profile few $(CORE) $(TESTS)
+
 test: $(STAMP)
 	$(BIN)/python -m pytest --numprocesses auto --dist loadfile $(TESTS)
+
+test-releases: $(STAMP)
+	$(BIN)/python -m pytest --numprocesses auto -m released tests/released $(TESTS)
 
 test-services soak: export PATH := $(PATH):$(abspath $(SERVICES))/bin
 
