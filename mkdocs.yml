@@ -24,7 +24,7 @@ extra_css: [theme/extra.css]
 hooks: [docs/hooks/repository.py, docs/hooks/reference.py, docs/hooks/commands.py]
 exclude_docs: /hooks/
 not_in_nav: /examples/
-watch: [README.md]
+watch: [README.md, CONTRIBUTING.md]
 validation:
   omitted_files: warn
   absolute_links: warn

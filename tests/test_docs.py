@@ -45,7 +45,7 @@ def environment() -> dict[str, str]:
 
 def told(command: str, cwd: Path) -> tuple[int, str]:
     """Its exit code and all that it printed."""
-    program = {"gossamer": ["-m", "mesh.cli"], "pytest": ["-m", "pytest", "-p", "sim.pytest_plugin", "-q"]}
+    program = {"gossamer": ["-m", "gossamer"], "pytest": ["-m", "pytest", "-p", "sim.pytest_plugin", "-q"]}
     name, *arguments = command.split()
     done = subprocess.run(
         [sys.executable, *program[name], *arguments], cwd=cwd, env=environment(), capture_output=True, text=True,
@@ -78,7 +78,7 @@ def without_numbers(text: str) -> str:
 def test_every_link_leads_somewhere() -> None:
     """To a file and a heading that exist."""
     lost = []
-    for page in (*PAGES, ROOT / "CHANGELOG.md"):
+    for page in (*PAGES, ROOT / "CHANGELOG.md", ROOT / "CONTRIBUTING.md"):
         for link in re.findall(r"\]\(([^)\s]+)\)", page.read_text(encoding="utf-8")):
             if link.startswith("http"):
                 continue
@@ -105,7 +105,7 @@ def test_the_manual_stays_short() -> None:
 def test_pages_import_only_public_names() -> None:
     wrong = []
     public = {module: listed(module) for module in MODULES}
-    for page in [each for each in PAGES if each.name != "contributing.md"]:
+    for page in PAGES:
         for kind, text in blocks(str(page)):
             for node in ast.walk(ast.parse(text if kind == "python" else "")):
                 if isinstance(node, ast.Import):
@@ -125,7 +125,7 @@ def test_pages_name_no_internal_module_and_no_old_call() -> None:
     dotted = re.compile(r"`((?:mesh|sim|crdt|transport)(?:\.\w+)+)")
     wrong = []
     for page in PAGES:
-        if page.name not in {"renamed.md", "architecture.md", "contributing.md", "wire.md"}:
+        if page.name not in {"renamed.md", "architecture.md", "wire.md"}:
             text = page.read_text(encoding="utf-8")
             wrong += [f"{page.name}: {each[0]}" for each in old.finditer(text)]
             wrong += [f"{page.name}: {each}" for each in dotted.findall(text) if each != "mesh.secret"]
@@ -141,6 +141,8 @@ def test_the_map_of_the_code_names_what_is_there() -> None:
     assert [path for path in sorted(named) if not (ROOT / path).exists()] == []
     folders = [each.parent for each in ROOT.glob("mesh/*/__init__.py") if not each.parent.is_symlink()]
     assert {f"{each.relative_to(ROOT)}/" for each in folders} | {"crdt/", "transport/", "sim/"} <= named
+    drawing = (ROOT / "docs/architecture.md").read_text(encoding="utf-8").split("```")[1]
+    assert {each.parent.name for each in ROOT.glob("mesh/extensions/*/__init__.py")} <= {*drawing.split()}
 
 
 def headings(page: Path) -> set[str]:

@@ -1,4 +1,4 @@
-"""The example extension of ``docs/extensions.md``, in the simulator and behind the command of ``contributing.md``."""
+"""The example extension of ``docs/extensions.md``, in the simulator and behind the command of ``CONTRIBUTING.md``."""
 
 from __future__ import annotations
 
@@ -20,15 +20,15 @@ from mesh.control.connection import Client
 from mesh.control.server import ControlServer
 from sim.scenarios.split import everybody_sees_everybody
 
-DOCS = Path(__file__).resolve().parent.parent / "docs"
-PAGES = "".join((DOCS / page).read_text(encoding="utf-8") for page in ("extensions.md", "contributing.md"))
+ROOT = Path(__file__).resolve().parent.parent
+PAGES = "".join((ROOT / page).read_text(encoding="utf-8") for page in ("docs/extensions.md", "CONTRIBUTING.md"))
 BLOCKS = dict(re.findall(r"```python\n# (.*?)\n(.*?)```", PAGES, re.DOTALL))
 
 
 @pytest.fixture
 def greetings(monkeypatch: pytest.MonkeyPatch) -> type[Extension]:
-    for name, block in (("extension", "greetings.py"), ("control", "mesh/greetings/control.py")):
-        module = ModuleType(f"mesh.greetings.{name}")
+    for name, block in (("extension", "greetings.py"), ("control", "mesh/extensions/greetings/control.py")):
+        module = ModuleType(f"mesh.extensions.greetings.{name}")
         monkeypatch.setitem(sys.modules, module.__name__, module)
         exec(compile(BLOCKS[block], name, "exec", dont_inherit=True), vars(module))
     module.Greetings.control = (module.__name__,)
@@ -126,7 +126,7 @@ def test_an_extension_that_fails_or_hangs_in_a_stop_holds_up_no_other(phase: str
 
 async def test_its_command_reaches_it_and_its_metric_is_shown(greetings, tmp_path: Path) -> None:
     cli = dict(vars(message_commands))
-    exec(BLOCKS["mesh/cli/commands/messages.py"], cli)
+    exec(BLOCKS["mesh/extensions/greetings/cli/commands.py"], cli)
 
     def status() -> dict:
         with Client(tmp_path) as client:

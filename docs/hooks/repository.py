@@ -1,4 +1,4 @@
-"""A hook of MkDocs that adds what lies outside of ``docs/``: the README as the home page, and the examples as pages.
+"""A hook of MkDocs that adds what lies outside of ``docs/``: the README, the guide for contributors, and the examples.
 
 Links in the Markdown files are written for the repository. This hook points them at these pages.
 """
@@ -12,6 +12,7 @@ from typing import Any
 from mkdocs.structure.files import File, Files
 
 ROOT = Path(__file__).resolve().parents[2]
+AT_THE_TOP = {"README.md": "README.md", "contributing.md": "CONTRIBUTING.md"}
 LANGUAGES = {".html": "html", ".py": "python", ".service": "ini", ".toml": "toml", ".txt": "text"}
 
 
@@ -28,8 +29,9 @@ def on_files(files: Files, config: Any) -> None:
 
 
 def on_page_markdown(markdown: str, page: Any, **_: Any) -> str:
-    if page.file.src_uri == "README.md":
-        markdown = (ROOT / "README.md").read_text(encoding="utf-8").replace("](docs/", "](")
+    if page.file.src_uri in AT_THE_TOP:
+        markdown = (ROOT / AT_THE_TOP[page.file.src_uri]).read_text(encoding="utf-8").replace("](docs/", "](")
+    markdown = markdown.replace("](CONTRIBUTING.md", "](contributing.md")
     markdown = markdown.replace("../README.md", "README.md")
     markdown = re.sub(r"\.\./examples/(\w+)(\.py)?\)", r"examples/\1.md)", markdown)
     markdown = re.sub(r"\.\./deploy/systemd/[\w.]+", "examples/systemd.md", markdown)
