@@ -105,7 +105,7 @@ DOORS = (
     "transport/switch_interval.py", "mesh/core/function_threads.py",
     "mesh/core/reserved_loop.py",  # for threads of the program
     "mesh/client.py", "mesh/control/client/background.py",  # the same
-    "mesh/extensions/agents/hooks.py",  # recognises thread-locals, and starts no thread
+    "mesh/compat/hook_guess.py",  # recognises thread-locals, and starts no thread
     "mesh/cli/process/stopping.py",  # the time between two signals, also while the loop is blocked
     "mesh/cli/output/logs.py", "mesh/cli/output/json_logs.py",  # which thread of the program prints, or has crashed
     "mesh/cli/output/thread.py",  # how long a real reader is waited for

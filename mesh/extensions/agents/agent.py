@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import inspect
-import sys
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -14,6 +13,7 @@ from weakref import WeakSet
 from msgspec.structs import replace
 
 from mesh.base.durations import to_seconds
+from mesh.compat.agent_node import expects_coroutines
 from mesh.core.blocking import live_object
 from mesh.core.function_threads import HERE
 from mesh.extensions.agents.parameters import Parameters
@@ -112,9 +112,7 @@ class Agent:
             node = HERE.get()
         except LookupError:
             raise RuntimeError("agent.node is known inside the agent's own functions, while they run") from None
-        # In 0.2 a plain function passed `agent.node.request(…)` to the loop; since 0.3 the same expression blocks and
-        # gives the result. Both kinds of program work in 0.3, and only the calling code shows which one is meant.
-        return live_object(node) if "run_coroutine_threadsafe" in sys._getframe(1).f_code.co_names else node
+        return live_object(node) if expects_coroutines() else node
 
     def on(self, name: str, *, timeout: float | timedelta = TIMEOUT_S) -> Callable[[F], F]:
         """Decorator: register a function that is called by agent name: ``node.call("ping", agent="translator")``."""

@@ -1,132 +1,49 @@
-"""Runs the hooks of an agent: its ``warmup``, ``on_start``, ``every`` and ``ready`` functions.
-
-Release 0.2 ran a plain hook on the event loop, so it may use what belongs to that thread. Release 0.3 ran it in another
-thread, so it may block. No one thread suits both, and a function cannot move once it runs. So the place is chosen
-before the first run, from what its code refers to. In doubt it is a thread, where a hook cannot stall the node.
-"""
+"""Runs the hooks of an agent: its ``warmup``, ``on_start``, ``every`` and ``ready`` functions."""
 
 from __future__ import annotations
 
-import asyncio
-import signal
-import sqlite3
-import threading
 from collections.abc import Awaitable, Callable
 from typing import Any
 
 from crdt.types.handle import Handle
-from mesh.base.error_texts import message_of
 from mesh.base.errors import AnotherThread
-from mesh.base.loggers import escaping_logger
+from mesh.compat.hook_guess import GuessedHooks
 from mesh.core import function_threads as threads
 from mesh.core.node import CoreNode
 from mesh.extensions.agents.agent import Agent
-from mesh.extensions.agents.references import References, references_of
 from mesh.state.space import Space
 from mesh.state.store import Store
 
 Hook = Callable[[], Any]
 
-_NEED_LOOP = (asyncio.create_task, asyncio.ensure_future, asyncio.gather, signal.signal)
-_ASK_FOR_LOOP = (asyncio.current_task, asyncio.get_event_loop, asyncio.get_running_loop)
-_NEED_THREAD = (asyncio.run, asyncio.Runner, asyncio.new_event_loop, asyncio.run_coroutine_threadsafe)
-_THREAD_METHODS = {"run_until_complete", "call_soon_threadsafe"}
-_WAITING_METHODS = {"sleep", "wait", "result", "acquire", "serve_forever"}
-_SQL_METHODS = {"execute", "executemany", "executescript", "cursor"}
-# These attributes of ``agent.node`` never wait, so they mean the same in both places.
-_IMMEDIATE = {"name", "id", "members", "agents", "counter", "register", "set", "flag", "list", "text"}
-# These errors have no class or code of their own.
-_NO_LOOP = ("no running event loop", "There is no current event loop")
-_FOREIGN_CONNECTION = "SQLite objects created in a thread"
-
-log = escaping_logger("gossamer.agents")
-
 
 class Hooks:
-    """Calls the hooks of one agent on one node, and remembers where each one runs."""
+    """Calls the hooks of one agent on one node."""
 
     def __init__(self, agent: Agent) -> None:
         self._agent = agent
-        self._is_on_loop: dict[int, bool] = {}  # by the id of a hook, which need not be hashable
+        self._guessed = GuessedHooks(
+            agent.name,
+            call=_call,
+            call_on_loop=_call_on_loop,
+            loop_functions=self._loop_functions,
+            node_classes=(CoreNode, Space, Store, Handle),
+            thread_error=AnotherThread,
+        )
 
     async def call(self, hook: Hook) -> Any:
         """Run ``hook``, and return its result."""
         if threads.is_async(hook):
-            return await threads.call(hook, (), {})
-        if id(hook) not in self._is_on_loop:
-            self._is_on_loop[id(hook)] = False
-            if await self._needs_loop(hook):
-                self._move_to_loop(hook, "runs there")
-        if not self._is_on_loop[id(hook)]:
-            try:
-                return await threads.call(hook, (), {})
-            except sqlite3.ProgrammingError as error:
-                if message_of(error).startswith(_FOREIGN_CONNECTION):
-                    self._move_to_loop(hook, "runs there from now on")
-                raise  # a second start would repeat what this run has done
-            except (AnotherThread, RuntimeError) as error:
-                if not isinstance(error, AnotherThread) and not message_of(error).startswith(_NO_LOOP):
-                    raise
-                used = references_of(hook)
-                if used.has(asyncio.run_coroutine_threadsafe) and "result" in used.names:
-                    raise  # on the loop it would wait for itself
-            # Its code did not show the need, as when a library asks for the loop. Release 0.3 promises a second start
-            # for this case, and without one an ``on_start`` that worked in both releases would never finish.
-            self._move_to_loop(hook, "starts again there")
-        return await threads.call(_on_loop, (hook,), {})
+            return await _call(hook)
+        return await self._guessed.call(hook, name_of(hook))
 
-    def _move_to_loop(self, hook: Hook, how: str) -> None:
-        self._is_on_loop[id(hook)] = True
-        log.warning(
-            "%s of the agent %r needs the event loop, so it %s and blocks the node while it runs: make it `async def`",
-            name_of(hook),
-            self._agent.name,
-            how,
-        )
-
-    async def _needs_loop(self, hook: Hook) -> bool:
-        used = references_of(hook)
-        if used.has(*_NEED_THREAD):
-            return False
-        if await _has_bound_connection(used):
-            return True
-        if used.names & _THREAD_METHODS:
-            return False
-        if used.has(*_NEED_LOOP) or (used.instances(asyncio.BaseEventLoop) and "create_task" in used.names):
-            return True
-        if used.has(*_ASK_FOR_LOOP) and "RuntimeError" not in used.names:  # code that catches it can do without a loop
-            return True
-        # The remaining signs also occur in hooks that work in a thread, so any sign of waiting outweighs them.
-        if used.has_while or used.names & _WAITING_METHODS or used.of_node - _IMMEDIATE:
-            return False
-        return _uses_node_directly(used) or self._shares_thread_local(hook, used) or self._shares_connection(hook, used)
-
-    def _shares_thread_local(self, hook: Hook, used: References) -> bool:
-        """Whether it uses a thread-local that has values in the loop's thread, or that it fills for other functions."""
-        variables = used.instances(threading.local)
-        if any(vars(variable) for variable in variables):
-            return True
-        return bool(variables) and any(
-            # A function that assigns the same attributes makes its own values, as a cache for each thread does.
-            other.has(*variables) and used.assigned - other.assigned
-            for other in self._others(hook)
-        )
-
-    def _shares_connection(self, hook: Hook, used: References) -> bool:
-        """Whether it opens a SQLite connection for other functions, which then have to run in the same thread."""
-        if not used.has(sqlite3.connect) or used.names & {"check_same_thread", "close", "closing"}:
-            return False
-        signs = used.assigned | _SQL_METHODS
-        return any(other.names & signs and not other.has(sqlite3.connect) for other in self._others(hook))
-
-    def _others(self, hook: Hook) -> list[References]:
-        """The references of the agent's other functions that run on the loop, or may do so."""
+    def _loop_functions(self) -> list[Callable[..., Any]]:
+        """The agent's functions that run on the loop, or may do so."""
         agent = self._agent
         served = [*(function.call for function in agent.functions.values()), *(task.call for task in agent.tasks)]
         streams = [function.call for function in agent.functions.values() if function.is_stream]
         hooks = [*agent.warmups, *agent.starts, *agent.checks, *(loop.work for loop in agent.loops)]
-        others = [*filter(threads.is_async, served), *streams, *hooks]
-        return [references_of(other, with_async=True) for other in others if other is not hook]
+        return [*filter(threads.is_async, served), *streams, *hooks]
 
 
 def name_of(hook: Hook) -> str:
@@ -134,29 +51,13 @@ def name_of(hook: Hook) -> str:
     return getattr(hook, "__name__", repr(hook))
 
 
-def _uses_node_directly(used: References) -> bool:
-    """Whether it calls a node or its state other than through ``agent.node``. They refuse other threads."""
-    classes = {type(thing) for cls in (CoreNode, Space, Store, Handle) for thing in used.instances(cls)}
-    return any(callable(getattr(cls, name, None)) for cls in classes for name in used.names)
+async def _call(function: Callable[[], Any]) -> Any:
+    return await threads.call(function, (), {})
 
 
-async def _has_bound_connection(used: References) -> bool:
-    """Whether it uses a SQLite connection that only this thread may use. A connection shows that only by refusing."""
-    cursors = used.instances(sqlite3.Cursor)
-    for connection in (*used.instances(sqlite3.Connection), *(cursor.connection for cursor in cursors)):
-        if _is_usable(connection) and not await threads.call(_is_usable, (connection,), {}):
-            return True
-    return False
+async def _call_on_loop(function: Callable[[], Any]) -> Any:
+    async def run() -> Any:
+        result = function()
+        return await result if isinstance(result, Awaitable) else result
 
-
-def _is_usable(connection: sqlite3.Connection) -> bool:
-    try:
-        sqlite3.Connection.cursor(connection).close()
-    except sqlite3.ProgrammingError:
-        return False
-    return True
-
-
-async def _on_loop(hook: Hook) -> Any:
-    result = hook()
-    return await result if isinstance(result, Awaitable) else result
+    return await _call(run)
