@@ -1,4 +1,4 @@
-"""Guesses where a plain hook of an agent has to run: on the event loop, or in a thread.
+"""Guesses where a plain hook of an agent has to run if it has no ``on_loop``: on the event loop, or in a thread.
 
 Release 0.2 ran a plain hook on the event loop, so it may use what belongs to that thread. Release 0.3 ran it in another
 thread, so it may block. No one thread suits both, and a function cannot move once it runs. So the place is chosen
@@ -91,7 +91,8 @@ class GuessedHooks:
     def _move_to_loop(self, hook: Hook, name: str, how: str) -> None:
         self._is_on_loop[id(hook)] = True
         log.warning(
-            "%s of the agent %r needs the event loop, so it %s and blocks the node while it runs: make it `async def`",
+            "%s of the agent %r needs the event loop, so it %s and blocks the node while it runs: "
+            "pass `on_loop=True` to its decorator, or make it `async def`",
             name,
             self._agent_name,
             how,

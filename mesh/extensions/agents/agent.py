@@ -3,25 +3,24 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import timedelta, tzinfo
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar, overload
 from weakref import WeakSet
 
 from msgspec.structs import replace
 
 from mesh.base.durations import to_seconds
 from mesh.compat.agent_node import expects_coroutines
-from mesh.core.blocking import live_object
-from mesh.core.function_threads import HERE
+from mesh.core.blocking import Blocking, live_object
+from mesh.core.function_threads import HERE, is_async
 from mesh.extensions.agents.parameters import Parameters
 from mesh.extensions.agents.records import Capability, Entry, check_listable, check_word
 from mesh.extensions.agents.task_function import RETRIES, TaskFunction, declare
 
 F = TypeVar("F", bound=Callable[..., Any])
-Work = Callable[[], Awaitable[None] | None]
 
 TIMEOUT_S = 300.0  # default time limit of a function (a guess: the same as for handlers)
 
@@ -43,11 +42,36 @@ class Function:
 
 
 @dataclass(frozen=True, slots=True)
+class Hook:
+    """A function that the node calls by itself: a ``warmup``, ``on_start``, ``every`` or ``ready`` function."""
+
+    function: Callable[[], Any]
+    on_loop: bool | None  # None if it was not given
+
+    def __post_init__(self) -> None:
+        if not isinstance(self.on_loop, bool | None):
+            raise TypeError(f"on_loop is True or False, not {self.on_loop!r}")
+        if self.on_loop is False and self.is_async:
+            raise TypeError(
+                f"{self.name} is `async def`, so it runs on the event loop: "
+                "remove `on_loop=False`, or make it a plain `def`"
+            )
+
+    @property
+    def name(self) -> str:
+        return getattr(self.function, "__name__", repr(self.function))
+
+    @property
+    def is_async(self) -> bool:
+        return is_async(self.function)
+
+
+@dataclass(frozen=True, slots=True)
 class Loop:
     """Work that is repeated while the agent runs."""
 
     every_s: float
-    work: Work
+    work: Hook
 
 
 class Home(Protocol):
@@ -92,9 +116,9 @@ class Agent:
         self.functions: dict[str, Function] = {}
         self.tasks: list[TaskFunction] = []
         self.loops: list[Loop] = []
-        self.starts: list[Work] = []
-        self.warmups: list[Work] = []
-        self.checks: list[Callable[[], Any]] = []
+        self.starts: list[Hook] = []
+        self.warmups: list[Hook] = []
+        self.checks: list[Hook] = []
         self.problem = ""  # why the server that it stands for cannot be used now
         self.added_to = WeakSet[Home]()
 
@@ -112,7 +136,9 @@ class Agent:
             node = HERE.get()
         except LookupError:
             raise RuntimeError("agent.node is known inside the agent's own functions, while they run") from None
-        return live_object(node) if expects_coroutines() else node
+        if isinstance(node, Blocking) and expects_coroutines(node):
+            return live_object(node)
+        return node
 
     def on(self, name: str, *, timeout: float | timedelta = TIMEOUT_S) -> Callable[[F], F]:
         """Decorator: register a function that is called by agent name: ``node.call("ping", agent="translator")``."""
@@ -196,41 +222,62 @@ class Agent:
 
         return register
 
-    def every(self, seconds: float | timedelta) -> Callable[[F], F]:
+    def every(self, seconds: float | timedelta, *, on_loop: bool | None = None) -> Callable[[F], F]:
         """Decorator: run a function repeatedly, with a pause of ``seconds`` after each run.
 
-        An exception is logged, and the function runs again after an increasing delay.
+        An exception is logged, and the function runs again after an increasing delay. ``on_loop``: see ``on_start``.
         """
         if not (every_s := to_seconds(seconds)) > 0:
             raise ValueError(f"every() takes a number of seconds above 0, not {seconds!r}")
 
         def register(work: F) -> F:
-            self.loops.append(Loop(every_s, work))
+            self.loops.append(Loop(every_s, Hook(work, on_loop)))
             return work
 
         return register
 
-    def on_start(self, work: F) -> F:
+    @overload
+    def on_start(self, work: F, *, on_loop: bool | None = None) -> F: ...
+
+    @overload
+    def on_start(self, *, on_loop: bool | None = None) -> Callable[[F], F]: ...
+
+    def on_start(self, work: F | None = None, *, on_loop: bool | None = None) -> F | Callable[[F], F]:
         """Decorator: run a function once, when a node has started the agent.
 
-        Use ``on_start``, ``warmup``, ``every`` and ``ready`` before ``node.add``. A plain function runs in a thread, so
-        write ``async def`` if it needs the event loop. The first calls wait up to 5 s for a plain ``on_start``.
+        Use ``on_start``, ``warmup``, ``every`` and ``ready`` before ``node.add``. The first calls wait up to 5 s for a
+        plain ``on_start``. Give a plain function ``on_loop``:
+
+        - ``on_loop=False``: it runs in a thread, and may block. The methods of ``agent.node`` return their results.
+        - ``on_loop=True``: it runs on the event loop, and the node pauses meanwhile. The async methods of
+          ``agent.node`` return coroutines, which it has to return or to start as tasks.
+
+        An ``async def`` always runs on the loop, so ``on_loop=False`` raises ``TypeError`` for it.
         """
-        self.starts.append(work)
-        return work
+        return _add_hook(self.starts, work, on_loop)
 
-    def warmup(self, work: F) -> F:
-        """Decorator: run a function before the agent accepts its first call."""
-        self.warmups.append(work)
-        return work
+    @overload
+    def warmup(self, work: F, *, on_loop: bool | None = None) -> F: ...
 
-    def ready(self, check: F) -> F:
-        """Decorator: register a readiness check, which runs every few seconds.
+    @overload
+    def warmup(self, *, on_loop: bool | None = None) -> Callable[[F], F]: ...
+
+    def warmup(self, work: F | None = None, *, on_loop: bool | None = None) -> F | Callable[[F], F]:
+        """Decorator: run a function before the agent accepts its first call. ``on_loop``: see ``on_start``."""
+        return _add_hook(self.warmups, work, on_loop)
+
+    @overload
+    def ready(self, check: F, *, on_loop: bool | None = None) -> F: ...
+
+    @overload
+    def ready(self, *, on_loop: bool | None = None) -> Callable[[F], F]: ...
+
+    def ready(self, check: F | None = None, *, on_loop: bool | None = None) -> F | Callable[[F], F]:
+        """Decorator: register a readiness check, which runs every few seconds. ``on_loop``: see ``on_start``.
 
         While it returns False or raises an exception, the agent stays listed but receives no calls.
         """
-        self.checks.append(check)
-        return check
+        return _add_hook(self.checks, check, on_loop)
 
     def entry(self) -> Entry:
         """Return its entry for the directory, without the state that it has on a node."""
@@ -287,6 +334,16 @@ class Agent:
 
     def __repr__(self) -> str:
         return f"Agent({self.name!r}, namespace={self.namespace!r})"
+
+
+def _add_hook(hooks: list[Hook], function: F | None, on_loop: bool | None) -> F | Callable[[F], F]:
+    """Add ``function`` to ``hooks``. Without one, return a decorator that does so."""
+
+    def register(function: F) -> F:
+        hooks.append(Hook(function, on_loop))
+        return function
+
+    return register if function is None else register(function)
 
 
 def _limit(given: int | None) -> int | None:

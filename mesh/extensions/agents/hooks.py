@@ -7,14 +7,15 @@ from typing import Any
 
 from crdt.types.handle import Handle
 from mesh.base.errors import AnotherThread
+from mesh.compat.agent_node import always_block
 from mesh.compat.hook_guess import GuessedHooks
 from mesh.core import function_threads as threads
 from mesh.core.node import CoreNode
-from mesh.extensions.agents.agent import Agent
+from mesh.extensions.agents.agent import Agent, Hook
 from mesh.state.space import Space
 from mesh.state.store import Store
 
-Hook = Callable[[], Any]
+_REMEDY = "It ran in a thread. If it needs the event loop, write `on_loop=True` instead of `on_loop=False`."
 
 
 class Hooks:
@@ -32,10 +33,14 @@ class Hooks:
         )
 
     async def call(self, hook: Hook) -> Any:
-        """Run ``hook``, and return its result."""
-        if threads.is_async(hook):
-            return await _call(hook)
-        return await self._guessed.call(hook, name_of(hook))
+        """Run ``hook``. The result is False if it has returned False."""
+        if hook.is_async:
+            return await _call(hook.function)
+        if hook.on_loop is None:
+            return await self._guessed.call(hook.function, hook.name)
+        if hook.on_loop:
+            return await _call_on_loop(hook.function)
+        return await _call_in_thread(hook.function)
 
     def _loop_functions(self) -> list[Callable[..., Any]]:
         """The agent's functions that run on the loop, or may do so."""
@@ -43,12 +48,8 @@ class Hooks:
         served = [*(function.call for function in agent.functions.values()), *(task.call for task in agent.tasks)]
         streams = [function.call for function in agent.functions.values() if function.is_stream]
         hooks = [*agent.warmups, *agent.starts, *agent.checks, *(loop.work for loop in agent.loops)]
-        return [*filter(threads.is_async, served), *streams, *hooks]
-
-
-def name_of(hook: Hook) -> str:
-    """Its name for the log."""
-    return getattr(hook, "__name__", repr(hook))
+        hook_functions = [hook.function for hook in hooks if hook.on_loop is not False]
+        return [*filter(threads.is_async, served), *streams, *hook_functions]
 
 
 async def _call(function: Callable[[], Any]) -> Any:
@@ -59,5 +60,18 @@ async def _call_on_loop(function: Callable[[], Any]) -> Any:
     async def run() -> Any:
         result = function()
         return await result if isinstance(result, Awaitable) else result
+
+    return await _call(run)
+
+
+async def _call_in_thread(function: Callable[[], Any]) -> Any:
+    def run() -> Any:
+        always_block(threads.HERE.get())
+        try:
+            return function()
+        except Exception as error:
+            # No class marks such errors: asyncio, SQLite, signals and thread-locals each raise another one.
+            error.add_note(_REMEDY)
+            raise
 
     return await _call(run)

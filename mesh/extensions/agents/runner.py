@@ -17,9 +17,9 @@ from mesh.base.loggers import escaping_logger
 from mesh.core import function_threads as threads
 from mesh.core.extension import Context
 from mesh.core.function_threads import HERE
-from mesh.extensions.agents.agent import Agent, Function, Loop, Work
+from mesh.extensions.agents.agent import Agent, Function, Hook, Loop
 from mesh.extensions.agents.call import Answered, Call, NotRun, Observers
-from mesh.extensions.agents.hooks import Hooks, name_of
+from mesh.extensions.agents.hooks import Hooks
 from mesh.extensions.agents.large_values import as_message, fetch_arguments, send_result
 from mesh.extensions.agents.metrics import CallMetrics
 from mesh.extensions.agents.open_calls import OpenCalls
@@ -69,7 +69,7 @@ class Runner:
         self._idle = asyncio.Event()
         self._idle.set()
         self._started = asyncio.Event()  # the plain `on_start` functions and the first plain checks have run
-        if all(map(threads.is_async, (*agent.starts, *agent.checks))):
+        if all(hook.is_async for hook in (*agent.starts, *agent.checks)):
             self._started.set()
         self._rng = context.rng("backoff")
         self._hooks = Hooks(agent)
@@ -297,14 +297,14 @@ class Runner:
                 self._changed()
             for work in self.agent.starts:
                 started = group.create_task(self._once(work))
-                if not threads.is_async(work):
+                if not work.is_async:
                     await asyncio.wait([started], timeout=START_WAIT_S)
             for loop in self.agent.loops:
                 group.create_task(self._repeat(loop))
             if self.agent.checks:
                 checked = group.create_task(self._check())
                 group.create_task(self._keep_checking(checked))
-                if not all(map(threads.is_async, self.agent.checks)):
+                if not all(check.is_async for check in self.agent.checks):
                     await asyncio.wait([checked], timeout=START_WAIT_S)
             if not self._started.is_set():
                 self._started.set()
@@ -326,16 +326,16 @@ class Runner:
             self.state = "active"
             self._changed()
 
-    async def _once(self, work: Work) -> bool:
+    async def _once(self, work: Hook) -> bool:
         """Run ``work``, and return whether it succeeded. An exception is logged."""
         try:
             await self._hooks.call(work)
         except Exception:
-            log.exception("%s of the agent %r failed", name_of(work), self.agent.name)
+            log.exception("%s of the agent %r failed", work.name, self.agent.name)
             return False
         return True
 
-    async def _retry(self, work: Work) -> None:
+    async def _retry(self, work: Hook) -> None:
         """Run ``work`` until it succeeds."""
         backoff = Backoff(1.0, LOOP_WAIT_MAX_S, self._rng)
         while not await self._once(work):  # noqa: ASYNC110 - it retries, and waits for no event
@@ -362,11 +362,11 @@ class Runner:
             await asyncio.sleep(READY_EVERY_S)
             await self._check()
 
-    async def _is_ready(self, check: Callable[[], Any]) -> bool:
+    async def _is_ready(self, check: Hook) -> bool:
         try:
             return await self._hooks.call(check) is not False
         except Exception:
-            log.exception("%s of the agent %r failed: it gets no calls", name_of(check), self.agent.name)
+            log.exception("%s of the agent %r failed: it gets no calls", check.name, self.agent.name)
             return False
 
 
