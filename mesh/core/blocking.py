@@ -72,7 +72,7 @@ def is_loop_bound(cls: type) -> bool:
     if any(hasattr(cls, each) for each in _ASYNC_PROTOCOLS):
         return True
     is_value = issubclass(cls, _VALUES) or dataclasses.is_dataclass(cls) or getattr(cls, "_is_value", False)
-    return not is_value and any(map(_is_ours, cls.__mro__))
+    return not is_value and any(map(is_ours, cls.__mro__))
 
 
 def live_object(thing: Any) -> Any:
@@ -80,7 +80,8 @@ def live_object(thing: Any) -> Any:
     return thing._live if isinstance(thing, Blocking) else thing
 
 
-def _is_ours(cls: type) -> bool:
+def is_ours(cls: type) -> bool:
+    """Whether gossamer defines ``cls``."""
     return cls.__module__.partition(".")[0] in ("crdt", "mesh")
 
 
@@ -332,10 +333,10 @@ def blocking_class(cls: type) -> type[Blocking]:
     """The class of proxies for objects of ``cls``. It supports the same operators and protocols."""
     methods: dict[str, Any] = {
         name: _forward(name)
-        for base in filter(_is_ours, cls.__mro__)
+        for base in filter(is_ours, cls.__mro__)
         for name, member in vars(base).items()
         if name.startswith("__") and inspect.isfunction(member) and name not in _NOT_FORWARDED
     }
     methods |= dict(translated for name, translated in _TRANSLATED.items() if hasattr(cls, name))
-    name = f"Blocking{cls.__name__}" if _is_ours(cls) else "Blocking"
+    name = f"Blocking{cls.__name__}" if is_ours(cls) else "Blocking"
     return type(name, (Blocking,), {**methods, "__slots__": (), "__doc__": cls.__doc__})

@@ -20,6 +20,7 @@ from types import FrameType, MethodType
 from typing import Any, NamedTuple, TypeVar, cast
 
 from mesh.core.blocking import Blocking, is_loop_bound, live_object
+from mesh.core.dropped_calls import NodeCalls
 from mesh.core.node import CoreNode
 from mesh.transport.system import at_fork
 from mesh.transport.system_env import LoopThread
@@ -65,18 +66,20 @@ async def call(
     ``on_awaitable`` is called if it has returned an awaitable there, as a plain decorator of an async function does.
 
     ``SystemExit`` is raised as a ``RuntimeError``, because asyncio would end the program. So are ``KeyboardInterrupt``,
-    ``GeneratorExit`` and ``StopIteration`` from a thread.
+    ``GeneratorExit`` and ``StopIteration`` from a thread. Raises ``Misuse`` if plain code has dropped a coroutine of
+    ``agent.node``.
     """
-    if is_async(function) or _needs_loop(function):
-        value = function(*arguments, **named)
-    else:
-        value = await _in_thread(partial(function, *arguments, **named), on_thread)
-        if on_awaitable is not None and inspect.isawaitable(value):
-            on_awaitable()
-    try:
-        return await value if inspect.isawaitable(value) else value
-    except SystemExit as error:
-        raise as_runtime_error(error) from error
+    with NodeCalls():
+        if is_async(function) or _needs_loop(function):
+            value = function(*arguments, **named)
+        else:
+            value = await _in_thread(partial(function, *arguments, **named), on_thread)
+            if on_awaitable is not None and inspect.isawaitable(value):
+                on_awaitable()
+        try:
+            return await value if inspect.isawaitable(value) else value
+        except SystemExit as error:
+            raise as_runtime_error(error) from error
 
 
 class KilledOnCancel(Executor):

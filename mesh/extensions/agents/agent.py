@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from mesh.base.durations import to_seconds
 from mesh.compat.agent_node import expects_coroutines
 from mesh.core.blocking import Blocking, live_object
+from mesh.core.dropped_calls import recording
 from mesh.core.function_threads import HERE, is_async
 from mesh.extensions.agents.parameters import Parameters
 from mesh.extensions.agents.records import Capability, Entry, check_listable, check_word
@@ -136,9 +137,9 @@ class Agent:
             node = HERE.get()
         except LookupError:
             raise RuntimeError("agent.node is known inside the agent's own functions, while they run") from None
-        if isinstance(node, Blocking) and expects_coroutines(node):
-            return live_object(node)
-        return node
+        if isinstance(node, Blocking) and not expects_coroutines(node):
+            return node
+        return recording(live_object(node))
 
     def on(self, name: str, *, timeout: float | timedelta = TIMEOUT_S) -> Callable[[F], F]:
         """Decorator: register a function that is called by agent name: ``node.call("ping", agent="translator")``."""

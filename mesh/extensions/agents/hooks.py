@@ -10,6 +10,7 @@ from mesh.base.errors import AnotherThread
 from mesh.compat.agent_node import always_block
 from mesh.compat.hook_guess import GuessedHooks
 from mesh.core import function_threads as threads
+from mesh.core.dropped_calls import plain_on_loop
 from mesh.core.node import CoreNode
 from mesh.extensions.agents.agent import Agent, Hook
 from mesh.state.space import Space
@@ -57,9 +58,13 @@ async def _call(function: Callable[[], Any]) -> Any:
 
 
 async def _call_on_loop(function: Callable[[], Any]) -> Any:
-    async def run() -> Any:
-        result = function()
-        return await result if isinstance(result, Awaitable) else result
+    async def run() -> bool:
+        with plain_on_loop():
+            result = function()
+        if isinstance(result, Awaitable):
+            result = await result
+        # The rest of a result is discarded here, so that the coroutines in a returned list count as dropped.
+        return result is not False
 
     return await _call(run)
 

@@ -15,6 +15,7 @@ from crdt.typed.plain import plain
 from mesh.base.errors import MeshError
 from mesh.base.loggers import escaping_logger
 from mesh.core import function_threads as threads
+from mesh.core.dropped_calls import NodeCalls
 from mesh.core.extension import Context
 from mesh.core.function_threads import HERE
 from mesh.extensions.agents.agent import Agent, Function, Hook, Loop
@@ -223,17 +224,18 @@ class Runner:
                 return
             has_failed = False  # a reader may stop at any item
             yield as_body(Answer(OK, bool(ask.transfer) or None, self.running))
-            async with aclosing(function.call(**given)) as items:
-                async for item in items:
-                    self._require_inside(self.agent.namespace, request.sender)
-                    value, is_parts = marked(item)
-                    if not ask.transfer:
-                        yield [value] if call.conversation else value
-                    elif (message := as_message([OK, value, is_parts])) is not None:
-                        yield message
-                    else:
-                        await send_result(self._node, request.sender, ask.transfer, value)
-                        yield [SENT, None, is_parts]
+            with NodeCalls():
+                async with aclosing(function.call(**given)) as items:
+                    async for item in items:
+                        self._require_inside(self.agent.namespace, request.sender)
+                        value, is_parts = marked(item)
+                        if not ask.transfer:
+                            yield [value] if call.conversation else value
+                        elif (message := as_message([OK, value, is_parts])) is not None:
+                            yield message
+                        else:
+                            await send_result(self._node, request.sender, ask.transfer, value)
+                            yield [SENT, None, is_parts]
             if call.conversation and call.is_new:
                 yield [None, plain(call.saved)]
         except SystemExit as raised:
