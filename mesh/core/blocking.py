@@ -56,10 +56,13 @@ def end(blocking: Blocking) -> None:
     """Stop the node and its thread. This also runs when the program exits. In a forked process it does nothing."""
     if blocking._thread.is_left_behind:
         return
-    try:
-        blocking._thread.run(blocking._live.stop)
-    finally:
-        blocking._thread.close()
+    with blocking._thread.ending:  # the program may end while another thread leaves the node's block
+        if blocking._thread.has_ended:
+            return
+        try:
+            blocking._thread.run(blocking._live.stop)
+        finally:
+            blocking._thread.close()
 
 
 @cache

@@ -198,6 +198,23 @@ def test_a_call_that_still_waits_when_the_block_ends_raises_closed() -> None:
         assert isinstance(call.exception(60), Closed)
 
 
+def test_calls_that_meet_the_end_of_a_block_raise_closed() -> None:
+    """One that reached the loop just before it stopped was never answered."""
+    has_begun = threading.Semaphore(0)
+
+    def poll() -> None:
+        has_begun.release()
+        while True:
+            node.run(lambda _: None)
+
+    with ThreadPoolExecutor(4) as pool:
+        with Node(listen="127.0.0.1:0", discovery=False) as node:
+            polls = [pool.submit(poll) for _ in range(4)]
+            for _ in polls:
+                has_begun.acquire()
+        assert all(isinstance(done.exception(60), Closed) for done in polls)
+
+
 def test_a_block_may_end_after_the_node() -> None:
     with ExitStack() as later:
         with quiet("ann") as node:

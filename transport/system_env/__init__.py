@@ -53,6 +53,8 @@ class LoopThread:
     def __init__(self) -> None:
         self.farewell: Callable[[], None] | None = None
         self._begun: set[asyncio.Task[Any]] = set()  # asyncio itself holds tasks weakly
+        self.ending = threading.RLock()  # held by a thread that stops what runs here, and then closes it
+        self._submitting = threading.RLock()  # work that reached the loop behind that of ``close`` would never end
         self._loop = asyncio.new_event_loop()
         self._loop.set_default_executor(LastingExecutor())
         self._thread = threading.Thread(target=self._loop.run_forever, name="gossamer", daemon=True)
@@ -61,13 +63,13 @@ class LoopThread:
 
     @property
     def has_ended(self) -> bool:
-        """Whether nothing runs there any more."""
-        return self._loop.is_closed()
+        """Whether it accepts no more work."""
+        return self._is_closing or self._loop.is_closed()
 
     @property
     def is_left_behind(self) -> bool:
         """Whether this is a fork of the process in which it runs."""
-        return not self.has_ended and not self._thread.is_alive()
+        return not self._thread.is_alive() and not self.has_ended
 
     def begin(self, work: Callable[[], Coroutine[Any, Any, T]]) -> asyncio.Task[T]:
         """Have ``work()`` run beside the caller, who is on the thread, and need not wait for it."""
@@ -83,23 +85,25 @@ class LoopThread:
     def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """What ``work()`` returns or raises there; the caller waits, and calls it off by an exception of its own
         (Ctrl-C). Never from the thread itself. Raises ``Misuse`` after ``close``, and in a fork of the process."""
-        if self.has_ended:
-            raise Misuse("the thread has ended")
         if self.is_left_behind:
             raise Forked
-        under_way = asyncio.run_coroutine_threadsafe(work(), self._loop)
+        with self._submitting:
+            if self.has_ended:
+                raise Misuse("the thread has ended")
+            under_way = asyncio.run_coroutine_threadsafe(work(), self._loop)
         try:
             return result_of(under_way)
         finally:
             under_way.cancel()
 
     def is_from_close(self, error: Exception) -> bool:
-        """Whether ``run`` has raised ``error`` because ``close`` cancelled its work."""
-        return self._is_closing and isinstance(error, CancelledError)
+        """Whether ``run`` has raised ``error`` because ``close`` cancelled or refused its work."""
+        return self._is_closing and isinstance(error, CancelledError | Misuse)
 
     def close(self) -> None:
         """End whatever still runs there, then the thread. Who waits for it gets ``CancelledError``."""
-        self._is_closing = True
+        with self._submitting:
+            self._is_closing = True
 
         async def end() -> None:
             rest = asyncio.all_tasks() - {asyncio.current_task()}
@@ -109,7 +113,7 @@ class LoopThread:
             with contextlib.suppress(RuntimeError):  # Python 3.12.0 to 3.12.2 begin no thread once a program ends
                 await self._loop.shutdown_default_executor()
 
-        self.run(end)
+        result_of(asyncio.run_coroutine_threadsafe(end(), self._loop))
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
         self._loop.close()
