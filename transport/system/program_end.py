@@ -1,18 +1,29 @@
-"""Finds the end of a program: its main thread has returned, and each other thread has ended or only watches a node."""
+"""Finds the end of a program.
+
+If its main thread returns, the program ends once each other thread has ended or only watches a node. A thread in any
+other wait still works, since its result may come. If the main thread raises an exception, which includes Ctrl-C and
+``sys.exit``, the program ends at once: other threads may be waiting for just that.
+"""
 
 from __future__ import annotations
 
 import atexit
+import opcode
+import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
+from types import FrameType
 from typing import Any, TypeVar
+
+from . import at_fork
 
 T = TypeVar("T")
 
 POLL_S = 0.1  # Python reports neither the start nor the end of a thread
 OWN_PREFIX = "gossamer-loop"  # of the threads that work for a node, and must not keep it running
+MAIN_HAS_RAISED = "the main thread has ended with an exception or `sys.exit`"
 
 _watching: set[threading.Thread] = set()
 _outlives_main = threading.Event()
@@ -29,16 +40,59 @@ def watching() -> Iterator[None]:
         _watching.discard(thread)
 
 
+class _MainThread:
+    """Finds out how the main thread has ended.
+
+    Python has no hook for ``SystemExit``, and clears it before it waits for threads. The only trace is the instruction
+    at which the program's outermost frame has stopped.
+    """
+
+    def __init__(self) -> None:
+        self.begin()
+
+    def begin(self) -> None:
+        self.has_raised = False
+        self._frame = self._outermost_frame()
+
+    def end(self) -> None:
+        frame = self._frame
+        self._frame = None  # it would keep the program's globals from being finalized
+        # ``multiprocessing`` waits for the threads of a child from inside that frame.
+        if frame is not None and frame is not self._outermost_frame():
+            last_instruction = opcode.opname[frame.f_code.co_code[frame.f_lasti]]
+            self.has_raised = not last_instruction.startswith("RETURN_")
+
+    @staticmethod
+    def _outermost_frame() -> FrameType | None:
+        frame = sys._current_frames().get(threading.main_thread().ident or 0)
+        while frame is not None and frame.f_back is not None:
+            frame = frame.f_back
+        return frame
+
+
+_main = _MainThread()
+at_fork(_main.begin)
+
+
+def is_abandoned(thread: threading.Thread | None = None) -> bool:
+    """Whether the main thread has raised an exception, and the exit waits for ``thread``, by default the caller."""
+    return _main.has_raised and _delays_exit(thread or threading.current_thread())
+
+
+def _delays_exit(thread: threading.Thread) -> bool:
+    is_own = thread.name.startswith(OWN_PREFIX)
+    return not thread.daemon and thread is not threading.main_thread() and not is_own
+
+
 def _working_thread() -> threading.Thread | None:
     for thread in threading.enumerate():
-        is_ignored = thread.daemon or thread is threading.main_thread() or thread.name.startswith(OWN_PREFIX)
-        if not is_ignored and thread.is_alive() and thread not in _watching:
+        if _delays_exit(thread) and thread.is_alive() and thread not in _watching:
             return thread
     return None
 
 
 def at_program_end(callback: Callable[[], None], is_needed: Callable[[], bool]) -> None:
-    """Call ``callback`` once at the end of the program, if it ``is_needed`` when the main thread returns."""
+    """Call ``callback`` once at the end of the program, if it ``is_needed`` when the main thread ends."""
     once = threading.Lock()
 
     def call() -> None:
@@ -50,10 +104,11 @@ def at_program_end(callback: Callable[[], None], is_needed: Callable[[], bool]) 
             thread.join(POLL_S)
         call()
 
-    def on_main_returned() -> None:
+    def on_main_ended() -> None:
+        _main.end()
         if not is_needed():
             return
-        if _working_thread() is None:
+        if _main.has_raised or _working_thread() is None:
             call()
             return
         atexit.register(call)  # Ctrl-C ends Python's wait for threads
@@ -65,7 +120,7 @@ def at_program_end(callback: Callable[[], None], is_needed: Callable[[], bool]) 
         else:
             _outlives_main.set()
 
-    threading._register_atexit(on_main_returned)  # type: ignore[attr-defined]  # runs before that of concurrent.futures
+    threading._register_atexit(on_main_ended)  # type: ignore[attr-defined]  # runs before that of concurrent.futures
 
 
 class LastingExecutor(ThreadPoolExecutor):

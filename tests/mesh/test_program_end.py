@@ -1,0 +1,131 @@
+"""A main thread that raises ends the threads that use a blocking node or client. One that returns lets them finish."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+WAIT_S = 120.0  # only a failing test waits this long
+
+needs_late_threads = pytest.mark.skipif(
+    (3, 12) <= sys.version_info < (3, 12, 3), reason="it starts no thread after the main one"
+)
+
+PROGRAM = """
+import asyncio, atexit, multiprocessing, signal, sys, threading
+from concurrent.futures import Future
+from contextlib import ExitStack
+from gossamer import Agent, Client, Closed, Node, NodeConfig
+
+agent = Agent("worker")
+has_begun = threading.Semaphore(0)
+
+@agent.task("job")
+async def job(seconds: float) -> str:
+    has_begun.release()
+    while threading.main_thread().is_alive():
+        await asyncio.sleep(0.01)
+    await asyncio.sleep(seconds)
+    return "done"
+
+def new_node():
+    node = Node(listen="127.0.0.1:0", discovery=False, secret="a secret", config=NodeConfig(grace_s=0))
+    node.add(agent)
+    return node
+
+def open_node():
+    return ExitStack().enter_context(new_node())
+
+def open_client():
+    address = Future()
+    async def serve():
+        async with new_node() as node:
+            address.set_result(node.addresses[0])
+            await asyncio.Event().wait()
+    threading.Thread(target=asyncio.run, args=(serve(),), daemon=True).start()
+    client = Client(address.result(), secret="a secret").blocking()
+    atexit.register(lambda: print(len(client.members())))
+    return client
+
+def poll(mesh):
+    has_begun.release()
+    while True:
+        mesh.run(lambda _: None)
+
+def wait(mesh):
+    mesh.submit("job", 3600).result()
+
+def finish(mesh):
+    print(mesh.submit("job", 0.3).result())
+
+def own_block(_):
+    with new_node() as node:
+        poll(node)
+
+def start(mesh, *works):
+    def run(work):
+        try:
+            work(mesh)
+        except Closed:
+            sys.stdout.write("closed\\n")
+    for work in works:
+        threading.Thread(target=run, args=(work,)).start()
+        has_begun.acquire()
+
+signal.signal(signal.SIGINT, signal.default_int_handler)
+"""
+
+
+def output_of(folder: Path, main: str, *how: str) -> list[str]:
+    (folder / "app.py").write_text(PROGRAM + main)
+    command = [sys.executable, *(how or ["app.py"])]
+    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=WAIT_S)
+    assert "Exception in" not in done.stderr and "Exception ignored" not in done.stderr, done.stderr
+    return done.stdout.split()
+
+
+@pytest.mark.parametrize("end", ["signal.raise_signal(signal.SIGINT)", "raise KeyError", "sys.exit()"])
+def test_a_main_thread_that_raises_stops_the_node(tmp_path: Path, end: str) -> None:
+    assert output_of(tmp_path, f"start(open_node(), wait, own_block, poll)\n{end}") == ["closed"] * 3
+
+
+def test_a_main_thread_that_raises_closes_a_client_except_for_atexit(tmp_path: Path) -> None:
+    main = "start(open_client(), wait, poll)\nraise SystemExit(1)"
+    assert output_of(tmp_path, main, "-m", "app") == ["closed", "closed", "1"]
+
+
+def test_a_node_that_starts_while_the_main_thread_raises_stops_too(tmp_path: Path) -> None:
+    main = """
+class Slow(Node):
+    async def start(self):
+        await super().start()
+        has_begun.release()
+        while threading.main_thread().is_alive():
+            await asyncio.sleep(0.01)
+
+start(None, lambda _: poll(ExitStack().enter_context(Slow(listen="127.0.0.1:0", discovery=False))))
+sys.exit()
+"""
+    assert output_of(tmp_path, main) == ["closed"]
+
+
+@needs_late_threads
+def test_a_main_thread_that_returns_lets_a_thread_wait_for_its_result(tmp_path: Path) -> None:
+    main = """
+start(open_node(), finish)
+try:
+    sys.exit()
+except SystemExit:
+    pass
+"""
+    assert output_of(tmp_path, main) == ["done"]
+
+
+@needs_late_threads
+@pytest.mark.posix
+def test_a_child_process_that_returns_lets_its_threads_finish(tmp_path: Path) -> None:
+    main = "multiprocessing.get_context('fork').Process(target=lambda: start(open_node(), finish)).start()"
+    assert output_of(tmp_path, main) == ["done"]
