@@ -1,4 +1,4 @@
-"""A main thread that raises ends the threads that use a blocking node or client. One that returns lets them finish."""
+"""A main thread that raises ends the threads that use a blocking node. One that returns or exits lets them finish."""
 
 from __future__ import annotations
 
@@ -15,10 +15,9 @@ needs_late_threads = pytest.mark.skipif(
 )
 
 PROGRAM = """
-import asyncio, atexit, multiprocessing, signal, sys, threading
-from concurrent.futures import Future
+import asyncio, multiprocessing, signal, sys, threading
 from contextlib import ExitStack
-from gossamer import Agent, Client, Closed, Node, NodeConfig
+from gossamer import Agent, Closed, Node, NodeConfig
 
 agent = Agent("worker")
 has_begun = threading.Semaphore(0)
@@ -38,17 +37,6 @@ def new_node():
 
 def open_node():
     return ExitStack().enter_context(new_node())
-
-def open_client():
-    address = Future()
-    async def serve():
-        async with new_node() as node:
-            address.set_result(node.addresses[0])
-            await asyncio.Event().wait()
-    threading.Thread(target=asyncio.run, args=(serve(),), daemon=True).start()
-    client = Client(address.result(), secret="a secret").blocking()
-    atexit.register(lambda: print(len(client.members())))
-    return client
 
 def poll(mesh):
     has_begun.release()
@@ -79,22 +67,17 @@ signal.signal(signal.SIGINT, signal.default_int_handler)
 """
 
 
-def output_of(folder: Path, main: str, *how: str) -> list[str]:
+def output_of(folder: Path, main: str) -> list[str]:
     (folder / "app.py").write_text(PROGRAM + main)
-    command = [sys.executable, *(how or ["app.py"])]
+    command = [sys.executable, "app.py"]
     done = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=WAIT_S)
     assert "Exception in" not in done.stderr and "Exception ignored" not in done.stderr, done.stderr
     return done.stdout.split()
 
 
-@pytest.mark.parametrize("end", ["signal.raise_signal(signal.SIGINT)", "raise KeyError", "sys.exit()"])
+@pytest.mark.parametrize("end", ["signal.raise_signal(signal.SIGINT)", "raise KeyError"])
 def test_a_main_thread_that_raises_stops_the_node(tmp_path: Path, end: str) -> None:
     assert output_of(tmp_path, f"start(open_node(), wait, own_block, poll)\n{end}") == ["closed"] * 3
-
-
-def test_a_main_thread_that_raises_closes_a_client_except_for_atexit(tmp_path: Path) -> None:
-    main = "start(open_client(), wait, poll)\nraise SystemExit(1)"
-    assert output_of(tmp_path, main, "-m", "app") == ["closed", "closed", "1"]
 
 
 def test_a_node_that_starts_while_the_main_thread_raises_stops_too(tmp_path: Path) -> None:
@@ -107,21 +90,15 @@ class Slow(Node):
             await asyncio.sleep(0.01)
 
 start(None, lambda _: poll(ExitStack().enter_context(Slow(listen="127.0.0.1:0", discovery=False))))
-sys.exit()
+raise KeyError
 """
     assert output_of(tmp_path, main) == ["closed"]
 
 
 @needs_late_threads
-def test_a_main_thread_that_returns_lets_a_thread_wait_for_its_result(tmp_path: Path) -> None:
-    main = """
-start(open_node(), finish)
-try:
-    sys.exit()
-except SystemExit:
-    pass
-"""
-    assert output_of(tmp_path, main) == ["done"]
+@pytest.mark.parametrize("end", ["", "sys.exit()"])
+def test_a_main_thread_that_returns_lets_a_thread_wait_for_its_result(tmp_path: Path, end: str) -> None:
+    assert output_of(tmp_path, f"start(open_node(), finish)\n{end}") == ["done"]
 
 
 @needs_late_threads

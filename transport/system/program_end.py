@@ -1,31 +1,28 @@
 """Finds the end of a program.
 
-If its main thread returns, the program ends once each other thread has ended or only watches a node. A thread in any
-other wait still works, since its result may come. If the main thread raises an exception, which includes Ctrl-C and
-``sys.exit``, the program ends at once: other threads may be waiting for just that.
+If its main thread returns or calls ``sys.exit``, the program ends once each other thread has ended or only watches a
+node. A thread in any other wait still works, since its result may come. After Ctrl-C or another uncaught exception in
+the main thread, the program ends at once: other threads may be waiting for just that.
 """
 
 from __future__ import annotations
 
 import atexit
-import opcode
 import sys
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
-from types import FrameType
 from typing import Any, TypeVar
-
-from . import at_fork
 
 T = TypeVar("T")
 
 POLL_S = 0.1  # Python reports neither the start nor the end of a thread
 OWN_PREFIX = "gossamer-loop"  # of the threads that work for a node, and must not keep it running
-MAIN_HAS_RAISED = "the main thread has ended with an exception or `sys.exit`"
+MAIN_HAS_RAISED = "the main thread has ended with an exception"
 
 _watching: set[threading.Thread] = set()
+_main_has_ended = threading.Event()
 _outlives_main = threading.Event()
 
 
@@ -40,43 +37,14 @@ def watching() -> Iterator[None]:
         _watching.discard(thread)
 
 
-class _MainThread:
-    """Finds out how the main thread has ended.
-
-    Python has no hook for ``SystemExit``, and clears it before it waits for threads. The only trace is the instruction
-    at which the program's outermost frame has stopped.
-    """
-
-    def __init__(self) -> None:
-        self.begin()
-
-    def begin(self) -> None:
-        self.has_raised = False
-        self._frame = self._outermost_frame()
-
-    def end(self) -> None:
-        frame = self._frame
-        self._frame = None  # it would keep the program's globals from being finalized
-        # ``multiprocessing`` waits for the threads of a child from inside that frame.
-        if frame is not None and frame is not self._outermost_frame():
-            last_instruction = opcode.opname[frame.f_code.co_code[frame.f_lasti]]
-            self.has_raised = not last_instruction.startswith("RETURN_")
-
-    @staticmethod
-    def _outermost_frame() -> FrameType | None:
-        frame = sys._current_frames().get(threading.main_thread().ident or 0)
-        while frame is not None and frame.f_back is not None:
-            frame = frame.f_back
-        return frame
+def is_abandoned() -> bool:
+    """Whether the main thread has ended with an exception, and the exit waits for the calling thread."""
+    return _has_main_raised() and _delays_exit(threading.current_thread())
 
 
-_main = _MainThread()
-at_fork(_main.begin)
-
-
-def is_abandoned(thread: threading.Thread | None = None) -> bool:
-    """Whether the main thread has raised an exception, and the exit waits for ``thread``, by default the caller."""
-    return _main.has_raised and _delays_exit(thread or threading.current_thread())
+def _has_main_raised() -> bool:
+    """Python keeps the exception that it has printed for the main thread. A prompt does so too, and continues."""
+    return _main_has_ended.is_set() and hasattr(sys, "last_value") and not hasattr(sys, "ps1")
 
 
 def _delays_exit(thread: threading.Thread) -> bool:
@@ -105,10 +73,10 @@ def at_program_end(callback: Callable[[], None], is_needed: Callable[[], bool]) 
         call()
 
     def on_main_ended() -> None:
-        _main.end()
+        _main_has_ended.set()
         if not is_needed():
             return
-        if _main.has_raised or _working_thread() is None:
+        if _has_main_raised() or _working_thread() is None:
             call()
             return
         atexit.register(call)  # Ctrl-C ends Python's wait for threads

@@ -2,18 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 import threading
 from collections.abc import Callable, Coroutine
-from concurrent.futures import CancelledError
-from functools import partial
 from typing import Any, TypeVar
 
-from mesh.base.errors import Closed
 from mesh.base.simulated_process import SIMULATED
 from mesh.transport.process_forks import keep
 from mesh.transport.system import at_fork
-from mesh.transport.system.program_end import MAIN_HAS_RAISED, is_abandoned
 from mesh.transport.system_env import LoopThread
 
 T = TypeVar("T")
@@ -21,15 +16,13 @@ T = TypeVar("T")
 
 class _Shared:
     """One thread for the whole process. It is a daemon and is never closed, since a client has nothing to save: so
-    other threads and ``atexit`` functions can use it to the last. Only the threads that would keep a failed program
-    from ending get ``Closed``."""
+    other threads and ``atexit`` functions can use it to the last."""
 
     def __init__(self) -> None:
         self.forget()
 
     def forget(self) -> None:
         self.lock, self.thread = threading.Lock(), None
-        self._callers: dict[asyncio.Task[Any], threading.Thread] = {}
 
     thread: LoopThread | None
 
@@ -37,34 +30,8 @@ class _Shared:
         with self.lock:
             if self.thread is None:
                 keep(thread := LoopThread())
-                thread.farewell = self._cancel_abandoned
                 self.thread = thread
             return self.thread
-
-    def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        caller = threading.current_thread()
-        try:
-            return self.get().run(partial(self._run_for, caller, work))
-        except CancelledError:
-            if is_abandoned(caller):
-                raise Closed("this call", MAIN_HAS_RAISED) from None
-            raise
-
-    async def _run_for(self, caller: threading.Thread, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        task = asyncio.current_task()
-        assert task is not None
-        self._callers[task] = caller  # before the check, so that either it or ``_cancel_abandoned`` ends the call
-        try:
-            if is_abandoned(caller):
-                raise asyncio.CancelledError
-            return await work()
-        finally:
-            del self._callers[task]
-
-    def _cancel_abandoned(self) -> None:
-        for task, caller in self._callers.copy().items():
-            if is_abandoned(caller):
-                task.get_loop().call_soon_threadsafe(task.cancel)
 
 
 _SHARED = _Shared()
@@ -96,11 +63,10 @@ class Background(LoopThread):
         return (thread := _shared().thread) is not None and thread.is_here()
 
     def run(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        shared = _shared()
-        if (thread := shared.get()) is not self._started_on:
-            shared.run(self._start)
+        if (thread := _shared().get()) is not self._started_on:
+            thread.run(self._start)
             self._started_on = thread
-        return shared.run(work)
+        return thread.run(work)
 
     def finish(self, stop: Callable[[], Coroutine[Any, Any, Any]]) -> None:
         """Refuse further work, and run ``stop`` if the thread runs in this process."""
