@@ -45,7 +45,7 @@ CORES = (
     "transport/candidates.py", "transport/halfopen.py", "transport/repeated_refusals.py", "transport/dial_attempts.py",
     "transport/address.py", "transport/discovery/lan_multicast_core.py",
     "transport/link.py", "transport/opening.py", "transport/dialer.py", "transport/reconnect.py",
-    "transport/config.py", "transport/spool.py", "transport/backoff.py", "transport/upkeep.py",
+    "transport/compat.py", "transport/config.py", "transport/spool.py", "transport/backoff.py", "transport/upkeep.py",
     "mesh/core/config.py", "mesh/base/state_config.py", "mesh/messaging/config.py", "mesh/messaging/topics/pattern.py",
     "mesh/messaging/topics/window.py", "mesh/base/errors.py", "mesh/base/messages.py",
     "mesh/compat/stored_names.py", "mesh/base/dispatch.py", "mesh/base/node_names.py", "mesh/base/wire.py",

@@ -1,0 +1,10 @@
+"""The texts that tell users the way from an earlier release.
+
+This is the part of ``mesh/compat`` that ``transport`` needs, since it imports nothing of ``mesh``.
+"""
+
+UPGRADE_PATH = (
+    "a mesh mixes a release only with the one before it. From 0.3, upgrade all members through 0.4. From any release, "
+    "you can also stop all and upgrade all"
+)
+UPGRADE_FOR_REPLICAS = "an invitation for replicas needs 0.4 or later on all members: upgrade or retire the others"
