@@ -6,6 +6,7 @@ from typing import ClassVar
 
 import crdt.core.root_errors as root
 
+from .compat import UPGRADE_FOR_REPLICAS, UPGRADE_PATH
 from .identity import NodeId
 
 NO_NODE = "who listens there is no node"  # the detail of a dial that a web server has answered
@@ -100,10 +101,7 @@ class WrongVersion(HandshakeError):
     """The two nodes have no protocol version in common. Retrying soon does not help."""
 
     reason = "wrong-version"
-    remedy = (
-        "a mesh mixes a release only with the one before it. From 0.1 or 0.2, upgrade all members through 0.3, "
-        "or stop all and upgrade all"
-    )
+    remedy = UPGRADE_PATH
 
 
 class UnexpectedPeer(HandshakeError):
@@ -212,7 +210,7 @@ class InvitationFull(AdmissionError):
 
 
 class NeedsUpgrade(AdmissionError):
-    """A member runs release 0.3, and would accept neither a replica nor its writes."""
+    """An outdated node would accept neither a replica nor its writes. That node refuses, or a member that knows it."""
 
     reason = "needs-upgrade"
-    remedy = "an invitation for replicas needs 0.4 on all members: upgrade or retire those that run 0.3"
+    remedy = UPGRADE_FOR_REPLICAS

@@ -49,7 +49,7 @@ OUTCOMES = {
     "bad-certificate": ("a certificate was altered, or is for another key", "find out who runs that node"),
     "invitation-used": ("another key has used the invitation", "give each node an invitation of its own"),
     "invitation-full": ("as many replicas run as the invitation admits", InvitationFull.remedy),
-    "needs-upgrade": ("a replica cannot join while a member runs 0.3", NeedsUpgrade.remedy),
+    "needs-upgrade": ("a replica cannot join while a member is outdated", NeedsUpgrade.remedy),
     "selfie": ("it is this node itself", ""),
     "copied-key": (
         "it has a copy of this node's key, and only one can be a member: each needs its own data directory",
@@ -407,9 +407,7 @@ def _keepers(explained: Sequence[Row]) -> Iterator[Finding]:
             text = f"{row['name']} is full: it cannot write to its disk, so it keeps no new tasks and does not vote"
             yield Finding("bad", text, "free disk space there; it then continues by itself")
         elif row["kind"] == "older" and row["state"] == "refused":
-            yield Finding("bad", f"{row['name']} is refused: it runs a release older than 0.3", WrongVersion.remedy)
-        elif row["kind"] == "older" and row["state"] in ("alive", "suspect"):  # as a node of 0.3 reports it
-            yield Finding("note", f"{row['name']} runs a release older than 0.3", WrongVersion.remedy)
+            yield Finding("bad", f"{row['name']} is refused: its gossamer is too old", WrongVersion.remedy)
 
 
 def _cleanup(delays: Sequence[Row]) -> Iterator[Finding]:

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 from mesh.base.errors import NotAdmitted
-from mesh.transport.errors import AdmissionError, InvitationFull, NeedsUpgrade
+from mesh.transport.errors import AdmissionError, InvitationFull
 from mesh.transport.identity import NodeId
 from mesh.trust.statements import ReplicaInvitation
 from mesh.trust.trust import REPLICA_KEYS_MAX, Trust
@@ -37,8 +37,6 @@ class Replicas:
 
     def objection(self, invitation: ReplicaInvitation) -> type[AdmissionError] | None:
         """Return why a further key cannot use ``invitation`` now."""
-        if self._runtime.spaces.has_older_members():
-            return NeedsUpgrade
         if len(self._running(invitation)) >= invitation.replicas:
             return InvitationFull
         return None

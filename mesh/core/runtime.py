@@ -563,7 +563,7 @@ class Runtime:
         if link.is_on_demand and message.relayed:
             self._on_demand.heard(peer, is_use=True)
         if message.__class__ is Relayed:
-            # Members of 0.3 still relay for a refused node. That was reported once, and not for each message.
+            # A member that admits a refused node relays for it. The refusal is reported once, not for each message.
             outdated = self.stack.swim.outdated
             if NodeId(message.sender) not in outdated and NodeId(message.to) not in outdated:
                 self.delivery.relay.on_message(peer, message, raw)  # goes on as it came, with all that is new in it

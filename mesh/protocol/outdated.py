@@ -1,7 +1,7 @@
-"""The nodes that are refused because their release is too old for this mesh.
+"""The nodes that are refused because their version of the protocol is below ``OLDEST_VERSION``.
 
-The handshake of 0.2 is the same as today's, so only a node's signed record shows its release. That comes from the node
-itself, or from a member of 0.3, which still admits it.
+The handshake is the same in all versions, so only a node's signed record shows its version. That comes from the node
+itself, or from a member with a lower ``OLDEST_VERSION``, which still admits it.
 """
 
 from __future__ import annotations

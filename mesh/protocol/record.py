@@ -22,8 +22,8 @@ from mesh.transport.errors import PeerFault
 from mesh.transport.identity import SIGNATURE_BYTES, Identity, Mesh, NodeId, Suite, verify
 
 PURPOSE = b"member"
-PROTOCOL_VERSION = 3  # that of 0.4: the member reads snapshots with pruned logs, and records that name stand-ins
-OLDEST_VERSION = 2  # that of 0.3; a node with an earlier one is refused
+PROTOCOL_VERSION = 3  # the member reads snapshots with pruned logs, and records that name stand-ins
+OLDEST_VERSION = 3  # a node with an earlier one is outdated, and is refused
 RECORD_BYTES_MAX = 4096  # as in ``messages.Records``
 ADDRESSES_MAX = 32  # interfaces of one host: more are not advertised
 SHARED_MAX = 2048  # records that nodes in one process, as in a simulated world, read and check once; 8 MB at most
@@ -67,7 +67,7 @@ class MemberRecord(msgspec.Struct, frozen=True):
     names: tuple[str, str]  # what people call it: its name and its short id
     up: MemberUp  # the event that it is alive
     is_guest: bool = False  # it has no disk, and may not be alone: such nodes are not the mesh for each other
-    boot: bytes = b""  # the beginning of that in its handshakes; empty without a disk, and from 0.3
+    boot: bytes = b""  # the beginning of that in its handshakes; empty without a disk, and before version 3
 
     @property
     def rank(self) -> tuple[int, bool]:

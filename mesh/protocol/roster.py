@@ -289,7 +289,7 @@ class Roster:
         return out + self._hand_on_soon(fresh, peer) if fresh else out
 
     def _refuse(self, peer: NodeId, record: MemberRecord, now: int) -> list[RosterEffect]:
-        """A node of a release before 0.3 runs. One that has ended is listed as usual, since it may return upgraded."""
+        """An outdated node runs. One that has ended is listed as usual, since it may return upgraded."""
         out: list[RosterEffect] = []
         member = self.table.get(record.node)
         is_stale = member is not None and record.rank <= member.record.rank

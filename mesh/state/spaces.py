@@ -264,10 +264,6 @@ class Spaces:
         """The replicas of the spaces that are not the mesh's own."""
         return [replica for replica in self._replicas.values() if not is_own_space(replica.title)]
 
-    def has_older_members(self) -> bool:
-        """Whether a member of release 0.3 runs, or may return."""
-        return not self._writers.may_prune()
-
     def is_older(self, node: NodeId) -> bool:
         """Whether ``node`` is a member of release 0.3."""
         return node in self._services.network.table.older

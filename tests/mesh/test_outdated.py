@@ -1,4 +1,4 @@
-"""Nodes of releases before 0.3 are refused. Here a node's name gives its release: "old" is 0.2, "previous" is 0.3."""
+"""Nodes of releases before 0.4 are refused. Here a node's name gives its release: "old" is 0.3, "previous" is 0.4."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from mesh.protocol import record, roster
 from sim import SimNode, World
 from sim.scenarios.split import everybody_sees_everybody
 
-WAY = "upgrade all members through 0.3, or stop all and upgrade all"
+WAY = "upgrade all members through 0.4. From any release, you can also stop all and upgrade all"
 
 
 def use_releases(monkeypatch: pytest.MonkeyPatch, old: str = "old") -> None:
@@ -19,13 +19,13 @@ def use_releases(monkeypatch: pytest.MonkeyPatch, old: str = "old") -> None:
 
     def sign(*arguments: Any, name: str, **options: Any) -> record.MemberRecord:
         with monkeypatch.context() as patch:
-            patch.setattr(record, "PROTOCOL_VERSION", 1 if name == old else 2)
+            patch.setattr(record, "PROTOCOL_VERSION", 2 if name == old else 3)
             return record.sign(*arguments, name=name, **options)
 
     def receive(self: roster.Roster, *arguments: Any) -> Any:
         with monkeypatch.context() as patch:
             if self.table.name_of(self.me) == "previous":
-                patch.setattr(roster, "OLDEST_VERSION", 1)
+                patch.setattr(roster, "OLDEST_VERSION", 2)
             return on_records(self, *arguments)
 
     monkeypatch.setattr(roster, "sign", sign)
@@ -46,7 +46,7 @@ def test_an_outdated_node_is_refused_and_named_until_its_upgrade(world: World, m
     (old,) = world.spawn(names=["old"])
     world.run_for(1.0)
     for _ in range(5) if others else ():
-        world.run_in(old, old.node.send("new", "over the member of 0.3"))
+        world.run_in(old, old.node.send("new", "over the member of 0.4"))
         world.run_for(2.0)
     world.run_for(130.0)
     assert refused(new) == ["old"]

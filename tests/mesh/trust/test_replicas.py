@@ -10,7 +10,6 @@ import pytest
 from gossamer import AccessDenied, InvitationReused, Node, NotAdmitted
 from mesh.core.diagnosis import _trust
 from mesh.extensions.registries.memory import MemoryRegistry
-from mesh.protocol import record
 from mesh.trust import gate
 from sim import World
 from tests.mesh.trust.test_admission import alive, events, invited, meet, publish, through
@@ -177,18 +176,3 @@ def test_a_replica_cannot_take_the_name_of_another_member(world: World) -> None:
     with pytest.raises(NotAdmitted, match="another member was invited as 'worker-db'"):
         world.spawn(names=["db"], invite=world.invite("worker", replicas=2), **through(member))
     assert len(member.node.members()) == 1
-
-
-def test_replicas_join_only_when_no_member_runs_the_previous_release(world: World, monkeypatch) -> None:
-    (new,) = world.spawn()
-    with monkeypatch.context() as patch:
-        patch.setattr(record, "PROTOCOL_VERSION", 2)
-        (old,) = world.spawn()
-        meet(world, old, new)
-    with pytest.raises(NotAdmitted, match="upgrade or retire"):
-        world.spawn(invite=world.invite("worker", replicas=2), **through(new))
-    old.stop()
-    old.restart()
-    world.run_for(2.0)
-    world.nodes[2].restart()
-    meet(world, *world.nodes)
