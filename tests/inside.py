@@ -238,6 +238,11 @@ def close_log(space: Any, actor: str) -> None:
     space._doc.retire(actor)
 
 
+def decisions_of(host: Any) -> Any:
+    """The document with the decisions of a simulated node."""
+    return host.inside.spaces._decisions._doc
+
+
 async def unrecorded_claim(lock: Any) -> Any:
     """Acquire ``lock`` as a task of 0.3 does, without its journal."""
     return await lock._claim()

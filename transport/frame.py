@@ -178,13 +178,6 @@ def marked(raw: bytes, mesh_id: bytes) -> bytes:
     return MARK + mesh_id + raw
 
 
-def unsigned_stub(mesh: Mesh, stream: str, origin: Origin, last: int) -> SignedFrame:
-    """A stub that only states where a log ends, on the word of its sender (``is_vouched``)."""
-    name = stream.encode()
-    header = _HEADER.pack(VERSION, KIND_CHANGES, mesh.tag, origin, last, 1, 1, 0, GENESIS, len(name))
-    return parse_stub(marked(header + name + bytes(BODY_HASH_BYTES + SIGNATURE_BYTES), NO_LONGER_KNOWN))
-
-
 def parse(raw: bytes) -> SignedFrame:
     """Read the header; check bounds and shape, not the signature. Raises ``FrameInvalid``; nothing is kept. (The
     simulator, where many nodes read the same bytes, keeps what ``_parse`` made of them.)"""

@@ -56,11 +56,7 @@ class Escrow:
                 )
 
     async def _transfer(self, replica: Replica, heir: NodeId, deadline: float) -> None:
-        actor: str | None
-        if self._spaces.is_older(heir):
-            actor = str(heir)  # 0.3 cannot be asked; its id stands for its open log, if it has written
-        else:
-            actor = await self._ask(heir, replica.name, min(deadline, self._context.clock() + ASK_S))
+        actor = await self._ask(heir, replica.name, min(deadline, self._context.clock() + ASK_S))
         if actor is not None:
             with replica.writer.resumed():
                 for counter in replica.doc.held_counters():

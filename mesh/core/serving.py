@@ -152,7 +152,7 @@ class Serving:
 
     def _begin(self, peer: NodeId, queue: _Queue, slot: Slot) -> None:
         """Begin to send the stream's snapshot: one serves all of its logs, unless one of them is asked for again."""
-        whole = self._spaces.snapshot(slot.stream, is_for_older=self._spaces.is_older(peer))
+        whole = self._spaces.snapshot(slot.stream)
         known, slots = queue.snapshots.get(slot.stream, (b"", {}))
         if known == whole.mark and slot not in slots:
             slots[slot] = None

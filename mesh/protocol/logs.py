@@ -84,7 +84,7 @@ class Logs:
         return Head(self.pruned_end(slot), NOTHING.hash) if head is None else head
 
     def pruned(self, stream: str) -> list[Slot]:
-        """Logs of ``stream`` were pruned, or others count as finished. Returns those that can be forgotten."""
+        """Logs of ``stream`` were pruned. Returns those that can be forgotten."""
         self._digest = None
         slots = [slot for slot in {**self.heads, **self.lacking} if slot.stream == stream and self.pruned_end(slot)]
         return [

@@ -15,7 +15,7 @@ from typing import Literal, TypeAlias
 
 from msgspec import Struct
 
-from mesh.protocol.record import PROTOCOL_VERSION, MemberRecord
+from mesh.protocol.record import MemberRecord
 from mesh.transport.identity import NodeId, fingerprint
 
 MEMBERS_FEW = 32  # above so many, news and frames come in bursts, and are gathered
@@ -117,7 +117,7 @@ class Member(Struct, eq=False, gc=False):
 class MemberTable:
     """The members, by key. Holds at most ``members_max``; at the bound the one longest down or left makes room."""
 
-    __slots__ = ("_digest", "_gone", "_members", "_members_max", "changed", "former_raws", "me", "older", "raws")
+    __slots__ = ("_digest", "_gone", "_members", "_members_max", "changed", "former_raws", "me", "raws")
 
     def __init__(self, me: MemberRecord, members_max: int, now: int) -> None:
         self.me = me.node
@@ -126,7 +126,6 @@ class MemberTable:
         self._gone: dict[NodeId, Member] = {}  # of the others, those that are down or left
         self.raws = {me.raw}  # the bytes of all records held: they are no news, whatever they say
         self.former_raws: set[bytes] = set()  # those of former members
-        self.older: set[NodeId] = set()  # members of an earlier release, in any state
         self.changed = {me.node}  # since the one who mirrors this table last cleared it; without those dropped
         self._digest = b""  # empty: not worked out since something changed
 
@@ -200,10 +199,6 @@ class MemberTable:
         self.former_raws.discard(member.record.raw)
         self.raws.add(record.raw)
         member.record = record
-        if record.version < PROTOCOL_VERSION:
-            self.older.add(record.node)
-        else:
-            self.older.discard(record.node)
         self.changed.add(record.node)
 
     def is_present(self, node: NodeId) -> bool:
@@ -296,7 +291,6 @@ class MemberTable:
         self.raws.discard(raw)
         self.former_raws.discard(raw)
         self.changed.discard(node)
-        self.older.discard(node)
         self._gone.pop(node, None)
         self._digest = b""
         return MemberForgotten(node)

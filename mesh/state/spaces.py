@@ -99,7 +99,6 @@ class Spaces:
         )  # fmt: skip
         self.confirm_fill = self._confirmations.fill
         self._writers = Writers(services, self._replicas, self._quorum, self._decisions, self._counted_for)
-        services.may_prune = self._writers.may_prune
         services.has_ended = self._writers.has_ended
         self.delays = self._writers.delays
         self.heirs = self._writers.heirs
@@ -176,7 +175,6 @@ class Spaces:
             else:
                 self._replica(name)
         self._ahead.clear()
-        self._writers.review_older()
         self._upkeep.open()
         self.comparisons.open()
         if self._services.trust is not None:
@@ -263,10 +261,6 @@ class Spaces:
     def of_program(self) -> list[Replica]:
         """The replicas of the spaces that are not the mesh's own."""
         return [replica for replica in self._replicas.values() if not is_own_space(replica.title)]
-
-    def is_older(self, node: NodeId) -> bool:
-        """Whether ``node`` is a member of release 0.3."""
-        return node in self._services.network.table.older
 
     async def lasting_actor(self, stream: str, asker: NodeId) -> str | None:
         """The name under which this node writes to ``stream``, once that name is on disk. ``None``: it does not hold
@@ -400,8 +394,7 @@ class Spaces:
             if rights is not None and not rights.writes(me, replica.title):
                 continue
             for counter, actor in replica.doc._other_holders(str(me)):
-                # A member of 0.3 could not apply this operation, nor any that follows it.
-                if not self._writers.may_prune() or replica.writer.open_transaction is not None:
+                if replica.writer.open_transaction is not None:
                     return False
                 with replica.writer.resumed():
                     inherit(counter, actor)
@@ -577,7 +570,6 @@ class Spaces:
         self._upkeep.maybe_fold(replica)
         if stream == DECISIONS:
             self._decisions.look()
-            self._writers.review_older()
 
     def _on_room(self) -> None:
         for replica in self._replicas.values():

@@ -64,7 +64,6 @@ class Services:
     dangers: Dangers = field(default_factory=Dangers)
     restore: RestoreMark | None = None
     visitor_numbers: Iterator[int] = field(init=False)  # for the ids of its logs; none if it has a disk
-    may_prune: Callable[[], bool] = field(init=False)  # whether no member of release 0.3 needs the logs of visitors
     has_ended: Callable[[Origin], bool] = field(init=False)  # whether its writer has no disk, and is taken for gone
     rights: WriteRights | None = field(init=False)
     journal: Journal = field(init=False)

@@ -4,7 +4,7 @@ Decisions are shared state themselves, in a space of the mesh's own: so every me
 too, and both sides of a cut agree in the end. One key for each:
 
     member ID     a flag: that member does not come back. If it does all the same, it takes the flag away itself
-    older ID      a flag: that member has a disk and runs release 0.3, so logs are not pruned, even while it is off
+    older ID      a flag: that member was seen with protocol version 2. Never set here (see ``clear_older``)
     space NAME    a multi-value register: how often that space was dropped (``generations.py``); the highest counts
 
 A decision is acted upon once it is on disk here: nothing is removed for one that this node could still forget.
@@ -45,7 +45,7 @@ class Decisions:
         self._trust = trust
         self._me, self._open, self._on_retired, self._on_dropped = me, open_space, on_retired, on_dropped
         self._retired: set[NodeId] = set()
-        self.older: set[NodeId] = set()
+        self._is_flagged_older = False
         self._changes: Watch | None = None
         self.generations = Generations()
 
@@ -74,10 +74,8 @@ class Decisions:
                 with contextlib.suppress(ValueError):
                     node = NodeId.parse(key.removeprefix(MEMBER))
                     (self._retired.add if value is True else self._retired.discard)(node)
-            elif key.startswith(OLDER):
-                with contextlib.suppress(ValueError):
-                    node = NodeId.parse(key.removeprefix(OLDER))
-                    (self.older.add if value is True else self.older.discard)(node)
+            elif key == f"{OLDER}{self._me}":
+                self._is_flagged_older = value is True
             elif key.startswith(DROPPED):
                 generation = min(_generation(value), self._limit(name := key.removeprefix(DROPPED)))
                 if name != SPACE and self.generations.raise_to(name, generation):
@@ -103,16 +101,11 @@ class Decisions:
         self._retired.add(node)  # at once: should the disk refuse it, that is a change, too
         self._on_retired()
 
-    def set_older(self, node: NodeId, is_older: bool) -> None:
-        """Record whether ``node`` runs release 0.3, if that is news."""
-        if is_older == (node in self.older):
-            return
-        with contextlib.suppress(MeshError):  # this node may not write at present: next time
-            flag = self._doc.flag(f"{OLDER}{node}")
-            if is_older:
-                flag.enable()
-            else:
-                flag.disable()
+    def clear_older(self) -> None:
+        """Take this node's flag away. A member that heeds it prunes no log and admits no replica while it is on."""
+        if self._is_flagged_older:
+            with contextlib.suppress(MeshError):  # this node may not write at present: next time
+                self._doc.flag(f"{OLDER}{self._me}").disable()
 
     def return_(self) -> None:
         """This node is here: if it is retired, that was too early."""

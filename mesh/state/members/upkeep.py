@@ -60,6 +60,7 @@ class Upkeep:
         self._later()  # first: a bug in one of them shall not be the end of it
         self._decisions.look()
         self._decisions.return_()
+        self._decisions.clear_older()
         self._holders.tend()
         self._writers.tend()
         of_all, rights = (self._quorum.leads(), self._quorum.counted()), self._services.rights

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any
 
-from mesh.protocol.effects import Pruned
 from mesh.state.base.services import Services
 from mesh.state.base.visitors import is_visitor
 from mesh.state.members.absences import Absences
@@ -41,7 +40,6 @@ class Writers:
         self._decisions = decisions
         self._holders = holders
         self._absences = Absences(services)
-        self._older: list[NodeId] = []  # the members of release 0.3 that may return
         self._left: set[NodeId] = set()  # those without a disk that have left, and are still in the member table
         self._timer: Timer | None = None
         self._is_closed = False
@@ -61,7 +59,6 @@ class Writers:
         if self._is_closed:
             return
         self._absences.end(came)
-        self.review_older()
         left = self._services.network.table.left_for_good()
         if self._timer is None and not left <= self._left:
             env = self._services.env
@@ -71,7 +68,6 @@ class Writers:
     def tend(self) -> None:
         """Count the absences, and close the logs that the member whose turn it was has missed."""
         self._absences.update({log.slot.origin.node for _, log in self._absent_logs()})
-        self._record_older()
         for replica in list(self._replicas.values()):
             self._close_logs(replica)
 
@@ -79,11 +75,9 @@ class Writers:
 
     def _on_left(self) -> None:
         self._timer = None
-        self._record_older()
         own_rank = (not self._services.has_disk, self._services.identity.id)
-        older = self._services.network.table.older
         for replica in list(self._replicas.values()):
-            if all(own_rank < self._rank(node) for node in self.heirs(replica) if node not in older):
+            if all(own_rank < self._rank(node) for node in self.heirs(replica)):
                 self._close_logs(replica)
 
     def _close_logs(self, replica: Replica) -> None:
@@ -138,30 +132,6 @@ class Writers:
                 if is_absent and log.head.seq and replica.doc.end_of(log.actor) is None:
                     yield replica, log
 
-    # -- release 0.3 -------------------------------------------------------------------------------------------------
-
-    def may_prune(self) -> bool:
-        """A member of 0.3 that holds the frames of a log refuses a snapshot without the log's stub."""
-        return not self._older
-
-    def review_older(self) -> None:
-        """The members or the decisions have changed."""
-        table = self._services.network.table
-        known = (table.older | self._decisions.older) - table.left_for_good()
-        could_prune = self.may_prune()
-        self._older = sorted(node for node in known if table.is_present(node) or not self._decisions.is_retired(node))
-        if self.may_prune() != could_prune:
-            for stream in list(self._replicas):
-                self._services.feed(Pruned(stream))
-
-    def _record_older(self) -> None:
-        """The member table ends with the process, so a member of 0.3 that is off is remembered as a decision."""
-        table = self._services.network.table
-        self._decisions.set_older(self._services.identity.id, False)
-        if any(map(_has_visitors, self._replicas.values())):
-            for node in sorted(filter(self._quorum.has_disk, table.older)):
-                self._decisions.set_older(node, True)
-
     # -- for people --------------------------------------------------------------------------------------------------
 
     def delays(self) -> list[dict[str, Any]]:
@@ -177,9 +147,6 @@ class Writers:
             for node in self._holders(replica.name):
                 if not self._quorum.is_present(node):
                     spaces.setdefault(("absent", node), set()).add(replica.title)
-            if len(replica.state.visitor_logs) >= replica.state.prune_logs_min:
-                for node in self._older:
-                    spaces.setdefault(("older", node), set()).add(replica.title)
         return [
             {
                 "kind": "cleanup",
@@ -197,7 +164,3 @@ class Writers:
         left_s = self._absences.lease_left_s(node)
         is_visit = self._quorum.counts(node) and not self._quorum.has_disk(node)
         return min(left_s, self._services.config.diskless_lease_s) if is_visit else left_s
-
-
-def _has_visitors(replica: Replica) -> bool:
-    return any(log.head.seq for log in replica.state.visitor_logs.values())

@@ -8,7 +8,7 @@ from mesh.protocol.effects import Slot
 from mesh.protocol.reasons import DropReason
 from mesh.state.base.services import Services
 from mesh.state.disk.pieces import Whole
-from mesh.state.replica import backup, base
+from mesh.state.replica import backup
 from mesh.state.replica.log import Log
 from mesh.state.replica.replica import Replica
 from mesh.state.replica.snapshot import Snapshot
@@ -62,9 +62,7 @@ class HeldLogs:
         return 0 if replica is None else replica.state.pruned_end(slot.origin)
 
     def finished(self) -> list[Slot]:
-        """The logs that need no comparison (``pruning.py``). Release 0.3 compares them all."""
-        if not self._services.may_prune():
-            return []
+        """The logs that need no comparison (``pruning.py``)."""
         states = [replica.state for replica in self._replicas.values()]
         return [log.slot for state in states for log in state.visitor_logs.values() if state.is_finished(log.actor)]
 
@@ -82,15 +80,12 @@ class HeldLogs:
         """Sequence of the last operation in a frame."""
         return span_of(raw)[1]
 
-    def snapshot(self, stream: str, *, is_for_older: bool = False) -> Whole:
+    def snapshot(self, stream: str) -> Whole:
         """The stream up to its floors, signed by this node, for ``SnapshotPart``s; to be closed. It is empty if no
-        member would believe this node; the peer then turns to a writer. ``is_for_older``: the peer runs 0.3."""
+        member would believe this node; the peer then turns to a writer."""
         replica, rights = self._replicas.get(stream), self._services.rights
         try:
             if replica is not None and (rights is None or rights.vouches(replica.state.node, replica.title)):
-                if is_for_older and replica.state.pruned and (folded := base.read(replica.state)) is not None:
-                    mesh = self._services.mesh
-                    return Whole(folded.unpruned(mesh).seal(self._services.identity, mesh))
                 return replica.snapshot()
         except StorageFault:
             self._services.tell_dropped(DropReason.DISK_UNREADABLE)

@@ -25,7 +25,7 @@ def is_worth(state: SpaceState, cut: Mapping[Origin, Head] | None = None) -> boo
     """Whether enough logs are finished to fold for their sake. With ``cut``, only those count that end within it."""
     needed = max(state.prune_logs_min, state.base.size // BASE_BYTES_PER_LOG)
     needed = min(needed, max(1, state.config.origins_max // 4))
-    if len(state.visitor_logs) < needed or not state.may_prune():
+    if len(state.visitor_logs) < needed:
         return False
     finished = (log for log in state.visitor_logs.values() if state.is_finished(log.actor))
     if cut is not None:

@@ -8,7 +8,7 @@ invents sequences or chain heads for another; the state itself is believed on th
 member. A snapshot is joined. Only one with exactly the changes that are held here is adopted (``divergence.py``).
 
 Pruned logs (``pruning.py``) are the exception: they are in the clock, and have no stub. Their names can be most of the
-state, which is then compressed. Release 0.3 reads neither, and is sent ``unpruned``.
+state, which is then compressed. A stored snapshot of version 1 may have an unsigned stub for a pruned log instead.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from crdt import Change, CrdtError, Document
 from crdt.engine.snapshot import read as read_state
 from mesh.state.base.visitors import is_visitor
 from mesh.transport.errors import FrameInvalid, PeerFault
-from mesh.transport.frame import STUB_BYTES_MAX, SignedFrame, parse_stub, unsigned_stub
+from mesh.transport.frame import STUB_BYTES_MAX, SignedFrame, parse_stub
 from mesh.transport.identity import SIGNATURE_BYTES, Identity, Mesh, NodeId, Origin, Suite, verify
 from mesh.transport.spool import Bytes, Spool, Spools
 
@@ -101,14 +101,6 @@ class Snapshot:
         kept = set(map(str, stubs))
         ends = {actor: end for actor, end in pruned.items() if actor not in kept}
         return Snapshot(self.stream, stubs, self.state, ends)
-
-    def unpruned(self, mesh: Mesh) -> Snapshot:
-        """It with an unsigned stub for each pruned log. ``parse`` removes these again."""
-        stubs = dict(self.stubs)
-        for actor, end in self.pruned.items():
-            origin = Origin.parse(actor)
-            stubs[origin] = unsigned_stub(mesh, self.stream, origin, end)
-        return Snapshot(self.stream, stubs, self.state)
 
     def joined(self, other: Snapshot, spool: Spools = Spool) -> Snapshot:
         """Both, in one: of each log what reaches further."""

@@ -108,7 +108,6 @@ class SpaceState:
         "load",
         "logs",
         "lost",
-        "may_prune",
         "mesh",
         "name",
         "next_snapshot",
@@ -157,7 +156,6 @@ class SpaceState:
         self.visitor_numbers = services.visitor_numbers
         self.pruned: Mapping[str, int] = {}  # as in the base
         self.prune_logs_min = max(1, min(PRUNE_LOGS_MIN, self.config.origins_max // 4))
-        self.may_prune = services.may_prune
         self.has_ended = services.has_ended
         self.restore = services.restore
         self.seqs: dict[str, int] = {}
@@ -229,7 +227,7 @@ class SpaceState:
     @property
     def prunes(self) -> bool:
         """Whether a new base omits the stubs of finished logs. A few visitors are not worth the loss of the proofs."""
-        return len(self.visitor_logs) + len(self.pruned) >= self.prune_logs_min and self.may_prune()
+        return len(self.visitor_logs) + len(self.pruned) >= self.prune_logs_min
 
     def weigh(self) -> None:
         """Logs were cut."""

@@ -115,7 +115,6 @@ class Peer:
             is_present=table.peers.__contains__,
             others=0,
             name_of=lambda node: node.short,
-            older=set(),
             left_for_good=set,
         )
         services.network = SimpleNamespace(  # type: ignore[assignment]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import struct
 from random import Random
 from typing import Any
 
@@ -12,17 +13,18 @@ from mesh.base.placement import score
 from mesh.base.state_config import StateConfig
 from mesh.core.config import NodeConfig
 from mesh.core.diagnosis import diagnose
-from mesh.protocol import record, roster
 from mesh.protocol.stack import StackConfig
 from mesh.protocol.swim import SwimConfig
 from mesh.state.base.visitors import visitor_origin
+from mesh.state.members import decisions
 from mesh.state.replica import snapshot as snapshots
 from mesh.state.replica.snapshot import Snapshot
 from mesh.transport.errors import PeerFault
+from mesh.transport.frame import NO_LONGER_KNOWN, SignedFrame, marked, parse_stub
 from mesh.transport.identity import Identity, NodeId, Origin
 from sim import SimNode, World
 from sim.scenarios.split import everybody_sees_everybody
-from tests.inside import close_log
+from tests.inside import close_log, decisions_of
 from tests.mesh.state.bench import MESH
 
 
@@ -314,27 +316,44 @@ def test_a_backup_from_before_a_pruning_returns_no_confirmed_write(world: World,
     assert [lost.fields["amount"] for lost in laptop.node.space("main").rejected_writes()] == offline_writes
 
 
-def test_no_log_is_pruned_until_a_member_of_the_previous_release_is_upgraded(world: World, monkeypatch) -> None:
-    def sign(*arguments: Any, name: str, **options: Any) -> record.MemberRecord:
-        with monkeypatch.context() as patch:
-            if name == "previous":
-                patch.setattr(record, "PROTOCOL_VERSION", 2)
-            return record.sign(*arguments, name=name, **options)
-
-    monkeypatch.setattr(roster, "sign", sign)
-    home, previous = world.spawn(names=["home", "previous"], config=config(origins_max=12))
-    world.run_until(everybody_sees_everybody, within=5.0)
-    previous.stop()
+def test_a_member_that_is_flagged_as_older_delays_no_pruning_and_loses_nothing(world: World) -> None:
+    """0.4 sets the flag for a member of 0.3. That member is off while the others are upgraded, and then follows."""
+    home, late = world.spawn(names=["home", "late"], config=config(origins_max=16, lease_s=5.0))
     script = new_script(world)
     visit(world, script)
-    home.stop()
-    home.restart()
+    flag = f"{decisions.OLDER}{late.node.id}"
+    with world.partition([home], [late]):
+        late.node.counter("visits").increment(10)
+        late.stop()
+    decisions_of(home).flag(flag).enable()
     visit(world, script, 3)
-    assert not base_of(home).pruned
-    assert "runs release 0.3" in delays(home)
-    monkeypatch.undo()
-    previous.restart()
     world.run_until(lambda: len(base_of(home).pruned) == 4, within=20.0)
+    assert decisions_of(home).get(flag) is True
+
+    late.restart()
+    world.run_until(lambda: visits(home) == visits(late) == 14 and agree(home, late), within=20.0)
+    assert not late.node.space("main").rejected_writes()
+    # Members of 0.4 would otherwise never prune again.
+    world.run_until(lambda: not decisions_of(home).get(flag), within=10.0)
+
+
+def unsigned_stub(origin: Origin, last: int) -> SignedFrame:
+    header = struct.pack(">BB8s40sQHIQ16sB", 1, 1, MESH.tag, origin, last, 1, 1, 0, bytes(16), len(b"main"))
+    return parse_stub(marked(header + b"main" + bytes(32 + 64), NO_LONGER_KNOWN))
+
+
+def test_an_unsigned_stub_in_a_stored_snapshot_stands_for_a_pruned_log(world: World) -> None:
+    """0.4 sent such snapshots to members of 0.3, which stored them."""
+    (home,) = world.spawn(config=config(origins_max=8))
+    visit(world, new_script(world), 3)
+    world.run_until(lambda: base_of(home).pruned, within=20.0)
+    pruned = base_of(home)
+    stubs = dict(pruned.stubs)
+    for actor, end in pruned.pruned.items():
+        stubs[Origin.parse(actor)] = unsigned_stub(Origin.parse(actor), end)
+    stored = Snapshot("main", stubs, pruned.state).seal(home.inside.identity, MESH)
+    read = Snapshot.parse(bytes(stored))
+    assert (read.pruned, read.stubs.keys()) == (pruned.pruned, pruned.stubs.keys())
 
 
 @pytest.mark.soak
