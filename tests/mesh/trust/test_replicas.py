@@ -9,7 +9,9 @@ import pytest
 
 from gossamer import AccessDenied, InvitationReused, Node, NotAdmitted
 from mesh.core.diagnosis import _trust
+from mesh.core.replicas import Replicas
 from mesh.extensions.registries.memory import MemoryRegistry
+from mesh.transport.errors import NeedsUpgrade
 from mesh.trust import gate
 from sim import World
 from tests.mesh.trust.test_admission import alive, events, invited, meet, publish, through
@@ -176,3 +178,11 @@ def test_a_replica_cannot_take_the_name_of_another_member(world: World) -> None:
     with pytest.raises(NotAdmitted, match="another member was invited as 'worker-db'"):
         world.spawn(names=["db"], invite=world.invite("worker", replicas=2), **through(member))
     assert len(member.node.members()) == 1
+
+
+def test_a_replica_reports_the_refusal_of_a_member_that_knows_an_outdated_node(world: World, monkeypatch) -> None:
+    """Members of 0.4 refuse in this way."""
+    monkeypatch.setattr(Replicas, "objection", lambda *_: NeedsUpgrade)
+    (member,) = world.spawn()
+    with pytest.raises(NotAdmitted, match="upgrade or retire"):
+        world.spawn(invite=world.invite("worker", replicas=2), **through(member))
