@@ -57,7 +57,7 @@ class Bulk:
             others = [keeper for keeper in keepers if keeper != members.me and members.is_present(keeper)]
             if any(map(members.is_expected, keepers)):
                 continue
-            if not others or not all(map(members.is_upgraded, others)):
+            if not others:
                 break
             answers = await self._client.poll(others, Survey(pack(headers)))
             if len(_complete(answers, len(headers))) < len(others):
@@ -121,8 +121,6 @@ class Bulk:
         final = Config(target)
         learners = [keeper for keeper in target if keeper not in old.keepers]
         outcomes = dict.fromkeys((header.key for header in headers), Outcome.ALONE)
-        if not all(map(self._members.is_upgraded, filter(self._members.is_present, joint.voters))):
-            return outcomes
         if learners:
             headers, lagging = await self._prepare(headers, learners, old)
             outcomes.update((header.key, Outcome.LATER) for header in lagging)

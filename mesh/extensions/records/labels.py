@@ -33,7 +33,7 @@ class Query(Struct, array_like=True, frozen=True, gc=False):
     prefix: Annotated[str, Meta(pattern=r"^[^/]{0,128}\Z")] = ""  # of the id
     with_sealed: bool = True  # False if no sealed record can match, so the disk need not be read
     is_asking: bool = False  # only tasks with an open question
-    task_key: str | None = None  # with which the task was submitted; 0.3 ignores it, so the caller filters too
+    task_key: str | None = None  # with which the task was submitted
 
     def matches(self, key: str, name: str, namespace: str, state: str, at_ms: int, question: str | None = None) -> bool:
         """Whether a record with this key and label passes the filters."""

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from mesh.base import placement
 from mesh.core.extension import Context, Peer
 from mesh.extensions.records.log import is_majority, is_majority_of
-from mesh.extensions.records.wire import FEWER_ROUNDS_SINCE, Config
+from mesh.extensions.records.wire import Config
 from mesh.extensions.storage.errors import KeepersUnreachable
 from mesh.transport.identity import NodeId
 
@@ -22,7 +22,6 @@ MINORITY_S = 30.0  # a minority continues after the other keepers were silent fo
 REPLACE_S = 60.0  # a keeper that is silent, or cannot write, is replaced after this long
 RESTART_S = 5.0  # one whose process ended after this long, if another member can take its place
 GROUPS_MAX = 4096  # sets of keepers whose state is cached
-STAND_INS_SINCE = 3  # the version of the protocol from which members know ``Config.stand_ins``
 NAMES_MAX = 8  # in an error
 
 
@@ -99,11 +98,6 @@ class Members:
         """Whether it is known to have one."""
         peer = self.peer(member)
         return peer is not None and peer.has_disk
-
-    def is_upgraded(self, member: bytes) -> bool:
-        """Whether it is known to understand the questions that 0.3 lacks."""
-        peer = self.peer(member)
-        return peer is not None and peer.version >= FEWER_ROUNDS_SINCE
 
     # -- texts for errors --------------------------------------------------------------------------------------------
 
@@ -264,8 +258,6 @@ class Members:
         if any(member in self.usable for member in config.stand_ins):
             return config.stand_ins
         if not any(self.is_stopping(keeper) and self.has_disk(keeper) for keeper in config.keepers):
-            return ()
-        if any(peer.is_present and peer.version < STAND_INS_SINCE for peer in self._context.peers.values()):
             return ()
         # Copies cost memory and delay the stop, and a script or a gateway could do nothing with them.
         workers = [member for member in self.usable if self.runs_tasks(member) and member not in config.keepers]

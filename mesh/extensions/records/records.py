@@ -198,7 +198,7 @@ class Records:
             return False
         # Relays may lose a message, and only requests are confined to a private namespace.
         is_direct = self.namespace is None and self._context.is_linked(member)
-        return is_direct and self.members.is_upgraded(member) and self._context.send(member, NOTICES, encode(questions))
+        return is_direct and self._context.send(member, NOTICES, encode(questions))
 
     def on_notices(self, sender: NodeId, body: bytes) -> None:
         """Pass the notices of another node to the keeper."""
@@ -379,7 +379,7 @@ class Records:
         members = self.members
         if len(keepers) != COPIES or members.away() or members.last_disks() or self._context.joining.insists():
             return False
-        return all(keeper in members.usable for keeper in keepers) and all(map(members.is_upgraded, members.present()))
+        return all(keeper in members.usable for keeper in keepers)
 
     async def create_unsearched(
         self, place: Place, bodies: Sequence[tuple[Kind, bytes]], head: bytes

@@ -19,7 +19,6 @@ LINE_BYTES_MAX = 160 << 10
 LINE_OVERHEAD_BYTES = 48  # at most, of an encoded line beside its body
 HEAD_BYTES_MAX = 32 << 10
 NOTES_BYTES_MAX = 16 << 10  # of all notes of a record
-FEWER_ROUNDS_SINCE = 3  # the version of the protocol that has ``unique``, ``bulk`` and notices
 
 Number: TypeAlias = Annotated[int, Meta(ge=0)]
 Key: TypeAlias = Annotated[str, Meta(pattern=r"^[^/]{1,128}/[0-9a-f]{1,16}\Z")]
