@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Any, Protocol
 
 from mesh.extensions.storage.errors import KeepersUnreachable
@@ -32,15 +31,15 @@ async def find_task(tasks: Tasks, text: str) -> TaskHandle:
         try:
             return await _read(tasks, text)
         except (UnknownTask, KeepersUnreachable):
-            if not (matches := await _with_key(tasks, text)):
+            if not (matches := [*await tasks.list(key=text)]):
                 raise
     elif _LIKE_AN_ID.fullmatch(text):
         matches = [*await tasks.list(prefix=text)]
         # "17" may be the number of an order, and a cancel must not hit another task whose id begins with it.
         if not matches or len(text) < CERTAIN_CHARS:
-            matches += [task for task in await _with_key(tasks, text) if not task.id.startswith(text)]
+            matches += [task for task in await tasks.list(key=text) if not task.id.startswith(text)]
     else:
-        matches = await _with_key(tasks, text)
+        matches = [*await tasks.list(key=text)]
     if len(matches) > 1:
         raise ValueError(_ambiguity(text, matches))
     if not matches and len(text) < ID_CHARS:
@@ -52,12 +51,6 @@ async def _read(tasks: Tasks, id: str) -> TaskHandle:
     task = tasks.task(id)
     await task.refresh()
     return task
-
-
-async def _with_key(tasks: Tasks, key: str) -> list[Any]:
-    with suppress(TypeError):  # the member of a client runs 0.3, which has no such filter
-        return [*await tasks.list(key=key)]
-    return []
 
 
 def _ambiguity(text: str, matches: Sequence[Any]) -> str:

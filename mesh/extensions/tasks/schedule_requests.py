@@ -25,7 +25,7 @@ READ_AT_ONCE = 16
 class Schedules(ControlQuery, frozen=True, tag="schedules"):
     """Each schedule with its next time and its last run. One that has run stays listed when no node offers its task.
 
-    ``cron`` is empty then, and also if only nodes of 0.3 offer it. ``last_state`` is None if that run cannot be read.
+    ``cron`` is empty then. ``last_state`` is None if that run cannot be read.
     """
 
     async def answer(self, node: CoreNode) -> Any:
@@ -52,11 +52,9 @@ def _rows(context: Context) -> list[dict[str, Any]]:
     rows: dict[tuple[str, ...], dict[str, Any]] = {}
     unscheduled = set()
     for agent in AgentsExtension.of(context.node).list():
-        peer = context.peers.get(agent.node.id)
-        is_older = peer is not None and peer.version < context.peers[context.id].version
         for offer in agent.tasks:
             task = agent.namespace, offer.name
-            if not offer.cron and not (is_older and task in runs):
+            if not offer.cron:
                 unscheduled.add(task)
                 continue
             key = (*task, offer.cron, offer.timezone)

@@ -41,7 +41,7 @@ def obstacle_to(child: Status, parent: Status) -> str:
     if not parent.retries or not (is_canceled or child.state == "failed"):
         return ""
     if is_canceled and not child.is_resumable:
-        return f"{NO_RETRY}: release 0.3 cannot resume it, and a new child could repeat a `once`. Submit a new task"
+        return f"{NO_RETRY}: its cancel was recorded as final, and a new child could repeat a `once`. Submit a new task"
     if child.is_final:
         return (
             f"{NO_RETRY}: its `keep` is over, or its keepers are at the limit StateConfig.failed_tasks_max or "

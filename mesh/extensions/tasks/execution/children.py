@@ -71,7 +71,6 @@ AGAIN_MAX_S = 8.0
 BACKOFF_STREAM = "task backoff"  # for ``Context.rng``
 CANCELS_AT_ONCE = 32
 ERROR_CHARS_MAX = 500  # of a child's error, where an explanation is added to it
-RESUMES_SINCE = 3  # the version of the protocol from which members know ``Requested.is_resumable``
 
 T = TypeVar("T")
 
@@ -466,13 +465,11 @@ async def cancel_children(engine: EngineAccess, context: Context, parent: Status
     remaining = iter([*parent.attached.values()])
     rng = context.rng(BACKOFF_STREAM)
     may_be_retried = end.state == "failed" or (end.state == "canceled" and parent.request.is_resumable)
-    # A member that runs 0.3 would take the cancel for final, and ignore all that follows it.
-    all_resume = all(peer.version >= RESUMES_SINCE for peer in context.peers.values() if peer.is_present)
 
     async def cancel(child: Child) -> None:
         handle = engine.task(child.started.id)
         try:
-            await cancel_for_parent(handle, canceler_name(parent), is_resumable=may_be_retried and all_resume)
+            await cancel_for_parent(handle, canceler_name(parent), is_resumable=may_be_retried)
         except (TaskOver, UnknownTask):
             pass
         except KeepersUnreachable:

@@ -10,13 +10,12 @@ from mesh.base.loggers import escaping_logger
 from mesh.extensions.tasks.journal.entries import LateResult, StepCompleted
 from mesh.extensions.tasks.journal.interface import Journal
 
-LATE_RESULTS_SINCE = 3  # the version of the protocol
 WRITE_S = 30.0  # the node has just reached the keepers, since it has learned of the new owner from them
 
 log = escaping_logger("gossamer.tasks")
 
 
-async def save_late_result(journal: Journal, result: StepCompleted, epoch: int, *, may_write: bool) -> None:
+async def save_late_result(journal: Journal, result: StepCompleted, epoch: int) -> None:
     """Write ``result`` of the owner of ``epoch`` to ``journal``, which is new, and log what follows from that."""
     entry = LateResult(
         result.name, result.stored, epoch, result.inner, result.at_ms, result.duration_ms, result.reading
@@ -26,7 +25,7 @@ async def save_late_result(journal: Journal, result: StepCompleted, epoch: int, 
     is_saved = False
     with suppress(MeshError, TimeoutError):
         async with asyncio.timeout(WRITE_S):
-            is_saved = await journal.finish(entry, lambda: may_write and journal.status.lacks_result(entry))
+            is_saved = await journal.finish(entry, lambda: journal.status.lacks_result(entry))
     status = journal.status
     if not status.has_failed(result.name):
         return

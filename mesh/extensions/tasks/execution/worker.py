@@ -17,7 +17,7 @@ from mesh.extensions.agents.task_function import TaskFunction, choose
 from mesh.extensions.records.wire import Header, decode_row
 from mesh.extensions.tasks.execution.blocked_loop import log_plain_steps
 from mesh.extensions.tasks.execution.engine_access import EngineAccess
-from mesh.extensions.tasks.execution.late_results import LATE_RESULTS_SINCE, save_late_result
+from mesh.extensions.tasks.execution.late_results import save_late_result
 from mesh.extensions.tasks.execution.ownership import Ownership
 from mesh.extensions.tasks.execution.run import Run
 from mesh.extensions.tasks.execution.running_steps import running_steps
@@ -132,9 +132,6 @@ class Worker:
 
     def _take(self, offer: Offer, *, is_own: bool) -> bool:
         """Start a run if this node has the function and a slot for it. Returns whether the offer is accepted."""
-        if not offer.row:  # from a member of 0.3, for a task that has no record yet
-            self._store.importer.add(offer.id)
-            return True
         versions = self._functions.get(_TaskName(offer.namespace, offer.agent, offer.name), {})
         functions = [version.function for version in versions.values()]
         # The version "" stands for a task that has started without one, and must stay with that function.
@@ -175,10 +172,8 @@ class Worker:
             self._run_ended.set()
 
     async def _save_late_results(self, own: Ownership, header: Header) -> None:
-        # An owner that runs 0.3 would skip the entry, and act on another outcome than the one that counts.
-        may_write = all(peer.version >= LATE_RESULTS_SINCE for peer in self._context.peers.values() if peer.is_present)
         for result in own.once_results:
-            await save_late_result(self._store.journal(header, is_owner=False), result, own.epoch, may_write=may_write)
+            await save_late_result(self._store.journal(header, is_owner=False), result, own.epoch)
 
     async def _fail(self, journal: Journal, run: Run, bug: Exception) -> None:
         """End a task with an internal error. Left to its coordinator, it would look like the death of this node."""

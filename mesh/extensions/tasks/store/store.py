@@ -44,8 +44,6 @@ COMMAND_S = 10.0  # how long a command waits for a majority
 AGAIN_S = 0.01
 AGAIN_MAX_S = 0.5
 ID_CHARS_MAX = 128
-SETTLES_KEYS_SINCE = 3  # the version of the protocol
-REWINDS_SINCE = 3  # from which members know ``Requested.from_step``
 KEYED_TASK = "a task under this key"  # in errors
 
 
@@ -78,7 +76,6 @@ class TaskImporter(Protocol):
 
     @property
     def has_pending(self) -> bool: ...
-    def add(self, id: str) -> None: ...
     async def fetch(self, id: str) -> None: ...
     async def heads(self) -> tuple[dict[str, Head], list[NodeId]]: ...
     async def answer(self, request: Request[bytes]) -> bytes: ...
@@ -309,7 +306,7 @@ class TaskStore:
                 return Stored(source, copies, is_new=is_own)
 
             if found is not None and found.sole_holders and not is_scheduled:
-                can_wait = found.lacks_only_successors and needs_settling and self._all_settle_keys()
+                can_wait = found.lacks_only_successors and needs_settling
                 if is_made_up or not can_wait:
                     raise self._held_elsewhere(id, found)
 
@@ -361,10 +358,6 @@ class TaskStore:
             found = await self._search(id, everywhere=True)
         return found
 
-    def _all_settle_keys(self) -> bool:
-        """Whether no member is present that would run a ``once`` without settling its key."""
-        return all(peer.version >= SETTLES_KEYS_SINCE for peer in self._context.peers.values() if peer.is_present)
-
     def _extent_of(self, found: Found, *, is_scheduled: bool) -> KeySearch:
         if found.lacks_only_successors and not is_scheduled:
             return KeySearch.WITHOUT_SUCCESSORS
@@ -400,9 +393,6 @@ class TaskStore:
         needs_run = not isinstance(command, Requested) or command.do == "retry"
         if needs_run and self._context.within(status.task.namespace) is not self._context:
             raise MeshError(f"the namespace of the task {status.id} has become private: submit it again")
-        is_rewind = isinstance(command, Requested) and command.from_step is not None
-        if is_rewind and any(peer.is_present and peer.version < REWINDS_SINCE for peer in self._context.peers.values()):
-            raise MeshError("a member runs release 0.3, which cannot retry from a step: upgrade it; nothing changed")
         if not self._context.allows(self._context.id, WRITE_RECORDS):
             await forward(self._context, Steer(status.id, command, what))
             return

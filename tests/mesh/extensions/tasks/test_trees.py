@@ -13,6 +13,7 @@ import pytest
 
 from gossamer import AlreadyAnswered, Fatal, NotAsked, TaskContext
 from gossamer.sim import World
+from mesh.extensions.tasks.api.handle import cancel_for_parent
 from tests.mesh.extensions.tasks.support import events_of, result_of, start, submit
 from tests.mesh.extensions.tasks.test_retry import replies
 from tests.mesh.extensions.tasks.test_second_runs import Program
@@ -112,11 +113,15 @@ def test_a_child_that_has_refunded_continues_only_if_a_person_retries_it(world: 
     assert effects == ["do", "undo"]
 
 
-def test_a_child_that_an_older_member_cannot_resume_does_not_pay_again(
+def test_a_child_whose_cancel_was_recorded_as_final_does_not_pay_again(
     world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("mesh.extensions.tasks.execution.children.RESUMES_SINCE", 1000)
-    failed_parent(world, "once", "step", effects := []).fails("cannot resume it")
+    """0.3 recorded each cancel so, and 0.4 did beside a member of 0.3."""
+    monkeypatch.setattr(
+        "mesh.extensions.tasks.execution.children.cancel_for_parent",
+        lambda task, by, is_resumable: cancel_for_parent(task, by, is_resumable=False),
+    )
+    failed_parent(world, "once", "step", effects := []).fails("recorded as final")
     assert effects == ["do", "undo"]
 
 
