@@ -144,8 +144,7 @@ class Quota:
         Units of a rate limit also count as taken when the block begins: they are free ``per`` seconds later, or at its
         end if it runs longer.
 
-        ``ttl`` frees nothing while a member of 0.3 remains. A stopping node waits 2 s for running blocks, and then
-        keeps their units, so drain it first.
+        A stopping node waits 2 s for running blocks, and then keeps their units, so drain it first.
         """
         ttl_s = None if ttl is None else positive_seconds("ttl", ttl)
         await self._wait_for(units, wait)

@@ -18,7 +18,6 @@ from mesh.extensions.quotas.ledger import Ledger, Reservation
 from mesh.extensions.quotas.usage import Usage
 
 CONFIRM_S = 1.0  # a block waits this long for a majority, at its start and at its end
-SINCE_PROTOCOL = 3  # an older member would take the reclaimed units for an overdraft
 
 
 def overdue(context: Context, ledger: Ledger) -> list[str]:
@@ -30,8 +29,6 @@ def overdue(context: Context, ledger: Ledger) -> list[str]:
             absent_since = context.began if peer is None else peer.since
             if context.clock() - absent_since >= reservation.ttl_s:
                 found.append(id)
-    if found and any(peer.is_present and peer.version < SINCE_PROTOCOL for peer in context.peers.values()):
-        return []
     return found
 
 
