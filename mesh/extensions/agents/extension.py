@@ -7,7 +7,6 @@ from collections.abc import Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any
 
 from mesh.base.durations import CALL_S, to_seconds
-from mesh.base.errors import MeshError
 from mesh.control.extension import ClientsExtension
 from mesh.core.extension import Context, Extension
 from mesh.extensions.agents.metrics import AgentMetrics
@@ -23,7 +22,6 @@ if TYPE_CHECKING:
 
 LOOK_AFTER_S = 10.0  # after members have changed: by then this node has their directory (a guess)
 SPACE = "mesh.providers"
-FORMER_SPACE = "mesh.agents"  # the directory of 0.2, which 0.3 still reads
 PRIVATE_SPACE = "mesh.agents"  # in a private namespace, whose spaces cannot be dropped
 
 
@@ -66,12 +64,6 @@ class AgentsExtension(Extension):
         self._looking, me, spaces = None, str(self.context.id), directory_spaces(self.context)
         if self._host is None and any(each.has_space(name) and each.space(name).get(me) for each, name in spaces):
             self.host.publish()
-        # A member of 0.3 would prefer a record from before the upgrade to the current one.
-        if self.context.has_space(FORMER_SPACE) and self.context.space(FORMER_SPACE).get(me) is not None:
-            try:
-                self.context.space(FORMER_SPACE).delete(me)
-            except MeshError:  # writing to disk failed
-                self._look_soon()
 
     def close(self) -> None:
         self._unwatch()

@@ -168,13 +168,3 @@ def test_a_name_is_not_ambiguous_for_the_killed_runs_of_a_node_without_a_disk() 
         pod.node.on_message(got.append)
         world.run_for(120.0)
         assert len(got) == 1
-
-
-def test_an_upgraded_node_removes_the_record_that_members_of_0_3_would_prefer() -> None:
-    with World(0, program=worker) as world:
-        one, other = world.spawn(2)
-        one.node.space("mesh.agents").register(str(one.node.id)).set([{"name": "veteran", "is_ready": True}])
-        world.run_until(lambda: other.node.space("mesh.agents").live_keys())
-        one.kill()
-        one.restart()
-        world.run_until(lambda: not other.node.space("mesh.agents").live_keys(), within=2.0)
