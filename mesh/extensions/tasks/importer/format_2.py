@@ -15,7 +15,7 @@ from msgspec import Raw, Struct
 from msgspec.structs import replace
 
 from mesh.extensions.blobs.log import FOREVER_MS
-from mesh.extensions.blobs.wire import COPIES, Append, Create, Epoch, Extend, Header, Line, Offer, Read, Word
+from mesh.extensions.blobs.wire import COPIES, Append, Epoch, Header, Line, Read, Word
 from mesh.extensions.tasks.journal.entries import (
     EMPTY_NAME,
     Answered,
@@ -24,7 +24,6 @@ from mesh.extensions.tasks.journal.entries import (
     Command,
     Ended,
     Large,
-    Migrated,
     OnceStarted,
     Requested,
     Started,
@@ -43,23 +42,18 @@ MARK = b"\x81\xa5$blob"  # how a value begins that stands for a blob: a dict wit
 COMMAND_NOTES = ("wish/", "answer/")
 NOTE_CHARS_MAX = 100
 TOMBSTONE_MS = 90 * 86_400_000  # as in 0.3
-NEWER_FORM = "this node's version of gossamer cannot follow the task, which goes on in a newer form; upgrade the node"
 
 
 class Claim(Struct, array_like=True, frozen=True, tag=2):
-    """Refuse writers with a lower epoch from now on."""
+    """The sender imports this task. The receiver does so too, and returns the header of its copy."""
 
     id: Word
     epoch: Epoch
 
 
-class Note(Struct, array_like=True, frozen=True, tag=4):
-    """Add a note. Its other fields are not read here."""
-
-    id: Word
-
-
-Question: TypeAlias = Create | Claim | Append | Note | Read | Extend | Offer
+Question: TypeAlias = (
+    Claim | Append | Read
+)  # an importer of 0.4 sends ``Append`` where this one sends a second ``Claim``
 
 decode_questions = msgspec.msgpack.Decoder(list[Question]).decode
 
@@ -68,19 +62,12 @@ decode_questions = msgspec.msgpack.Decoder(list[Question]).decode
 
 
 def tombstone(id: str, at_ms: int, expires_ms: int, now_ms: int) -> Header:
-    """What stays of a record after its import. It outranks every copy, and 0.3 reads it as "look for the new record".
+    """What stays of a record after its import. It outranks every copy, and means "look for the new record".
 
     ``at_ms``: when the task was submitted. ``expires_ms``: see ``expiry_of``.
     """
     head = {"at_ms": at_ms, "expires_ms": expires_ms}
     return Header(KIND, id, COPIES, last=(FOREVER_MS, ""), head=head, closed_ms=now_ms, until_ms=now_ms + TOMBSTONE_MS)
-
-
-def closing(copy: Header, epoch: Epoch, now_ms: int) -> Append:
-    """The write that makes an open copy on a member of 0.3 a tombstone. 0.2 reads it as a failure with the remedy."""
-    bodies = [encode(Ended("failed", now_ms, error=NEWER_FORM)), encode(Migrated())]
-    head = {"at_ms": submitted_ms(copy)}
-    return Append(copy.id, epoch, copy.seq, b"", bodies, head, now_ms, now_ms + TOMBSTONE_MS)
 
 
 def is_tombstone(copy: Header) -> bool:

@@ -1,10 +1,7 @@
 """Imports the tasks of format 2, so that the engine knows only records of today. ``task_import`` has the steps.
 
-A task is imported when this node finds it on its disk, when a caller asks for it, and when a member of 0.3 tries to
-write to it here. It is checked again when a member with a disk arrives, which may have imported it too.
-
-Members of 0.3 take every member for a keeper of such records. They can read what this node holds. Their writes fail
-here, and a copy that they offer is confirmed only once it is imported.
+A task is imported when this node finds it on its disk, when a caller asks for it, and when another importer names it.
+It is checked again when a member with a disk arrives, which may have imported it too.
 """
 
 from __future__ import annotations
@@ -20,12 +17,12 @@ from mesh.base.errors import Closed, MeshError, StorageFault
 from mesh.base.loggers import escaping_logger
 from mesh.core.extension import JOIN_S, Context
 from mesh.extensions.blobs.listing import list_all, pages
-from mesh.extensions.blobs.wire import COPIES, DONE, FENCED, Answer, Extend, Header, Offer, Read, decode_answers
+from mesh.extensions.blobs.wire import COPIES, FENCED, Answer, Header, Read, decode_answers
 from mesh.extensions.records.rights import WRITE_RECORDS
 from mesh.extensions.records.task_names import IMPORT_ASK, IMPORT_STORE
-from mesh.extensions.storage.batcher import LATER, Batcher, encode_reply
+from mesh.extensions.storage.batcher import Batcher, encode_reply
 from mesh.extensions.tasks.importer import format_2
-from mesh.extensions.tasks.importer.format_2 import Claim, Question, decode_questions, expiry_of, is_tombstone
+from mesh.extensions.tasks.importer.format_2 import Question, decode_questions, expiry_of, is_tombstone
 from mesh.extensions.tasks.importer.format_2_store import RECORDS, TOMBSTONES, Format2Store
 from mesh.extensions.tasks.importer.task_import import TaskImport
 from mesh.extensions.tasks.journal.head import Head
@@ -36,7 +33,6 @@ if TYPE_CHECKING:
     from mesh.extensions.tasks.store.store import TaskStore
 
 LIST = "mesh/records/list"
-PUSH = "mesh/records/push"
 AT_ONCE = 32  # imports in the background
 QUEUED_MAX = 100_000  # tasks that other members have named; they name further ones again
 AGAIN_S = 0.5  # between rounds
@@ -71,7 +67,6 @@ class Importer:
         self._pending_until = inf if self._disk.has_records else -inf
         self._unwatch = context.on_members(self._woken.set)
         context.serve(LIST, self._on_list)
-        context.serve(PUSH, self._on_push)
         self._running = context.spawn(self._run(), "import of tasks")
 
     def close(self) -> None:
@@ -218,16 +213,11 @@ class Importer:
     # -- for other members -------------------------------------------------------------------------------------------
 
     async def answer(self, request: Request[bytes]) -> bytes:
-        """Answer another importer, or a member of 0.3."""
+        """Answer another importer."""
         questions = decode_questions(request.body)
         if not all(isinstance(question, Read) for question in questions):
             self._context.require(WRITE_RECORDS, request.sender)
-        answers = await self._ask(questions, request.sender)
-        # 0.3 would count any answer to a write as a copy. So writes are put off until they come without other
-        # questions, and then get the empty reply of a keeper that is stopping.
-        if all(answer.code == LATER for answer in answers):
-            return b""
-        return encode_reply(answers)
+        return encode_reply(await self._ask(questions, request.sender))
 
     async def _ask(self, questions: list[Question], asker: NodeId) -> list[Answer]:
         return [await self._answer(question) for question in questions]
@@ -235,31 +225,10 @@ class Importer:
     async def _answer(self, question: Question) -> Answer:
         if isinstance(question, Read):
             return await self._disk.read(question)
-        if isinstance(question, Offer):
-            return await self._on_offer(question)
-        id = question.header.id if isinstance(question, Extend) else question.id
-        self.add(id)
-        if isinstance(question, Claim):
-            # Otherwise a member of 0.3 would continue from its own copy, although the one here may be better.
-            copy = (await self._disk.read(Read(id, -1))).header
-            return Answer(FENCED, header=copy or Header(format_2.KIND, id, COPIES))
-        return Answer(LATER)
-
-    async def _on_offer(self, offer: Offer) -> Answer:
-        """The sender keeps the copies that are ``expected``, and offers them again."""
-        answer = Answer(DONE)
-        for index, version in enumerate(offer.versions):
-            copy = (await self._disk.read(Read(version.id, -1))).header
-            if copy is None or not is_tombstone(copy) or not version.closed_ms:
-                self.add(version.id)
-                answer.expected.append(index)
-        return answer
-
-    async def _on_push(self, request: Request[tuple[str, list[bytes]]]) -> list[bytes]:
-        """A member of 0.3 wants the copy here on other members. They need none, since the import replicates it."""
-        id, members = request.body
-        self.add(id)
-        return members
+        self.add(question.id)
+        copy = (await self._disk.read(Read(question.id, -1))).header
+        # An importer of 0.4 would take ``DONE`` for the promise of a keeper of 0.3 to fence the task's owner.
+        return Answer(FENCED, header=copy or Header(format_2.KIND, question.id, COPIES))
 
     async def _on_list(self, request: Request[str]) -> AsyncIterator[bytes]:
         async for page in pages(self._disk.headers(*RECORDS)):

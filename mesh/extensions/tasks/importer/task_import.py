@@ -12,16 +12,15 @@ crash at any point the import simply runs again.
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from msgspec.structs import replace
 
-from mesh.base.errors import NoHandler, ValueRefused
+from mesh.base.errors import ValueRefused
 from mesh.base.loggers import escaping_logger
 from mesh.core.extension import JOIN_S, Context
 from mesh.extensions.blobs.log import FOREVER_MS, rank
-from mesh.extensions.blobs.wire import DONE, Answer, Header, Line, Read
+from mesh.extensions.blobs.wire import Answer, Header, Line, Read
 from mesh.extensions.records.events import TaskDuplicated
 from mesh.extensions.records.log import stamp_of
 from mesh.extensions.records.records import CREATE_S
@@ -37,18 +36,14 @@ from mesh.extensions.tasks.journal.entries import AnyEntry, Ended, encode
 from mesh.extensions.tasks.journal.head import decode_head
 from mesh.extensions.tasks.journal.interface import prepare
 from mesh.extensions.tasks.journal.status import Status
-from mesh.extensions.tasks.journal.wire import HELD
 from mesh.extensions.tasks.store.duplicates import Record, dropped, find_all, is_dropped
 from mesh.extensions.tasks.store.record_journal import Bodies, add_lines
-from mesh.transport.errors import WrongVersion
 from mesh.transport.identity import NodeId
 
 if TYPE_CHECKING:
     from mesh.extensions.tasks.store.store import TaskStore
 
 TURN_S = 3.0  # for one member to create a record before the next one tries (guess: it takes milliseconds)
-ONCE_S = 60.0  # for a ``once`` that a member of 0.3 is running; after that it is interrupted, and uncertain
-UPGRADE_S = 90.0  # for a refused node to return upgraded, with what it has done meanwhile (guess)
 ANSWER_S = 10.0
 KEEP_MIN_MS = 1000
 
@@ -85,7 +80,6 @@ class TaskImport:
         self._batcher = batcher
         self._obstacle: object = None
         self._obstacle_since = 0.0
-        self._upgraded_by = 0.0
         self._asked: list[NodeId] = []  # for their old copies, in this try
         self.is_wanted = False
 
@@ -106,7 +100,7 @@ class TaskImport:
     async def run(self) -> bool:
         """One try; whether the task has a record now. After a ``MeshError`` or a ``TimeoutError``, try again."""
         if not self._context.allows(self._context.id, WRITE_RECORDS):
-            raise self._waits_for("a member of this release with the role writer")
+            raise self._waits_for("a member with the role writer")
         # In this order: a tombstone is written after its record, so that record is found unless it was forgotten.
         copies, silent = await self.old_copies()
         if silent:
@@ -180,10 +174,8 @@ class TaskImport:
                 return False
         if records:
             self._wait_for_turn(holders, records)
-        else:
-            await self._wait_for_once(status)
         if not best.closed_ms:
-            await self._fence(sources)
+            await self._claim(sources)
         if not {*self._members.present()}.issubset(self._asked):
             raise self._waits_for("the copy of a member that has just arrived")
         await self._create(entries, best, is_unique=not records)
@@ -209,21 +201,6 @@ class TaskImport:
         if not self._has_waited((keys, unfinished), wait_s):
             raise self._waits_for("another member that may be importing it")
 
-    async def _wait_for_once(self, status: Status) -> None:
-        """An earlier release may be running the task. After the import it could not record the end of a ``once``."""
-        running = status.begun - status.outcomes.keys()
-        if not running or status.is_over or self._has_waited("once", ONCE_S):
-            return
-        owner = NodeId.parse(status.epoch[1])
-        is_running = False
-        if self._context.is_present(owner):
-            with suppress(NoHandler):
-                is_running = bool(await self._context.request(owner, HELD, [self._id], timeout=ANSWER_S))
-        elif self._context.outdated_nodes():
-            is_running = True  # a refused node cannot be asked
-        if is_running:
-            raise self._waits_for(f"the end of its step {min(running)!r}")
-
     async def _read(self, holder: NodeId, copy: Header) -> list[Line]:
         lines: list[Line] = []
         while len(lines) < copy.seq:
@@ -233,27 +210,17 @@ class TaskImport:
             lines += answer.lines
         return lines
 
-    async def _fence(self, sources: dict[NodeId, Header]) -> None:
-        """Make sure that no earlier release continues the task from its old copies."""
+    async def _claim(self, sources: dict[NodeId, Header]) -> None:
+        """Announce the import, and make sure that no other one has replaced a copy meanwhile."""
         claim = Claim(self._id, self._next_epoch(sources))
         # The new keepers learn of the import too, so they write tombstones even if this node crashes.
         members = sorted({*sources, *map(NodeId, self._members.place(self._id))} - {self._context.id})
         answers = await asyncio.gather(*(self._batcher.ask(member, claim) for member in members))
-        is_claimed = False
         for member, answer in zip(members, answers, strict=True):
             if member not in sources:
                 continue
             if not isinstance(answer, Answer) or not _is_unchanged(answer, sources[member]):
                 raise self._members.unreachable(self._id, [member])
-            is_claimed |= answer.code == DONE
-        if is_claimed:
-            return
-        # A refused node hears of a claim only through a keeper of 0.3. Without one, both would run the task.
-        if names := self._context.outdated_nodes():
-            self._upgraded_by = self._context.clock() + UPGRADE_S
-            raise self._waits_for(f"{names[0]} to stop, which may still run it: {WrongVersion.remedy}")
-        if self._context.clock() < self._upgraded_by and self._members.away():
-            raise self._waits_for(f"the return of a node that has stopped for its upgrade, at most {UPGRADE_S:g} s")
 
     def _next_epoch(self, sources: dict[NodeId, Header]) -> tuple[int, str]:
         return max(copy.epoch[0] for copy in sources.values()) + 1, str(self._context.id)
@@ -278,7 +245,7 @@ class TaskImport:
         for member, copy in sources.items():
             # If this is lost, that member meets the tombstone here when it next uses its copy.
             if member != self._context.id and not copy.closed_ms:
-                self._batcher.send(member, format_2.closing(copy, self._next_epoch(sources), now_ms))
+                self._batcher.send(member, Claim(self._id, self._next_epoch(sources)))
 
     # -- from several records to one ---------------------------------------------------------------------------------
 
@@ -298,7 +265,7 @@ class TaskImport:
         """``records``: the oldest first, which wins a tie."""
         self._context.emit(TaskDuplicated(self._id))
         log.warning("members that were apart have each imported the task %s: check whether a step ran twice", self._id)
-        # Members of 0.3 choose among the records that 0.3 has made, by this rule. Another choice could drop both.
+        # Members of 0.4 choose among the records that 0.3 has made by this rule. Another choice could drop both.
         migrated = [record for record in records if decode_head(record.header.head).is_migrated]
         migrated.sort(key=lambda record: not record.header.is_sealed)
         if len(migrated) > 1:

@@ -8,14 +8,13 @@ from typing import Any
 import pytest
 from msgspec.msgpack import decode, encode
 
-from mesh import AlreadyAnswered, KeepersUnreachable, TaskCanceled, TaskFailed, UnknownTask
-from mesh.extensions.blobs.wire import Line
+from mesh import AlreadyAnswered, TaskCanceled, TaskFailed, UnknownTask
+from mesh.extensions.blobs.wire import FENCED, Line
 from mesh.extensions.tasks.importer.format_2 import read_entry
 from mesh.extensions.tasks.journal.entries import EMPTY_NAME
 from mesh.extensions.tasks.journal.wire import id_of
 from sim import SimNode, World
 from tests.mesh.extensions.tasks.support import WITHIN_S, Shop, events_named, start, step_until, submit
-from tests.mesh.test_outdated import WAY, use_releases
 
 ID = id_of("default", "order", "k")
 ARGUMENTS = {"steps": 2, "asks": True}
@@ -222,41 +221,25 @@ def test_a_damaged_copy_gives_way_to_another(world: World) -> None:
     assert result(world, hosts[0]) == "pay" and not shop.ran
 
 
-def test_a_task_waits_while_a_refused_node_may_run_it(world: World, monkeypatch) -> None:
-    new, old = start(world, 2, shop := Shop())
-    leave(world, STEPPED, [])
-    use_releases(monkeypatch, old.name)
-    restart(new, old)
-    with pytest.raises(KeepersUnreachable, match=WAY):
-        result(world, new)
-    assert not shop.ran
-    old.kill()
-    world.run_for(55.0)
-    assert not shop.ran  # it may return with a better copy
-    world.run_until(lambda: shop.ran, within=200.0)
-
-
-def test_a_member_of_0_3_can_read_and_gets_no_write_confirmed(world: World) -> None:
+@pytest.mark.parametrize(
+    "question", [[2, ID, [2, "me"]], [3, ID, [2, "me"], 5, b"", [], {}, 1, 2]], ids=["claim", "closing of 0.4"]
+)
+def test_a_member_hands_out_its_copy_and_imports_it_when_another_importer_names_it(world: World, question) -> None:
     holder, asker = start(world, 2, Shop())
     leave(world, ASKING, [])
     restart(holder, asker)
     world.run_for(1.0)
 
     def ask(*questions: list[Any]) -> Any:
-        reply = world.run(asker.node.request(holder.name, "mesh/records", encode(questions)))
-        return reply and decode(reply)
+        return decode(world.run(asker.node.request(holder.name, "mesh/records", encode(questions))))
 
     read = [5, ID, 0]
-    create = [1, "task", "other", 3, b"", {}]
-    claim = [2, ID, [2, "me"], True]
-    offer = [8, [[ID, 1, [1, ""], 9, b"", [1, ""], 0, 2]]]
-    copy, put_off, fenced, offered = ask(read, create, claim, offer)
+    copy, named = ask(read, question)
     assert [decode(body) for _, body, _ in copy[3]] == ASKING
-    assert (put_off[0], fenced[0], offered[6]) == (7, 2, [0])
-    assert not ask(create)
+    assert (named[0], named[2]) == (FENCED, copy[2])
     world.run_for(1.0)
-    tombstone, offered = ask(read, offer)
-    assert "state" not in tombstone[2][7] and offered[6] == []
+    (tombstone,) = ask(read)
+    assert "state" not in tombstone[2][7]
     assert_one_task(world, "waiting_input")
 
 
