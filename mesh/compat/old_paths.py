@@ -254,7 +254,7 @@ OLD_PATHS |= {
     "mesh.tasks.failures": "mesh.extensions.tasks.journal.failures",
     "mesh.tasks.firm_handle": "mesh.extensions.tasks.api.firm_handle",
     "mesh.tasks.forgotten": "mesh.extensions.tasks.execution.forgotten",
-    "mesh.tasks.format_2": "mesh.extensions.tasks.importer.format_2",
+    "mesh.tasks.format_2": "mesh.compat.format_2.records",
     "mesh.tasks.forwarding": "mesh.extensions.tasks.store.forwarding",
     "mesh.tasks.handle": "mesh.extensions.tasks.api.handle",
     "mesh.tasks.head": "mesh.extensions.tasks.journal.head",

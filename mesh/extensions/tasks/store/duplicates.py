@@ -1,6 +1,6 @@
 """Several records of one task.
 
-They arise when members that are apart import it, or accept its key. ``importer`` or ``key_settlement`` keeps one.
+They arise when members that are apart import it, or accept its key. The importer or ``key_settlement`` keeps one.
 """
 
 from __future__ import annotations

@@ -72,7 +72,7 @@ class Stored(NamedTuple):
 
 
 class TaskImporter(Protocol):
-    """The interface of ``importer.Importer``, which itself writes through a store."""
+    """The interface of ``mesh.compat.format_2.importer.Importer``, which itself writes through a store."""
 
     @property
     def has_pending(self) -> bool: ...
@@ -113,7 +113,7 @@ class TaskStore:
 
     @property
     def importer(self) -> TaskImporter:
-        """The importer, which is created when this node first meets a task of an earlier release."""
+        """The importer, which is created when this node first meets a task of format 2."""
         if self._importer is None:
             self._importer = self._new_importer()
         return self._importer

@@ -9,8 +9,8 @@ import pytest
 from msgspec.msgpack import decode, encode
 
 from mesh import AlreadyAnswered, TaskCanceled, TaskFailed, UnknownTask
+from mesh.compat.format_2.records import read_entry
 from mesh.extensions.blobs.wire import FENCED, Line
-from mesh.extensions.tasks.importer.format_2 import read_entry
 from mesh.extensions.tasks.journal.entries import EMPTY_NAME
 from mesh.extensions.tasks.journal.wire import id_of
 from sim import SimNode, World

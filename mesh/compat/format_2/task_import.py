@@ -18,6 +18,9 @@ from msgspec.structs import replace
 
 from mesh.base.errors import ValueRefused
 from mesh.base.loggers import escaping_logger
+from mesh.compat.format_2 import records as format_2
+from mesh.compat.format_2.records import Claim, Question, expiry_of, is_tombstone, submitted_ms
+from mesh.compat.format_2.store import Format2Store
 from mesh.core.extension import JOIN_S, Context
 from mesh.extensions.blobs.log import FOREVER_MS, rank
 from mesh.extensions.blobs.wire import Answer, Header, Line, Read
@@ -28,9 +31,6 @@ from mesh.extensions.records.rights import WRITE_RECORDS
 from mesh.extensions.records.wire import CREATED, Place
 from mesh.extensions.storage.batcher import Batcher
 from mesh.extensions.storage.errors import KeepersUnreachable
-from mesh.extensions.tasks.importer import format_2
-from mesh.extensions.tasks.importer.format_2 import Claim, Question, expiry_of, is_tombstone, submitted_ms
-from mesh.extensions.tasks.importer.format_2_store import Format2Store
 from mesh.extensions.tasks.journal import values
 from mesh.extensions.tasks.journal.entries import AnyEntry, Ended, encode
 from mesh.extensions.tasks.journal.head import decode_head

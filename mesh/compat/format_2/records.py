@@ -51,9 +51,8 @@ class Claim(Struct, array_like=True, frozen=True, tag=2):
     epoch: Epoch
 
 
-Question: TypeAlias = (
-    Claim | Append | Read
-)  # an importer of 0.4 sends ``Append`` where this one sends a second ``Claim``
+# An importer of 0.4 sends ``Append`` where this one sends a second ``Claim``.
+Question: TypeAlias = Claim | Append | Read
 
 decode_questions = msgspec.msgpack.Decoder(list[Question]).decode
 

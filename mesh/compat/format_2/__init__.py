@@ -1,0 +1,6 @@
+"""Imports the tasks of data format 2. No other code knows that format.
+
+It needs the extension for tasks, which alone loads it.
+"""
+
+__all__: list[str] = []
