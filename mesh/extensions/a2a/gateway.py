@@ -22,14 +22,15 @@ from starlette.applications import Starlette
 from starlette.responses import JSONResponse, Response
 from starlette.routing import Mount, Route
 
+from mesh.compat.gateways.former_names import FormerNames
 from mesh.core.node import CoreNode
 from mesh.extensions.a2a.cards import card, interfaces, signed
-from mesh.extensions.a2a.former_names import FormerNames
 from mesh.extensions.a2a.handler import Handler
 from mesh.extensions.a2a.push import Push
 from mesh.extensions.a2a.push_targets import PushTargets
 from mesh.extensions.a2a.request_info import TARGET, VERSION, ContextBuilder, RequestInfo, Target, version_of
 from mesh.extensions.a2a.sdk_repairs import is_legacy_message_stream, prepare, with_final
+from mesh.extensions.a2a.task_origins import SPACE
 from mesh.extensions.a2a.tasks import ACCESS_DENIED, Tasks
 from mesh.extensions.agents.extension import AgentsExtension
 from mesh.extensions.gateway.base.mesh_access import Offer
@@ -95,7 +96,8 @@ class A2AGateway(Endpoint):
         targets = PushTargets(self._node)
         tasks = Tasks(self._node)
         self._handler = handler = Handler(self._node, tasks, targets, self._outbound, self._extended_card)
-        self._former_names = FormerNames(AgentsExtension.of(self._node).context, token_file_of(self._admission.callers))
+        context = AgentsExtension.of(self._node).context
+        self._former_names = FormerNames(context, SPACE, token_file_of(self._admission.callers))
         await self._former_names.record()
         contexts = ContextBuilder(self._node, self._former_names, is_known=self.is_known)
         routes = [

@@ -15,8 +15,8 @@ from a2a.server.routes.common import ServerCallContextBuilder
 from a2a.utils.constants import VERSION_HEADER
 from a2a.utils.errors import InternalError, InvalidParamsError, UnsupportedOperationError, VersionNotSupportedError
 
+from mesh.compat.gateways.former_names import FormerNames
 from mesh.core.node import CoreNode
-from mesh.extensions.a2a.former_names import FormerNames
 from mesh.extensions.a2a.parts import doubtful_in, parts_of
 from mesh.extensions.a2a.raw import ENVELOPE, MESSAGE, envelope_of
 from mesh.extensions.a2a.sdk_repairs import check_request

@@ -9,7 +9,6 @@ from __future__ import annotations
 from mesh.base.errors import MeshError
 from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context
-from mesh.extensions.a2a.task_origins import SPACE
 from mesh.extensions.http.token_file import TokenFile
 
 KEY = "former-names"  # a set of [time of the record, name, former name]
@@ -18,12 +17,13 @@ log = escaping_logger("gossamer.gateway")
 
 
 class FormerNames:
-    """The former names of one gateway's callers. ``file`` has its tokens."""
+    """The former names of one gateway's callers. ``space`` holds the record, and ``file`` has the tokens."""
 
-    def __init__(self, context: Context, file: TokenFile | None) -> None:
+    def __init__(self, context: Context, space: str, file: TokenFile | None) -> None:
         self._context = context
+        self._space = space
         self._file = file
-        self._rows = context.space(SPACE).set(KEY)
+        self._rows = context.space(space).set(KEY)
         self._rows_read = 0
         self._names: dict[str, str] = {}
 
@@ -31,7 +31,7 @@ class FormerNames:
         """Store the lines, unless the mesh has a record. No caller has a former name until there is one."""
         if self._file is None or not self._file.former_names or self._rows:
             return
-        await self._context.catch_up(SPACE)
+        await self._context.catch_up(self._space)
         if self._rows:
             return
         now_ms = self._context.now_ms()

@@ -1,0 +1,3 @@
+"""What gateways need for the callers of earlier releases. Only their extensions load it."""
+
+__all__: list[str] = []
