@@ -8,6 +8,7 @@ from collections.abc import Container, Mapping
 from itertools import count
 from typing import NamedTuple
 
+from mesh.compat.gateways.tool_names import former_tool_name
 from mesh.extensions.gateway.base.mesh_access import Offer
 
 NAME_CHARS_MAX = 64
@@ -49,9 +50,9 @@ class ToolNames:
             taken.add(name)
 
     def find(self, name: str) -> Target | None:
-        """The function of a tool, also by the name that it had in earlier releases."""
+        """The function of a tool, also by its ``former_tool_name``."""
         shared = (each for each in self.tools.values() if not each.agent)
-        return self.tools.get(name) or next((each for each in shared if _former_name(each.function) == name), None)
+        return self.tools.get(name) or next((each for each in shared if former_tool_name(each.function) == name), None)
 
     def is_answer(self, name: str) -> bool:
         """The name with a hash always counts, since the function that displaced the plain one may have gone."""
@@ -68,12 +69,6 @@ def _hashed(name: str, taken: Container[str]) -> str:
     stem = re.sub(r"[^A-Za-z0-9_-]", "_", name)[: NAME_CHARS_MAX - HASH_CHARS - 1]
     names = (f"{stem}_{_hash(name + '/' * tries)}" for tries in count())
     return next(each for each in names if each not in taken)
-
-
-def _former_name(function: str) -> str:
-    """Such names have dots, and up to 71 characters."""
-    stem = re.sub(r"[^A-Za-z0-9_.-]", "_", function)
-    return stem if stem == function else f"{stem}_{_hash(function)}"
 
 
 def _hash(name: str) -> str:
