@@ -260,7 +260,7 @@ class Dialer:
                 self._schedule.start(candidate)
 
     def refuse_version(self, link: EstablishedLink) -> None:
-        """Close the link to a node of too old a release. Its handshakes fail until it restarts, as for an upgrade."""
+        """Close the link to an outdated node. Its handshakes fail until it restarts, as for an upgrade."""
         self._outdated[link.peer] = link.boot
         if len(self._outdated) > self._config.candidates_max:
             del self._outdated[next(iter(self._outdated))]

@@ -31,7 +31,7 @@ GENESIS = bytes(HASH_BYTES)  # what the first frame of a log has for its previou
 PURPOSE = b"frame"
 MARK = b"\0"  # where a frame has its version
 MARK_BYTES = 1 + MESH_ID_BYTES
-NO_LONGER_KNOWN = bytes(MESH_ID_BYTES)  # in the mark: a release that did not keep the id left it
+NO_LONGER_KNOWN = bytes(MESH_ID_BYTES)  # in the mark: the data is of format 1, which did not keep the id
 
 _HEADER = struct.Struct(">BB8s40sQHIQ16sB")
 _BEGINS = bytes((VERSION,))

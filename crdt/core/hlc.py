@@ -8,7 +8,7 @@ LOGICAL_BITS = 16
 HLC_MAX = (1 << 63) - 1
 AHEAD_MS_MAX = 60_000  # guess: a minute covers any clock somebody still looks after
 
-# A weak write has a timestamp from the first minute of 1970, so that it loses to concurrent writes in every release.
+# A weak write has a timestamp from the first minute of 1970, so that it loses to concurrent writes by the usual rule.
 DEFAULT_STAMP = 0
 EXPANDED_STAMP = 1  # of the entries of a dict that became a map
 RESTORED_STAMP = (1 << 30) - 1  # of a default from an export; the last of its millisecond, so no clock reading is this

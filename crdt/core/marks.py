@@ -1,7 +1,7 @@
 """The reserved keys under which tables and defaults keep their marks.
 
-Marks are ordinary maps and registers, so members of 0.3 replicate them. Values, keys, events and conflicts leave them
-out.
+Marks are ordinary maps and registers, so they need no operations of their own. Values, keys, events and conflicts
+leave them out.
 """
 
 from __future__ import annotations

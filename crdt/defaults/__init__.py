@@ -1,6 +1,6 @@
 """Defaults: initial values that lose to every write, and are there once however many replicas declare them.
 
-They consist of ordinary operations, so members of 0.3 replicate them.
+They consist of ordinary operations, so a replica needs no rule of its own to join them.
 
 1. ``declared`` writes each leaf, a list too, as a register with the lowest timestamp. A mark remembers its path, and
    whether it has been replaced or deleted.

@@ -47,7 +47,7 @@ class Item(msgspec.Struct, array_like=True, gc=False):
     step: Annotated[int, Meta(ge=0, le=HLC_MAX)]  # the HLC's difference from the actor's previous change
     ops: Sequence[Op]
     names: tuple[Annotated[str, Meta(max_length=ACTOR_BYTES_MAX)], ...] = ()
-    is_absolute: Any = False  # only True counts, since 0.3 has carried any value here
+    is_absolute: Any = False  # only True counts, since frames of format 3 may have any value here
 
 
 class Change(msgspec.Struct, array_like=True, tag=VERSION, gc=False, eq=False):

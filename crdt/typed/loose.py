@@ -1,6 +1,6 @@
-"""Reads a value whose annotation is only a hint. Release 0.2 read all results of steps and all answers by this rule.
+"""Reads a value whose annotation is only a hint. In tasks of format 2, all results and answers are read so.
 
-Its programs and records depend on which values get a type here, so the rule must not learn more types.
+Programs and records depend on which values get a type here, so the rule must not learn more types.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Reads JSON schemas: references, unions, fields and items.
 
-A schema may come from a peer, an earlier release or an imported server. So it may be malformed, or refer to itself.
+A schema may come from a peer, a stored task or an imported server. So it may be malformed, or refer to itself.
 """
 
 from __future__ import annotations
@@ -160,8 +160,8 @@ def parts_of(schema: Schema) -> list[Schema]:
 
 
 def definitions_of(schema: Schema) -> dict[Any, Any]:
-    """What its references may name. 0.2 left the definitions of a model inside it, and removed that of a recursive
-    type at the top."""
+    """What its references may name. A schema in a task of format 2 has the definitions of a model inside it, and lacks
+    that of a recursive type at the top."""
     top = {keyword: below for keyword, below in schema.items() if keyword != "$defs"}
     definitions = {schema.get("title"): top}
     for part in parts_of(schema):

@@ -17,7 +17,7 @@ from mesh.transport.errors import ValueRefused
 def encode_typed(value: Any, bytes_max: int = VALUE_BYTES_MAX) -> bytes:
     """The bytes of a value that ``encode_value`` does not take as it is. Raises ``ValueRefused``.
 
-    They are canonical if its plain form allows that, since 0.3 reads no others.
+    They are canonical if its plain form allows that, so that equal values have equal bytes.
     """
     from crdt.typed.conversion import Mismatch
     from crdt.typed.packing import pack
@@ -53,7 +53,7 @@ def as_type(value: Any, wanted: Any) -> Any:
     """The plain ``value`` as the type ``wanted``. Raises ``ValueRefused``, whose ``rule`` names the field, and
     ``TypeError`` for a type that nothing can be checked against."""
     try:
-        # What msgspec accepts stands, as in every release: it ignores the constraints of pydantic outside of a model.
+        # Programs rely on all that msgspec accepts. It ignores the constraints of pydantic outside of a model.
         return msgspec.convert(value, wanted)
     except msgspec.ValidationError as wrong:
         refusal: Exception = ValueRefused(str(wrong))

@@ -556,7 +556,7 @@ class Compare(LinkMessage, frozen=True, tag=81):
     digest: HASH
     is_mutual: bool
     replicas: Annotated[int, Meta(ge=0, le=REPLICAS_MAX)]
-    is_leaving: bool = True  # release 0.3 does not say, and must not be kept waiting
+    is_leaving: bool = True  # a sender that does not say must not be kept waiting
 
 
 class Position(Entry, frozen=True, tag=82):

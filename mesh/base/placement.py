@@ -36,7 +36,7 @@ C = TypeVar("C", bound=Candidate)
 
 
 def score(id: str, node: NodeId) -> bytes:
-    """Return the weight of ``node`` for ``id``. Other releases look for data by it, so it must never change."""
+    """Return the weight of ``node`` for ``id``. Stored data is found by it, so it must never change."""
     return blake2b(id.encode(), digest_size=8, key=node).digest()
 
 
@@ -52,7 +52,7 @@ def choose(id: str, count: int, has_disk: Mapping[NodeId, bool], keepers: Collec
     """Return ``count`` of the nodes in ``has_disk`` for data that is costly to move.
 
     Those with a disk come first, and of each kind the present ``keepers``: so a member that joins displaces none.
-    Release 0.3 chooses alike.
+    All members must choose alike, whatever their version.
     """
     order = sorted(rank(id, has_disk), key=lambda node: (not has_disk[node], node not in keepers))
     return order[:count]

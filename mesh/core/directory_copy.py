@@ -124,7 +124,7 @@ class DirectoryCopy:
                 raise self._damaged(name)
             if name == STATE:
                 self._check_records(connection)
-            # Unused pages may still hold deleted data. A file of 0.3 or earlier cannot drop them.
+            # Unused pages may still hold deleted data. A file that was created before format 4 cannot drop them.
             connection.executescript("PRAGMA incremental_vacuum")
             connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
 

@@ -519,7 +519,7 @@ class Context:
         return self._runtime.spaces.remembered_name(member) if peer is None else peer.name
 
     def outdated_nodes(self) -> list[str]:
-        """The names of the running nodes that are refused as members, because their release is too old."""
+        """The names of the running nodes that are refused as members, because their protocol is too old."""
         return [record.name for record in self._runtime.stack.swim.outdated.running(self._env.mono())]
 
     def _forget_peers(self) -> None:

@@ -53,7 +53,7 @@ def member_of(view: MemberView) -> Member:
 
 
 def _limited_members(runtime: Runtime) -> Iterator[dict[str, Any]]:
-    """Rows of ``explain`` for nodes that are refused because of their release, and for members with a full disk."""
+    """Rows of ``explain`` for nodes that are refused as outdated, and for members with a full disk."""
 
     def row(kind: str, record: MemberRecord, state: str) -> dict[str, Any]:
         return {"kind": kind, "id": str(record.node), "name": record.name, "state": state, "version": record.version}

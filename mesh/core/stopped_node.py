@@ -69,7 +69,7 @@ def stored_mesh(directory: Path) -> str | None:
 
 
 def stored_name(directory: Path) -> str:
-    """The name of its node, or "" before 0.4. SQLite may index its log."""
+    """The name of its node, or "" before format 4. SQLite may index its log."""
     return _read_meta(directory, NODE_NAME).decode(errors="replace")
 
 

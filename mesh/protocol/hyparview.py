@@ -326,7 +326,7 @@ class HyParView:
 
     def _on_evicted(self, peer: NodeId, now: int) -> list[Effect]:
         """Return at once if that was the only link, or if this node has already looked for others in vain. Not twice
-        in a row: a hub that is full, or of release 0.3, evicts others for each one that returns."""
+        in a row: a hub that is full evicts others for each one that returns."""
         is_repeated = peer in self._evicted_by
         self._evicted_by[peer] = now
         out = self._check_witnesses(now)

@@ -1,7 +1,7 @@
 """The reasons for dropped messages: identifiers for programs, and texts for people.
 
-An identifier stays as it is once it was released. Programs written for 0.1 know most of them by other words; those
-still count as the same, in ``Dropped.reason`` and as keys of ``node.dropped``.
+An identifier stays as it is once it was released. Programs also know most of them by former names; those
+count as the same, in ``Dropped.reason`` and as keys of ``node.dropped``.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from mesh.base.setting_names import how_to_set
 class DropReason(StrEnum):
     """Why something was dropped. The value is an identifier, and ``text`` is an explanation for people.
 
-    ``former`` has the names that this reason had in version 0.1.
+    ``former`` has the other names under which programs may ask for this reason.
     """
 
     text: str

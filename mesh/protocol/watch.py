@@ -23,7 +23,7 @@ QUIET, PROBED, ASKED, SUSPECTED = Stage  # by these names they are found ten tim
 
 
 class Pace(NamedTuple):
-    """How often one end wants its link probed, as in ``Probe``. The default is what release 0.3 expects."""
+    """How often one end wants its link probed, as in ``Probe``. The default asks for the usual rate."""
 
     is_spare: bool = False
     interval_min_ms: int = 0

@@ -90,7 +90,7 @@ class Invitation(_Statement, frozen=True, tag=4):
 class ReplicaInvitation(Invitation, frozen=True, tag=12):
     """An invitation for many keys, of which ``replicas`` may run at a time. All have the rights of ``name``.
 
-    It has its own tag, since release 0.3 would read it as an ordinary one, and miss the revocation of one replica.
+    It has its own tag, since a reader that took it for an ordinary one would miss the revocation of one replica.
     """
 
     replicas: Annotated[int, Meta(ge=1, le=REPLICAS_MAX)]

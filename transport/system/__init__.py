@@ -95,7 +95,7 @@ def result_of(future: Future[T]) -> T:
 
 
 def __getattr__(name: str) -> Any:
-    """Programs for 0.1 to 0.3 import the real ``Env`` from here."""
+    """Programs may also import the real ``Env`` from here."""
     if name in ("LoopThread", "SystemEnv", "CLOSE_S", "HELPED_BYTES", "OFFLOADS_MAX", "THREAD_END_S"):
         return getattr(importlib.import_module("..system_env", __name__), name)
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -87,8 +87,8 @@ class Trace:
 
 
 class Envelope(NamedTuple):
-    """When and how a message was sent. A member of 0.3 copies this into the messages that its handler sends, so
-    ``sender`` has the first bytes of the id of the node to which it applies."""
+    """When and how a message was sent. A node that does not know this entry copies it into the messages that its
+    handler sends, so ``sender`` has the first bytes of the id of the node to which it applies."""
 
     sender: bytes
     at_ms: Annotated[int, Meta(ge=-(1 << 45), le=1 << 47)]  # a ``datetime`` can hold it

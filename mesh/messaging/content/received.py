@@ -44,7 +44,7 @@ class Message(Called, Generic[T]):
 
     @property
     def time(self) -> datetime | None:
-        """When it was sent, by the sender's clock, in UTC. None if the sender runs 0.3."""
+        """When it was sent, by the sender's clock, in UTC. None for a durable message from before format 4."""
         envelope = self._envelope()
         return None if envelope is None else datetime.fromtimestamp(envelope.at_ms / 1000, UTC)
 

@@ -1,6 +1,6 @@
 """Orders the logs of one publisher: a new log waits while an earlier one is known to be incomplete.
 
-A log id begins with the number of its publisher's run. The ids of earlier releases are random, and have no order.
+A log id begins with the number of its publisher's run. An id without such a number is random, and has no order.
 """
 
 from __future__ import annotations

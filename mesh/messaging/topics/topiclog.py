@@ -30,7 +30,7 @@ def log_prefix(run: int) -> bytes:
 
 
 def run_of(slot: Slot) -> int:
-    """Which start of its publisher began that log; 0: its id is random, as in earlier releases."""
+    """Which start of its publisher began that log; 0: its id is random, and has no such number."""
     run = int.from_bytes(slot.origin.log[:RUN_BYTES], "big")
     return run if run < RUNS_MAX else 0
 

@@ -1,9 +1,9 @@
 """The format number of a data directory.
 
     1  release 0.1
-    2  snapshots in pieces, marked frames after a change of the secret, records of tasks and blobs
-    3  task records that name their keepers
-    4  snapshots with pruned logs
+    2  release 0.2: snapshots in pieces, marked frames after a change of the secret, records of tasks and blobs
+    3  release 0.3: task records that name their keepers
+    4  since release 0.4: snapshots with pruned logs
 
 Formats 1 and 2 stored no number. Raise ``FORMAT`` when a node may store something that the last release would misread.
 

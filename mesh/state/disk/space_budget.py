@@ -168,7 +168,7 @@ def _pages_bytes(connection: sqlite3.Connection) -> tuple[int, int]:
 
 
 def _shrink(writer: sqlite3.Connection, unused_max: int) -> None:
-    """Return unused pages to the volume. A file of 0.3 or earlier can only use them again."""
+    """Return unused pages to the volume. A file that was created before format 4 can only use them again."""
     if _pages_bytes(writer)[1] <= unused_max or pragma(writer, "auto_vacuum") != INCREMENTAL:
         return
     for _ in range(SHRINK_STEPS):

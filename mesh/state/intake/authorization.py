@@ -83,7 +83,7 @@ class Authorization:
         return False
 
     def admits_snapshot(self, peer: NodeId, snapshot: Snapshot) -> bool:
-        """Only logs of version 0.1 can lack the proof of their length, and those name no right."""
+        """Only logs of format 1 can lack the proof of their length, and those name no right."""
         unproven = (origin for origin, stub in snapshot.stubs.items() if stub.is_vouched)
         is_forged = any(each.log.startswith(OWN_ENTRIES) or self._rights.grants_of(each) for each in unproven)
         authors = (peer, *(each.node for each in snapshot.stubs))

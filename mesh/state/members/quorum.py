@@ -83,7 +83,7 @@ class Quorum:
         now = self._services.env.mono()
         for key, value in self._services.storage.scan(records.COUNTED, b""):
             node = NodeId(key)
-            bits = value[0]  # 0.1 kept these alone, and 0.3 no name
+            bits = value[0]  # format 1 has these alone, and format 3 no name
             away_s = int.from_bytes(value[1:6], "big")
             self._kept[node] = bits, away_s, value[6:].decode(errors="replace")
             has_left_unseen = bool(bits & LEFT_UNSEEN)

@@ -7,7 +7,7 @@ on this disk prove nothing to others any more. They stay, each with a mark that 
 agree without a word, whoever of them was here when the secret changed.
 
 The stubs in a snapshot and in a proof of two histories travel with their marks, and can be checked by who never knew
-the former secret. Where the id itself is not known, since the release that wrote the data did not keep it, a snapshot's
+the former secret. Where the id itself is not known, since data of format 1 does not have it, a snapshot's
 stubs count by the word of the member who sends them, and a proof counts for this node alone.
 """
 
@@ -35,7 +35,7 @@ COMMIT_BYTES = 8 << 20  # of frames that are marked in one go: what a node holds
 
 class Record(NamedTuple):
     """What a disk says of its mesh. ``ids``: under which of them the frames without a mark were signed; more than one
-    while they are marked, in more than one commit, and ``NO_LONGER_KNOWN`` where a release kept none."""
+    while they are marked, in more than one commit, and ``NO_LONGER_KNOWN`` for data of format 1."""
 
     ids: tuple[bytes, ...]
     name: str
@@ -73,7 +73,7 @@ def belong(storage: Storage, identity: Identity, mesh: Mesh, data: str, entropy:
 
 
 def _check_tags(storage: Storage, mesh: Mesh, data: str) -> None:
-    """Data of a release that did not write down to which mesh it belongs: each frame has the hash of the name."""
+    """Data of format 1 does not record to which mesh it belongs: each frame has the hash of the name."""
     tags = set()
     for frame in _signed(storage):
         if frame.mesh_tag == mesh.tag:

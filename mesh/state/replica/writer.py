@@ -87,7 +87,9 @@ class Writer:
     def add(self, change: Change) -> None:
         """A local change was committed to the document."""
         if change.what.is_absolute:
-            self.seal()  # 0.3 reads an absolute timestamp only from the header of a frame
+            # Protocol version 2 reads an absolute timestamp only from the header of a frame. Such a node is refused
+            # here, but may get the frame from a member that admits it, and would store a different state.
+            self.seal()
         self._sealer.add(change.item(), change.seq, change.count, change.hlc)
 
     def keep_name(self) -> None:
