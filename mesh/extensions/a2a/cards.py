@@ -65,7 +65,7 @@ def interfaces(base: str, target: Target, grpc: str, *, with_legacy: bool) -> li
     for version in (VERSION, LEGACY) if with_legacy else (VERSION,):
         url = base + quote(target.path)
         found += [AgentInterface(url=url, protocol_binding=each, protocol_version=version) for each in BINDINGS]
-        if grpc and (version == VERSION or not target.agent):  # 0.3 has no tenant that could name the agent
+        if grpc and (version == VERSION or not target.agent):  # A2A 0.3 has no tenant to name the agent
             tenant = target.path.removeprefix("/")
             found.append(AgentInterface(url=grpc, protocol_binding="GRPC", protocol_version=version, tenant=tenant))
     return found

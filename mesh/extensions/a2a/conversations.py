@@ -1,7 +1,7 @@
 """Stores the state of conversations, so that the next turn may come through any gateway.
 
 A client may use one context for several agents, and each has its own value there. The first one is stored under the id
-of the conversation, where gateways of 0.2 have stored it, and the others under ``ID/AGENT``.
+of the conversation, where data of format 2 has it, and the others under ``ID/AGENT``.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class Conversations:
         if former_id is None or self._space.get(KEY + id) is not None:
             return id
         stored = self._space.get(KEY + former_id)
-        # Release 0.2 stored no caller. A later value may be that of a caller who has the former name now.
+        # A value of format 2 has no caller. A later value may be that of a caller who has the former name now.
         is_own = isinstance(stored, dict) and stored.get("caller") in (None, _caller_of(info.access))
         return former_id if is_own else id
 
@@ -140,7 +140,7 @@ def _caller_of(access: NodeAccess) -> str:
 def excess(held: Mapping[str, Mapping[str, Any]]) -> dict[str, list[str]]:
     """Return the keys to remove, by caller, so that nine tenths of the limit are left.
 
-    Each is the oldest of the caller that has the most. Values of release 0.2 count as those of one caller.
+    Each is the oldest of the caller that has the most. Values of format 2 count as those of one caller.
     """
     counts, ranked = Counter[str](), list[tuple[int, str, str]]()
     for key in sorted(held, key=lambda each: (held[each].get("at", 0), each), reverse=True):

@@ -172,7 +172,7 @@ class _Turns:
 class _Queue(EventQueue):
     """Forwards an executor's events to all watchers of the task.
 
-    ``is_plain``: the task has no envelope, since a member or a gateway of 0.2 has submitted it. Its events then have
+    ``is_plain``: the task has no envelope, since a member has submitted it, or it is of format 2. Its events then have
     no whole task, and no question before the end of a turn.
     """
 

@@ -41,7 +41,7 @@ from mesh.extensions.http.proxies import public_url
 from mesh.extensions.http.request_checks import CALLER, App
 from mesh.transport.address import read_address
 
-CARDS = (AGENT_CARD_WELL_KNOWN_PATH, "/.well-known/agent.json")  # some clients of 0.3 still ask for the second
+CARDS = (AGENT_CARD_WELL_KNOWN_PATH, "/.well-known/agent.json")  # some clients of A2A 0.3 ask for the second
 CARD_S = 60  # how long clients may cache a card
 PING_S = 3.0  # on an idle stream: by default, the SDK's client gives up after 5 s of silence
 ALL_INTERFACES = ("0.0.0.0", "[::]", "::")
@@ -78,7 +78,7 @@ class A2AGateway(Endpoint):
     ) -> None:  # fmt: skip
         """``grpc``: also serve the gRPC binding, at this address.
 
-        ``legacy_cards``: add the fields of A2A 0.3 to a card, unless its request names version 1.0. Clients of 0.3
+        ``legacy_cards``: add the fields of A2A 0.3 to a card, unless its request names version 1.0. Its clients
         need them, and strict validators of 1.0 refuse them.
         """
         super().__init__(node, address, **options)

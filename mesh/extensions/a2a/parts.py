@@ -122,7 +122,7 @@ def _restored(seen: Any, exact: Any) -> Any:
         return [*map(_restored, seen, exact), *seen[len(exact) :]]
     if isinstance(seen, bool) or isinstance(exact, bool | dict | list):
         return seen
-    is_rounded = isinstance(exact, int) and seen == float(exact)  # as release 0.2 sends a large integer
+    is_rounded = isinstance(exact, int) and seen == float(exact)  # a sender may round a large integer
     return exact if is_rounded or seen == _for_floats(to_json(exact)) else seen
 
 

@@ -45,7 +45,7 @@ def envelope_of(params: Any, context: Any) -> bytes:
 
 
 def read_envelope(raw: Any) -> Envelope:
-    """Decode what ``envelope_of`` has returned. A request of a member or of an older gateway has an empty one."""
+    """Decode what ``envelope_of`` has returned. A request of a member, or one of format 2, has an empty one."""
     return msgspec.json.decode(raw, type=Envelope) if raw else Envelope()
 
 

@@ -28,7 +28,7 @@ from mesh.extensions.http.callers import ANYONE, Caller
 from mesh.extensions.http.proxies import public_url
 from mesh.extensions.http.request_checks import CALLER
 
-VERSION, LEGACY = "1.0", "0.3"  # of the protocol
+VERSION, LEGACY = "1.0", "0.3"  # of the protocol A2A
 SKILL = "skill"  # in a message's metadata: which of the agent's skills is meant
 TARGET = "gossamer.a2a_target"  # the key of the ``Target`` in a request's scope
 PATH = re.compile(r"(?:/agents/([^/]+)(?:/skills/([^/]+))?)?(/.*|)", re.DOTALL)
@@ -86,7 +86,7 @@ class RequestInfo:
         return blake2b(text.encode(), digest_size=16, person=b"namesake" if is_namesake else b"").hexdigest()
 
     def former_name_for(self, *parts: str) -> str | None:
-        """Return the id that release 0.2 made of ``parts``, if that is another one."""
+        """Return the id that ``parts`` have under the caller's former name, if it has one."""
         if self.former_name is None:
             return None
         return replace(self, caller=Caller(self.former_name, self.caller.namespace)).name_for(*parts)

@@ -18,7 +18,7 @@ from a2a.types import TaskState
 from a2a.utils.errors import InvalidParamsError
 
 BODY = "gossamer.a2a_body"  # the key of the decoded JSON in a request's scope
-STANDARD = re.compile(r"[A-Za-z0-9+/\s]*+[=\s]*+", re.ASCII)  # the base64 that the SDK reads for 0.3
+STANDARD = re.compile(r"[A-Za-z0-9+/\s]*+[=\s]*+", re.ASCII)  # the base64 that the SDK reads for A2A 0.3
 EITHER = re.compile(r"[A-Za-z0-9+/_\s-]*+[=\s]*+", re.ASCII)  # protobuf also reads the URL-safe alphabet
 
 
@@ -67,7 +67,7 @@ def check_files(params: Any) -> None:
 
 
 def check_legacy_bytes(content: bytes) -> None:
-    """In the protobuf of 0.3, the SDK takes the bytes of a file to be base64 themselves."""
+    """In the protobuf of A2A 0.3, the SDK takes the bytes of a file to be base64 themselves."""
     _check_base64(content.decode("latin-1"), STANDARD, "the content of file_with_bytes")
 
 
@@ -88,7 +88,7 @@ def _check_base64(text: str, pattern: re.Pattern[str], what: str = "a file") -> 
 
 
 def is_legacy_message_stream(request: Any) -> bool:
-    """Whether a client of 0.3 has sent a message, and gets a stream. A subscription does not end at a question."""
+    """Whether a client of A2A 0.3 has sent a message and gets a stream. A subscription does not end at a question."""
     match request.scope.get(BODY):
         case {"method": "message/stream"}:
             return True

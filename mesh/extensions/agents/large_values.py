@@ -31,7 +31,7 @@ ARGUMENTS, RESULT = "mesh/call-arguments", "mesh/call-result"
 
 
 def as_message(body: Any) -> Encoded | None:
-    """``body``, ready to send; None if it is too large or not canonical, since 0.3 reads no other message."""
+    """``body``, ready to send; None if it is too large or not canonical, and has to be packed instead."""
     try:
         return Encoded(encode_value(body))
     except ValueRefused:

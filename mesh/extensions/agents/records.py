@@ -92,7 +92,7 @@ class Entry(msgspec.Struct, frozen=True, omit_defaults=True):
     callers: Words | None = None
     capabilities: Annotated[tuple[Capability, ...], Meta(max_length=CAPABILITIES_MAX)] = ()
     tasks: Annotated[tuple[Capability, ...], Meta(max_length=CAPABILITIES_MAX)] = ()
-    problem: Annotated[str, Meta(max_length=PROBLEM_CHARS_MAX)] = ""  # it is not ready then, also for older nodes
+    problem: Annotated[str, Meta(max_length=PROBLEM_CHARS_MAX)] = ""  # ``is_ready`` is false then
 
 
 def may_call(callers: list[Entry], entry: Entry) -> bool:

@@ -12,7 +12,7 @@ from mesh.messaging.content.part import is_parts
 
 
 class Marked(NamedTuple):
-    """Plain values, and whether they were a ``Part`` or a list of them. None: a node of 0.2 has sent them.
+    """Plain values, and whether they were a ``Part`` or a list of them. None: unknown, as in a task of format 2.
 
     A call with ``returns=Marked`` returns this.
     """

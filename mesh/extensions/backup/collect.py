@@ -24,7 +24,8 @@ BLOCK_S = 120.0  # for its next block
 ASK_S = 10.0
 TRIES = 3
 RETRY_S = 2.0  # for a link to open again
-OLDER = "it runs an earlier release, so upgrade it or back it up on its own machine"
+OUTDATED = "it is refused as outdated, so upgrade it or back it up on its own machine"
+NO_BACKUPS = "it does not serve backups, so back it up on its own machine"
 
 
 async def write_backup(
@@ -110,7 +111,7 @@ async def _choose(context: Context, skip: Collection[str]) -> tuple[list[NodeId]
         if name in skip:
             skipped.append(name)
         elif name not in skipped:
-            problems.append(f"{name}: {OLDER}")
+            problems.append(f"{name}: {OUTDATED}")
     if problems:
         raise _incomplete(problems)
     if not is_reached and not skipped:
@@ -127,7 +128,7 @@ async def _absent_disks(context: Context, member: NodeId) -> dict[NodeId, str]:
         answer = await context.query(member, ABSENT_REQUEST, timeout=ASK_S)
         return {NodeId.parse(id): name for id, name in msgspec.convert(answer, dict[str, str]).items()}
     except NoHandler:
-        return {}  # it runs 0.3, which the request for its data reports
+        return {}  # it lacks this extension, which the request for its data reports
     except (MeshError, ValueError, msgspec.ValidationError) as failed:
         raise _incomplete([f"{context.name_of(member)} cannot be backed up: {failed}"]) from failed
 
@@ -164,7 +165,7 @@ async def _read(context: Context, id: NodeId) -> AsyncGenerator[Any, None]:
             await _next(items, BLOCK_S)  # it ends when it has removed its copy
     except (MeshError, TimeoutError, msgspec.ValidationError) as failed:
         if isinstance(failed, NoHandler):
-            why = OLDER
+            why = NO_BACKUPS
         elif isinstance(failed, AnswerLost | TimeoutError):
             why = "it has stopped answering, so check it and try again"
         else:

@@ -47,7 +47,7 @@ Progress: TypeAlias = Callable[[str, int, int], object]
 class BackupMember(msgspec.Struct, frozen=True):
     """One node in a backup. ``files`` has the size of each file in bytes.
 
-    A data directory from before 0.4 does not record the name of its node, so ``name`` may be that of the directory.
+    Before format 4, a data directory does not record the name of its node, so ``name`` may be that of the directory.
     """
 
     name: str

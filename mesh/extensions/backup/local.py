@@ -95,7 +95,8 @@ def restore_backup(
     ``data`` must be new or empty. ``member`` is a name or an id, and is needed if the backup has several. A node that
     starts there knows that it was restored, and holds its open tasks. With ``as_copy`` it cannot meet its mesh.
 
-    Release 0.3 and earlier ones know no restores. They continue open tasks at once, which can repeat a ``once``.
+    A version of gossamer that writes format 3 or earlier knows no restores. It continues open tasks at once, which can
+    repeat a ``once``.
 
     The whole file is verified before anything is written. This blocks. Raises ``BackupError`` and ``StorageFault``.
     """

@@ -15,7 +15,7 @@ class Cluster:
 
     Unless ``cluster_name`` is set, each node of a cluster reports its own name, such as ``rabbit@mq1``. Servers that
     were reached through a common host in a URL are one cluster, which keeps the name that was met first. So the ids
-    of a single server are those of 0.3, and separate servers have different ones.
+    of a single server are those in data of format 3, and separate servers have different ones.
     """
 
     def __init__(self, bookmarks: MutableMapping[str, Any], place: str, reported: str, hosts: Sequence[str]) -> None:

@@ -117,7 +117,7 @@ class RouteTable:
                     yield route, msgspec.structs.replace(row, problem=problem, remedy="Start it again")
 
     def _has_lost_node(self, key: str, row: Row) -> bool:
-        # 0.3 wrote no name, and its data may have rows of any age.
+        # Rows of format 3 have no name, and may be of any age.
         if not row.node:
             return False
         peer = self._peer(key)

@@ -16,7 +16,7 @@ from mesh.extensions.brokers.errors import Unusable
 from mesh.messaging.topics.pattern import ANY, Pattern
 
 VIA = "via"
-VIA_CHARS_MAX = 480  # an older node takes 512 bytes of metadata that it does not know
+VIA_CHARS_MAX = 480  # within the 512 bytes that a node takes of metadata that it does not know
 PATTERN_CHARS_MAX = 100  # the mark of a longer pattern stands for all topics
 
 

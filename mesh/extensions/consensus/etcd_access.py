@@ -153,7 +153,7 @@ class OwnEtcd:
     async def _are_voters_unused(self, timeout: float) -> bool:
         """A mesh that has moved to etcd by restarting its members still lists its voters, so they are asked.
 
-        False: too few answer, or they run 0.3. Raises ``ConsensusRefused`` if one of them uses no etcd.
+        False: too few answer. Raises ``ConsensusRefused`` if one of them uses no etcd.
         """
         voters = [voter for group in self._groups().values() for voter in group]
         if not voters:

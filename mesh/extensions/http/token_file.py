@@ -29,7 +29,7 @@ class Content:
     open_line: Holders = field(default_factory=dict)
     problems: list[str] = field(default_factory=list)
     is_whole: bool = False
-    former_names: dict[str, str] = field(default_factory=dict)  # of tokens without a name: that of release 0.2
+    former_names: dict[str, str] = field(default_factory=dict)  # of tokens without a name: that in format 2
 
 
 def parse(raw: bytes) -> Content:

@@ -114,8 +114,8 @@ def to_result(value: Any, result: Schema, streams: bool = False) -> types.CallTo
 def to_task_result(value: Any, result: Schema) -> types.CallToolResult:
     """Convert the result of a task. Its tool has no output schema, since a call may return a question instead.
 
-    So wrapped data is marked in the metadata. A text or None is only content, since a node of release 0.2 that
-    imports the tool would return the wrapper in its place.
+    So wrapped data is marked in the metadata. A text or None is only content, since a client that ignores the
+    mark would return the wrapper in its place.
     """
     content = to_contents(value)
     if value is None or isinstance(value, str) or parts_in(value) or output_schema(result, False) is None:

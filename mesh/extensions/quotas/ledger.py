@@ -20,7 +20,7 @@ right again whatever happened concurrently.
     claims     actor -> whether it is reclaiming now (``quota_reclaim.py``)
     used       actor -> counter: rights of a rate limit that it was handed, and that were used in the current period
 
-Two totals bound what can be given back. Older versions do not write them, which shows as a difference in:
+Two totals bound what can be given back. Writes from before they were added lack them, which shows as a difference in:
 
     granted - taken = all rights in the counter - reclaimed
 
@@ -121,7 +121,7 @@ class Ledger:
         if (taken := self._taken()) is not None:
             units = min(units, taken)
         if units:
-            # Takes of an older version are not in the total, so undoing them there would look like an excess.
+            # Some takes are not in the total, so undoing them there would look like an excess.
             with self._counted("granted", units) if taken is None else self._counted("taken", -units):
                 self.counter.increment(units)
         return units
@@ -132,7 +132,7 @@ class Ledger:
 
     @property
     def _has_totals(self) -> bool:
-        """False for a quota that an older version began."""
+        """False for a quota that was begun without totals."""
         return self._key in self.space.map(TOTALS) or self._key not in self.space.live_keys()
 
     @contextmanager
@@ -145,7 +145,7 @@ class Ledger:
                 (counter.increment if units >= 0 else counter.decrement)(abs(units))
 
     def _taken(self) -> int | None:
-        """The units that were taken and not given back. None: unknown, as an older version has changed the counter."""
+        """The units that were taken and not given back. None: unknown, as the totals lack a change of the counter."""
         entries, taken = self._read(), self._totals.counter("taken").value
         return taken + self._excess(entries) if self._are_totals_complete(entries) else None
 

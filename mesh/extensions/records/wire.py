@@ -121,7 +121,7 @@ class Header(Struct, array_like=True, frozen=True, gc=False):
     former: Config | None = None  # the keepers before the last change, in case its line is replaced
     notes: dict[str, bytes] = {}  # see ``Records.note``
     size: Number = 0  # the bytes of the bodies of its lines, also of those that were replaced
-    kept_since_ms: int = 0  # what that clock showed when ``until_ms`` was computed; 0 if 0.3 did that
+    kept_since_ms: int = 0  # what that clock showed when ``until_ms`` was computed; 0 in format 3
     is_restored: bool = False  # see ``restored``
 
     @property

@@ -389,7 +389,7 @@ async def _has_same_arguments(submission: Submission, existing: Submitted, sourc
         return True
     if existing.fingerprint:
         return False
-    # A task of an earlier release may have no fingerprint.
+    # A task of format 2 has no fingerprint.
     submitted = values.decode(submission.stored)
     stored = values.decode(await source.load(existing.stored))
     return values.fingerprint(submitted) == values.fingerprint(stored)

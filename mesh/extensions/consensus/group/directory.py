@@ -51,7 +51,7 @@ class Directory:
         self.group = next(iter(self.groups)) if len(self.groups) == 1 else ""
 
     def reopen(self) -> bool:
-        """Write all again if the space was dropped, as a member of 0.3 can do. Returns whether it was.
+        """Write all again if the space was dropped, as data of format 3 may record. Returns whether it was.
 
         New members would otherwise find no voters, and found a second group.
         """

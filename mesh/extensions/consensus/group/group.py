@@ -178,7 +178,7 @@ class Group:
             case wire.Consensus():
                 self._on_consensus(sender, note)
             case wire.Batch():
-                # The sender may not know of a move to etcd, as a member of 0.3 never does.
+                # The sender may not know of a move to etcd yet.
                 replica = self._replica_of(note.group) if self.is_in_use() else None
                 if replica is None or not replica.serve(sender, note):
                     self._send(sender, wire.Refused(note.attempt, "unavailable"))

@@ -296,7 +296,7 @@ class NodeAccess:
     async def task_ids(self) -> list[str]:
         """Return the ids of the tasks that may be this caller's. ``task`` decides that for each.
 
-        Tasks of older gateways look like those of members here. They come last, so they displace none of its own.
+        Tasks of format 2 look like those of members here. They come last, so they displace none of its own.
         Raises ``ListIncomplete``.
         """
         found: dict[str, str] = {}

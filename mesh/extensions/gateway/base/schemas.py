@@ -1,6 +1,6 @@
 """Prepares the JSON schemas of functions for clients.
 
-A schema may come from an earlier release or from an imported server, so nothing here relies on how it was written.
+A schema may come from a stored task or from an imported server, so nothing here relies on how it was written.
 """
 
 from __future__ import annotations

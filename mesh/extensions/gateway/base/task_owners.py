@@ -11,11 +11,11 @@ VIA = " (gateway client)"  # after the caller's name in ``by``, which lists of t
 
 
 class Origin(msgspec.Struct, frozen=True, omit_defaults=True):
-    """What a gateway stores as the ``about`` of a task. Gateways of all releases read and write this form.
+    """What a gateway stores as the ``about`` of a task. It is stored, so fields can only be added.
 
     ``context`` is the id of its A2A conversation, and ``message`` the one that started it, as protobuf. ``agent`` is
     the agent that the caller addressed, or "" for any. ``is_anonymous``: its gateway admits everyone; a gateway of
-    release 0.2 does not record that. ``result`` is the schema of the task's result, which is needed also when no
+    a task of format 2 lacks that. ``result`` is the schema of the task's result, which is needed also when no
     agent offers the task any more.
     """
 
@@ -39,7 +39,7 @@ class Scope(msgspec.Struct, frozen=True):
     """Who asks, and for which agent ("" for any).
 
     ``caller`` is None for a member of the mesh. ``is_known`` is false at a gateway that admits everyone.
-    ``former_name`` is what release 0.2 called this caller, if that differs.
+    ``former_name`` is the name of this caller in tasks of format 2, if that differs.
     """
 
     namespace: str = "default"
@@ -66,6 +66,6 @@ class Scope(msgspec.Struct, frozen=True):
         if origin is None or self.caller is None:
             return self.sees_members
         if origin.is_anonymous is None:
-            # Release 0.2 has stored it. In a later record, the former name is that of another caller.
+            # It is of format 2. In a later record, the former name is that of another caller.
             return origin.caller in (self.caller, self.former_name)
         return origin.caller == self.caller and origin.is_anonymous != self.is_known

@@ -89,7 +89,7 @@ def with_parts(value: Any, was_parts: bool | None, schema: Schema | None = None)
     """``value``, with its parts as ``Part`` again. The first two arguments are the fields of a ``Marked``.
 
     ``schema`` is that of its declared type. A dict counts as a part if that type allows no other dict, since a function
-    may pass on the plain result of a call. Keys decide only for a value from 0.2 whose type is not declared.
+    may pass on the plain result of a call. Keys decide only for a value of format 2 whose type is not declared.
     """
     schema, is_list = schema or {}, isinstance(value, list | tuple)
     wanted = items_of(schema, schema) if is_list else options_of(schema, schema)

@@ -90,7 +90,7 @@ async def _ask_members(
     context: Context, name: str, body: Any, returns: type[T]
 ) -> tuple[list[tuple[Peer, T, int]], list[str]]:
     """Each member with its answer and the time at which that arrived, and the names of those without a valid answer:
-    they are down, slow, or of an older version. Members that have left or were retired are not listed."""
+    they are down, slow, or lack this extension. Members that have left or were retired are not listed."""
     peers = [each for each in context.peers.values() if each.state != "left" and not context.is_retired(each.id)]
     answers: dict[Peer, tuple[T, int]] = {}
     turns = asyncio.Semaphore(ASKED_AT_ONCE)

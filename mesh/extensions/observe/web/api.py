@@ -89,7 +89,7 @@ class Api:
             async with asyncio.timeout(PROBE_S), self._probes:
                 return str(await self.ask("readiness", {}))
         except UnknownRequest:
-            return ""  # a node of an older release, which answers
+            return ""  # a node without this extension, which answers
         except NoNode:
             return "the node is not running"
         except (TimeoutError, ControlError):

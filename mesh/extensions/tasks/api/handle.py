@@ -540,7 +540,7 @@ class TaskHandle(Generic[Result]):
         # The type is checked before the answer is written, because the first answer counts.
         try:
             given = values.decode(raw)
-            # 0.2 accepted any items in a plain list or dict, so checking them has to be asked for.
+            # Programs rely on a plain list or dict with any items, so checking them has to be asked for.
             if strict or not values.is_loose_answer(asked.returns, given):
                 values.check_answer(asked.returns, given)
         except values.ValueUnfit as wrong:

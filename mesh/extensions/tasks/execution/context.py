@@ -660,7 +660,7 @@ class TaskContext(BaseTaskContext):
         """Give an operation its name in the journal, and return the result of ``work``."""
         attempt = self._attempt
         if name == "":
-            # Programs for 0.2 may call a step "", which here stands for the function of the task.
+            # Programs may call a step "", which here stands for the function of the task.
             name = EMPTY_NAME
         await attempt.admit(is_named=name is not _unnamed)
         # The check comes first, so that a call that is refused does not use up its name.

@@ -153,7 +153,7 @@ class Step:
         is_resolved = self._name in attempt.status.resolved
         reading = entry.reading
         if not entry.at_ms and not is_resolved:
-            # Only 0.2 recorded no time, and it recorded a result whatever its annotation.
+            # Only entries of format 2 have no time, and their results may not fit the annotation.
             reading = "unchecked"
         # A field with a default factory may be missing: a person has left it out, or a deploy has added it.
         if is_resolved or (self._raw is None and values.has_factories(self._wanted)):
@@ -326,7 +326,7 @@ class Step:
 
     def _encode(self, value: Any) -> None:
         """Encode what the function has returned. Raises ``UnfitValue``."""
-        # 0.2 saw no annotation behind a `partial` or a callable object, so its programs expect plain values there.
+        # Behind a `partial` or a callable object, programs expect plain values if the result misses its annotation.
         is_hint = inspect.isroutine(self._function) or inspect.isclass(self._function)
         try:
             result = values.encode_result(value, self._wanted, is_hint=is_hint, has_had_effect=self._operation.is_once)
@@ -506,13 +506,13 @@ async def _read_value(attempt: Attempt, operation: Operation, stored: Raw, wante
 
 async def _read_answer(attempt: Attempt, operation: Operation, answer: Answered, returns: Any, schema: Any) -> Any:
     """Decode ``answer`` as the type ``returns``, which has ``schema``. Raises ``ValueUnfit``."""
-    # Only 0.2 left out `is_parts`, and it checked no more than the outermost type of an answer.
+    # Only answers of format 2 lack `is_parts`, and no more than their outermost type was checked.
     reading: Reading = "unchecked" if answer.is_parts is None else "strict"
     try:
         return await _read_value(attempt, operation, answer.stored, Any if returns is None else returns, reading)
     except values.ValueUnfit:
         asked = attempt.status.questions.get(answer.name)
-        # A schema of 0.2 has another form, so it cannot show that a deploy has changed the type.
+        # A schema of format 2 has another form, so it cannot show that a deploy has changed the type.
         has_same_type = asked is not None and (asked.returns == schema or asked.is_parts is None)
         value = values.decode(await attempt.load(operation, answer.stored))
         if has_same_type and values.is_loose_answer(schema, value) and not values.has_own_checks(returns):

@@ -16,7 +16,7 @@ from typing import NamedTuple, Protocol, TypeVar
 from mesh.extensions.tasks.journal.entries import FIRED_TIMERS_MAX, FiredTimer, Paced, is_unnamed
 
 SAME_MS = 20  # timers that are due within this time fire together
-NEAR_MS = 1000  # 0.3 recorded no delays, and took each timer that is due so near a recorded time for the one that fired
+NEAR_MS = 1000  # entries of format 3 have no delay: each timer that is due so near their time counts as fired
 DEADLINES_MAX = 8  # the last ones, which a later timer may share
 OUTCOMES_MAX = 1000  # since the last timer; those before them are not recorded
 TICKS_MAX = 100  # timers of one branch between two calls, so that a loop with ``asyncio.sleep`` fills no journal
@@ -202,7 +202,7 @@ class Pace:
             if fired.at_ms >= next_end_ms:
                 break
             for timer in pending():
-                # Many timers can be near a time of 0.3, also one that an outcome came just in time for.
+                # Many timers can be near a time without a delay, also one that an outcome came just in time for.
                 if _is_same(timer.start, fired) and (fired.delay_ms is not None or timer.start.due_ms < next_end_ms):
                     return timer
         return None

@@ -276,7 +276,7 @@ class Names:
         It consists of the enclosing step, the duration, and the count among equal sleeps since the last checkpoint.
         """
         self.slept += 1
-        # A journal that was imported from 0.2 knows a sleep only by its number.
+        # A journal that was imported from format 2 knows a sleep only by its number.
         numbered = TIMER + str(self.slept)
         if numbered in status.timers or numbered in status.outcomes:
             return numbered

@@ -6,7 +6,7 @@ field goes at the end and has a default. Tags and the order of fields are stored
 These fields mean the same in every entry:
 
 - ``stored`` is one encoded value (see ``values``), or a reference to a large one.
-- ``is_parts`` is whether that value was a ``Part`` or a list of them. It is None if 0.2 wrote the entry.
+- ``is_parts`` is whether that value was a ``Part`` or a list of them. It is None in entries of format 2.
 - ``at_ms``, ``until_ms``, ``start_ms`` and ``next_ms`` are milliseconds since 1970. An ``at_ms`` of 0 is unknown.
 - The ``id`` of a command lets its writer find out whether the command had an effect.
 
@@ -53,7 +53,7 @@ _EXTENSION_MARKERS = frozenset(b"\xc7\xc8\xc9\xd4\xd5\xd6\xd7\xd8")  # the first
 
 
 class Large(msgspec.Struct, frozen=True, array_like=True):
-    """The location of a large value: in lines of the record, or in a blob if 0.2 stored it."""
+    """The location of a large value: in lines of the record, or in a blob if it comes from format 2."""
 
     size: int  # in bytes
     first: int = 0  # the number of its first line
@@ -89,7 +89,7 @@ def shown(stored: Raw) -> Any:
 class KeySearch(IntEnum):
     """How far the submitter of a task has searched for another one with its key. See ``key_settlement``."""
 
-    NEEDLESS = 0  # the task has no key, consensus has registered its key, or an earlier release has submitted it
+    NEEDLESS = 0  # the task has no key, consensus has registered its key, or it is from before format 4
     COMPLETE = 1
     PARTIAL = 2
     WITHOUT_SUCCESSORS = 3  # the members that stopped last were absent, and would have the only copies
@@ -463,7 +463,7 @@ class Cancelled(Entry, frozen=True, tag="cancelled"):
 
     @property
     def timer_times(self) -> tuple[int, ...]:
-        """``timers``. 0.3 recorded a timer at the time of its cancel, unless it had one from the last 20 ms."""
+        """``timers``. Format 3 lacks them, and has a timer at the time of the cancel or from the 20 ms before it."""
         return tuple(range(self.age_ms - 20, self.age_ms + 1)) if self.timers is None else self.timers
 
 
@@ -484,7 +484,7 @@ class FiredTimer(NamedTuple):
     """A timer of asyncio that has fired while its function had an open call. Times are as in ``Paced``."""
 
     at_ms: int
-    delay_ms: int | None = None  # 0.3 recorded only the time
+    delay_ms: int | None = None  # entries of format 3 have only the time
     # Of the first timer with the same deadline. No time passes on replay, so all that share it get this delay there.
     first_delay_ms: int = 0
     outcome_ms: int = 0  # the time of the last outcome before it started
@@ -500,8 +500,8 @@ class Paced(Entry, frozen=True, tag="pace"):
     step: str  # as in ``Called``
     # For each operation, when it was called and when its outcome was seen. None means after the last of ``timers``.
     calls: dict[str, tuple[int, int | None]]
-    timers: list[int]  # the times of ``fired``, which is all that 0.3 writes and reads
-    is_first: bool = False  # it replaces the earlier entries, as the first one of each run did in 0.3
+    timers: list[int]  # the times of ``fired``, which is all that entries of format 3 have
+    is_first: bool = False  # it replaces the earlier entries, as the first one of each run does in format 3
     fired: list[FiredTimer] | None = None
     cleared: list[int] = []  # the times of earlier timers that no longer count
 
@@ -641,7 +641,7 @@ class Ended(Entry, frozen=True, tag="ended"):
     at_ms: int
     stored: Raw = NOTHING  # the result
     error: str = ""
-    requests: int = 0  # in a journal of 0.2, the number of the last request that the task had seen
+    requests: int = 0  # in a journal of format 2, the number of the last request that the task had seen
     # What runs again after a retry: the operations whose failure ended the task, or the clean-up of a canceled one.
     clears: tuple[str, ...] = ()
     keep_ms: int = 0  # overrides ``Started.keep_ms``, unless it is 0
@@ -679,7 +679,7 @@ class Accepted(Entry, frozen=True, tag="accepted"):
 
 
 class Migrated(Entry, frozen=True, tag="migrated"):
-    """0.3 has imported the entries before this one. Members that run 0.3 recognize a duplicate import by it."""
+    """In format 3, the entries before this one come from format 2. The importer chooses among duplicates by it."""
 
 
 Command: TypeAlias = Accepted | Answered | Requested | Resolved | Signaled
@@ -745,7 +745,7 @@ _decode = msgspec.msgpack.Decoder(AnyEntry).decode
 
 def encode(value: Any) -> bytes:
     """Encode an entry, a part of one, or a head."""
-    # The defaults of the last fields are left out, so the usual entry has the bytes that 0.3 writes.
+    # The defaults of the last fields are left out, so the usual entry has the same bytes as in format 3.
     if type(value) is StepCompleted and value.reading == "strict":
         omitted = 1
     elif type(value) is Submitted and not (value.key_search or value.start_delay_ms or value.preference):
@@ -757,7 +757,7 @@ def encode(value: Any) -> bytes:
 
 
 def decode(body: bytes) -> AnyEntry | None:
-    """Decode an entry. Return None for one that this release does not know, so that readers can skip it."""
+    """Decode an entry. Return None for one that this version does not know, so that readers can skip it."""
     try:
         entry: AnyEntry = _decode(body)
     except msgspec.ValidationError:

@@ -85,8 +85,8 @@ class LeaseRecords:
             record.is_retried = True
             record.writes = ()
 
-    def on_older_owner(self) -> None:
-        """An owner of 0.3 continues open blocks under leases that it does not record, which would look like rivals."""
+    def on_unrecorded_owner(self) -> None:
+        """In format 3, an owner continues open blocks under unrecorded leases, which would look like rivals."""
         for record in list(self.by_token.values()):
             if record.state == "held" or record.is_retried:
                 self.forget(record.token)

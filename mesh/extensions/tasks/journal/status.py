@@ -321,7 +321,7 @@ class Status:
     @property
     def may_lose_key(self) -> bool:
         """Whether this record can still be dropped for another one with its key."""
-        # An owner that runs 0.3 starts a ``once`` or a child without settling the key.
+        # An owner of format 3 may have started a ``once`` or a child without settling the key.
         return not (self.is_key_settled or self.is_over or self.onces or self.child_records)
 
     @property
@@ -476,7 +476,7 @@ class Status:
 
     @property
     def wishes(self) -> int:
-        """The name that 0.2 had for the number of the last request at its end."""
+        """The number of the last request at its end. Programs may use this former name."""
         return 0 if self.end is None else self.end.requests
 
     @property
@@ -682,7 +682,7 @@ class Status:
             removal_ms = failure.at_ms + (self.keep_ms or KEEP_MS)
             self.keep_ms = max(1, removal_ms - entry.at_ms)
         elif isinstance(entry, Started):
-            # 0.2 wrote no entry for a retry, so in an imported journal the next start implies it.
+            # Format 2 has no entry for a retry, so in an imported journal the next start implies it.
             self._retry(CAUSES["retry"])
             self._apply(entry)
 
@@ -1011,7 +1011,7 @@ class Status:
         if self.released is None and entry.cause not in ("closed", "lost"):
             self.leases.on_silent_owner()
         if not entry.code:
-            self.leases.on_older_owner()
+            self.leases.on_unrecorded_owner()
         if self.waits and not self.is_busy and not self.is_backing_off and not self.call_records.last_waits:
             self.call_records.last_waits = frozenset(self.waits)
             self.call_records.waiting_code = self.call_records.code
@@ -1236,7 +1236,7 @@ class Status:
         self.calls = {}
         self.frontier = ""
         # Unnamed waits are counted anew from here. A later sleep would find the outcome of an earlier one under its
-        # name, and end at once. A wait that is still open keeps its name, unless that is a mere position, as in 0.2.
+        # name, and end at once. A wait that is still open keeps its name, unless that is a position (format 2).
         for operation in list(self.unnamed):
             is_position = operation.removeprefix(TIMER).isdecimal()
             if operation not in self.waits or is_position:

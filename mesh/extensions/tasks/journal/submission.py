@@ -103,7 +103,7 @@ def prepare(
     """
     stored = encoded(arguments, "the arguments")
     if key == "":
-        # An empty key is usually a missing value. 0.2 accepted it from a node that submits by name, so that case
+        # An empty key is usually a missing value. Programs that submit by name may rely on it, so that case
         # only gets a warning.
         if callable(task) or id is not None:
             raise ValueError("the key is empty, so all such submissions would be one task: pass `key=None` for no key")

@@ -102,7 +102,7 @@ def encode_result(value: Any, wanted: Any, *, is_hint: bool = True, has_had_effe
     raw = encode(value)
     if not is_hint:
         return Result(raw, "plain", str(unfit))
-    # 0.2 accepted a result that only misses its annotation. Refusing it would fail programs that work.
+    # A result that only misses its annotation is accepted. Refusing it would fail programs that work.
     build = partial(decode_result, wanted=wanted, reading="loose")
     with suppress(Mismatch, ValueUnfit):
         built = build(raw)

@@ -53,7 +53,7 @@ class Offer(msgspec.Struct, array_like=True, frozen=True):
     version: str | None
     epoch: int  # the epoch of the next owner
     cause: str = ""  # what became of the last owner, or "" if there was none
-    line: bytes = b""  # unused; it keeps ``row`` at the position where 0.3 expects it
+    line: bytes = b""  # unused; it keeps ``row`` at the position where other members expect it
     row: bytes = b""  # the encoded header of the record; if the lines come with it, it grants the first ballot
 
 

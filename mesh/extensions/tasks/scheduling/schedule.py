@@ -152,7 +152,7 @@ class Schedule:
 
         Earlier times are not made up for. Otherwise a deploy that changes the schedule would run the task at once.
         """
-        # 0.2 stored no digest, and is assumed to have had this schedule.
+        # Data of format 2 has no digest, and is assumed to have had this schedule.
         if self._get(self._digest_key) not in (None, self._digest):
             self._set(self._since_key, began_ms)
         self._set(self._digest_key, self._digest)

@@ -15,7 +15,7 @@ from mesh.extensions.tasks.journal.entries import Ended
 from mesh.extensions.tasks.journal.head import Head, decode_head
 from mesh.transport.identity import NodeId
 
-DROPPED_KEEP_MS = 1  # marks the end of a duplicate, as in 0.3
+DROPPED_KEEP_MS = 1  # marks the end of a duplicate in stored journals, so it must not change
 
 
 class Record(NamedTuple):

@@ -42,7 +42,7 @@ async def test_it_has_each_member_with_a_disk_and_names_the_others(tmp_path: Pat
     assert read_space(tmp_path / "new", "main").document.counter("unflushed").value == 1
 
 
-@pytest.mark.parametrize("reason", ["serve_backups is off", "earlier release", "open mesh", "announced"])
+@pytest.mark.parametrize("reason", ["serve_backups is off", "does not serve backups", "open mesh", "announced"])
 async def test_a_member_that_does_not_give_its_data_fails_it(tmp_path: Path, reason: str, monkeypatch) -> None:
     async def ends_early(receiver: str):
         yield [("node.key", 2), ("state.db", 2)]
@@ -51,7 +51,7 @@ async def test_a_member_that_does_not_give_its_data_fails_it(tmp_path: Path, rea
     config = NodeConfig(serve_backups=reason != "serve_backups is off")
     async with node_in(tmp_path / "a") as a, node_in(tmp_path / "b", bootstrap=a.addresses, config=config) as b:
         await a.wait_for_members(2)
-        if reason == "earlier release":
+        if reason == "does not serve backups":
             monkeypatch.setattr("mesh.extensions.backup.collect.BACKUP_REQUEST", "mesh/unknown")
         elif reason == "open mesh":
             monkeypatch.setattr(Node, "is_loopback_only", False)

@@ -68,7 +68,7 @@ function Signal({ task, awaited, onSent }) {
 }
 
 function Running({ task: { running, node } }) {
-  if (running === null) return html`<${Notice}><bdi>${node}</bdi> does not report the running step. It may be blocked, or run an older release.<//>`;
+  if (running === null) return html`<${Notice}><bdi>${node}</bdi> does not report the running step. It may be blocked.<//>`;
   return running?.length > 0 && html`<${Card} title="Running now" id="running" aside=${html`<span>on <bdi>${node}</bdi></span>`}>
     <div class="body">
       ${running.map(({ kind, name, duration_ms, stack }) => html`<details key=${name}>
