@@ -38,12 +38,14 @@ from mesh.extensions.tasks.journal.interface import prepare
 from mesh.extensions.tasks.journal.status import Status
 from mesh.extensions.tasks.store.duplicates import Record, dropped, find_all, is_dropped
 from mesh.extensions.tasks.store.record_journal import Bodies, add_lines
+from mesh.transport.errors import WrongVersion
 from mesh.transport.identity import NodeId
 
 if TYPE_CHECKING:
     from mesh.extensions.tasks.store.store import TaskStore
 
 TURN_S = 3.0  # for one member to create a record before the next one tries (guess: it takes milliseconds)
+UPGRADE_S = 90.0  # for a refused node to return upgraded, with what it has done meanwhile (guess)
 ANSWER_S = 10.0
 KEEP_MIN_MS = 1000
 
@@ -80,6 +82,7 @@ class TaskImport:
         self._batcher = batcher
         self._obstacle: object = None
         self._obstacle_since = 0.0
+        self._upgraded_by = 0.0
         self._asked: list[NodeId] = []  # for their old copies, in this try
         self.is_wanted = False
 
@@ -176,6 +179,7 @@ class TaskImport:
             self._wait_for_turn(holders, records)
         if not best.closed_ms:
             await self._claim(sources)
+            self._wait_for_outdated_nodes()
         if not {*self._members.present()}.issubset(self._asked):
             raise self._waits_for("the copy of a member that has just arrived")
         await self._create(entries, best, is_unique=not records)
@@ -221,6 +225,14 @@ class TaskImport:
                 continue
             if not isinstance(answer, Answer) or not _is_unchanged(answer, sources[member]):
                 raise self._members.unreachable(self._id, [member])
+
+    def _wait_for_outdated_nodes(self) -> None:
+        """A refused node does not hear of the import, so both would run the task."""
+        if names := self._context.outdated_nodes():
+            self._upgraded_by = self._context.clock() + UPGRADE_S
+            raise self._waits_for(f"{names[0]} to stop, which may still run it: {WrongVersion.remedy}")
+        if self._context.clock() < self._upgraded_by and self._members.away():
+            raise self._waits_for(f"the return of a node that has stopped for its upgrade, at most {UPGRADE_S:g} s")
 
     def _next_epoch(self, sources: dict[NodeId, Header]) -> tuple[int, str]:
         return max(copy.epoch[0] for copy in sources.values()) + 1, str(self._context.id)

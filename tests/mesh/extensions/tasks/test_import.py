@@ -8,13 +8,14 @@ from typing import Any
 import pytest
 from msgspec.msgpack import decode, encode
 
-from mesh import AlreadyAnswered, TaskCanceled, TaskFailed, UnknownTask
+from mesh import AlreadyAnswered, KeepersUnreachable, TaskCanceled, TaskFailed, UnknownTask
 from mesh.compat.format_2.records import read_entry
 from mesh.extensions.blobs.wire import FENCED, Line
 from mesh.extensions.tasks.journal.entries import EMPTY_NAME
 from mesh.extensions.tasks.journal.wire import id_of
 from sim import SimNode, World
 from tests.mesh.extensions.tasks.support import WITHIN_S, Shop, events_named, start, step_until, submit
+from tests.mesh.test_outdated import WAY, use_releases
 
 ID = id_of("default", "order", "k")
 ARGUMENTS = {"steps": 2, "asks": True}
@@ -219,6 +220,20 @@ def test_a_damaged_copy_gives_way_to_another(world: World) -> None:
     assert hosts[0].rot(1 << 20, lambda table, key: not key.endswith(b"/0000000003"))
     restart(*hosts)
     assert result(world, hosts[0]) == "pay" and not shop.ran
+
+
+def test_a_task_waits_while_a_refused_node_may_run_it(world: World, monkeypatch) -> None:
+    new, old = start(world, 2, shop := Shop())
+    leave(world, STEPPED, [])
+    use_releases(monkeypatch, old.name)
+    restart(new, old)
+    with pytest.raises(KeepersUnreachable, match=WAY):
+        result(world, new)
+    assert not shop.ran
+    old.kill()
+    world.run_for(55.0)
+    assert not shop.ran  # it may return with a better copy
+    world.run_until(lambda: shop.ran, within=200.0)
 
 
 @pytest.mark.parametrize(
