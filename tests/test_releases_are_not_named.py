@@ -17,23 +17,8 @@ import pytest
 ROOT = Path(__file__).resolve().parent.parent
 PACKAGES = ("crdt", "gossamer", "mesh", "sim", "transport")
 
-COMPAT = ("mesh/compat/*", "crdt/compat.py", "transport/compat.py")
+COMPAT = ("mesh/compat/*", "crdt/compat/*", "transport/compat.py")
 STORED_FORMATS = ("mesh/state/disk/data_format.py",)
-
-# TEMPORARY: these are not cleaned yet. Remove each pattern once its files pass, and then the list.
-NOT_CLEANED_YET = (
-    "gossamer/*",
-    "mesh/__init__.py",
-    "mesh/loaders.py",
-    "mesh/cli/*",
-    "mesh/control/*",
-    "mesh/core/restore_extension.py",
-    "mesh/extensions/*/cli/*",
-    "mesh/extensions/*/client.py",
-    "mesh/extensions/*/client_requests.py",
-    "mesh/extensions/agents/agent.py",
-    "mesh/extensions/agents/hooks.py",
-)
 
 NUMBER = r"(?<![\w.])0\.[1-9](?:\.0)?(?!\w|\.\d)"
 RELEASE = re.compile(
@@ -74,7 +59,7 @@ def sources() -> Iterator[Path]:
     for package in PACKAGES:
         for path in sorted((ROOT / package).rglob("*")):
             name = path.relative_to(ROOT).as_posix()
-            is_exempt = any(fnmatch(name, pattern) for pattern in (*COMPAT, *STORED_FORMATS, *NOT_CLEANED_YET))
+            is_exempt = any(fnmatch(name, pattern) for pattern in (*COMPAT, *STORED_FORMATS))
             is_ours = not name.startswith("mesh/transport/") and "/vendor/" not in name
             if path.suffix in (".py", ".js") and is_ours and not is_exempt:
                 yield path
@@ -93,7 +78,7 @@ def test_no_code_names_a_release() -> None:
 
 def test_each_exempt_pattern_names_a_file() -> None:
     names = [path.relative_to(ROOT).as_posix() for package in PACKAGES for path in (ROOT / package).rglob("*.py")]
-    patterns = (*COMPAT, *STORED_FORMATS, *NOT_CLEANED_YET)
+    patterns = (*COMPAT, *STORED_FORMATS)
     assert [pattern for pattern in patterns if not any(fnmatch(name, pattern) for name in names)] == []
 
 

@@ -24,7 +24,7 @@ BENCHES = {
     "messages": "a million messages, latency, questions; Zenoh, ZeroMQ, NATS",
     "agents": "a call by capability, beside node.request and Ray",
     "tasks": "tasks through three processes, beside Ray, DBOS and Temporal",
-    "task_release": "short and three-step tasks, beside the previous release",
+    "task_release": "short and three-step tasks, beside another installation of gossamer",
     "consensus": "linearizable puts, and a killed leader, beside etcd",
     "gateways": "processor time of an A2A call, beside a2a-sdk's own server",
     "bridges": "100,000 records into batched calls, beside the brokers' clients",

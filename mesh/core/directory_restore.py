@@ -65,8 +65,8 @@ def restoring(directory: Path, *, as_copy: bool) -> Iterator[Path]:
 
 
 def _mark(draft: Path, as_copy: bool) -> None:
-    """The directory keeps its format, since a backup is the way back to an earlier release. A copy does not: that
-    release would ignore the mark, and join the mesh."""
+    """The directory keeps its format, so that the version that wrote it can open it. A copy does not: a version of
+    a format without restores would ignore the mark, and join the mesh."""
     number = data_format.read_format(draft)
     mark_restored(draft, as_copy=as_copy)
     if as_copy:

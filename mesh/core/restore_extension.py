@@ -15,7 +15,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from crdt import CrdtError
-from mesh.base.errors import AccessDenied, MeshError, NoHandler
+from mesh.base.errors import AccessDenied, MeshError
 from mesh.core.extension import JOIN_S, Context, Extension
 from mesh.messaging.content.received import Message
 from mesh.protocol.facts import NodeRestored
@@ -103,8 +103,8 @@ class RestoreExtension(Extension):
     async def _compare(self, member: NodeId) -> None:
         try:
             theirs = msgspec.convert(await self.context.query(member, POSITIONS, timeout=ASK_S), Positions)
-        except (NoHandler, AccessDenied):
-            theirs = {}  # it runs 0.3, so what joining fetches has to do
+        except AccessDenied:
+            theirs = {}  # it will never answer, so what joining fetches has to do
         except (MeshError, msgspec.ValidationError):
             return
         if all(self._spaces.covers(stream, clock) for stream, clock in theirs.items()):
@@ -132,8 +132,8 @@ class RestoreExtension(Extension):
         async def ask(member: NodeId) -> int:
             try:
                 return msgspec.convert(await context.query(member, TIME, timeout=ASK_S), int)
-            except (NoHandler, AccessDenied, msgspec.ValidationError):
-                return 0  # it runs 0.3
+            except (AccessDenied, msgspec.ValidationError):
+                return 0
 
         disks = [peer.id for peer in context.peers.values() if peer.has_disk and peer.is_present]
         return max(await asyncio.gather(*map(ask, disks)), default=0)
@@ -149,7 +149,7 @@ class RestoreExtension(Extension):
         if mark is None or mark.has_rights:
             return None
         if mark.has_former_writes:
-            return "its shares of bounded counters are not usable yet", "upgrade all members of 0.3, and check its disk"
+            return "its shares of bounded counters are not usable yet", "check its disk"
         names = ", ".join(map(self.context.name_of, self._awaited()[:NAMES_SHOWN])) or "its mesh"
         return (
             f"its shares of quotas and bounded counters wait until it has compared its writes with {names}",

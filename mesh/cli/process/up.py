@@ -38,7 +38,7 @@ from mesh.core.node import HAND_OVER_S
 from mesh.transport.base import StorageFault, StorageInUse
 from mesh.transport.errors import KeyFileUnsafe, TransportError
 from mesh.transport.keyfile import KEY_FILE
-from mesh.transport.mesh_keys import spelled, text_of
+from mesh.transport.mesh_keys import text_of
 from mesh.transport.system.files import remove
 from mesh.transport.system.private_files import make_private_folder
 from mesh.transport.system.signals import affordable_grace_s
@@ -136,13 +136,6 @@ def read_secret(path: Path | None) -> str | None:
         complain(
             f"the secret in {path} is short enough to be guessed", f"create one of 128 bits: gossamer secret > {path}"
         )
-    with contextlib.suppress(UnicodeDecodeError):  # UTF-16 was never taken for another secret, but refused
-        if spelled(secret) != raw.decode().strip().encode():
-            complain(
-                f"{path} contains more than the secret (a byte-order mark, capitals, quotes …): this node ignores "
-                "that, but an older gossamer does not",
-                "if you run an older one, save the secret as `gossamer secret` prints it",
-            )
     return secret
 
 

@@ -56,7 +56,7 @@ class TasksLoader(Extension):
             context.serve(FORWARD, self._on_forward)
 
     def start(self) -> None:
-        # Tasks of an earlier release must continue even if this program never uses tasks itself.
+        # Tasks of format 2 must continue even if this program never uses tasks itself.
         if not self.context.store(IMPORT_STORE).is_empty:
             _ = self.tasks.engine.store.importer
 

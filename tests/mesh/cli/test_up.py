@@ -230,7 +230,7 @@ def test_a_secret_file_is_read_as_people_save_it(tmp_path: Path, capsys: pytest.
         assert capsys.readouterr().err == ""
     file.write_text(f"SECRET={secret.upper()}", "utf-8-sig")
     assert spelled(read_secret(file) or "") == secret.encode()
-    assert "an older gossamer does not" in capsys.readouterr().err
+    assert capsys.readouterr().err == ""
     file.write_text("pässword", "latin-1")
     with pytest.raises(ControlError, match="neither UTF-8 nor UTF-16"):
         read_secret(file)

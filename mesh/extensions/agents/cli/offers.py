@@ -34,7 +34,7 @@ class Offers:
 
     def _offers(self) -> Iterator[tuple[str, dict[str, Any]]]:
         for agent in self._agents:
-            if self._kind == "tasks" and "task_versions" in agent:  # an older node lists one version of each task
+            if self._kind == "tasks":
                 yield from ((each["name"], each) for each in agent["task_versions"])
             else:
                 yield from agent[self._kind].items()

@@ -65,7 +65,7 @@ class ControlAccess:
     async def events(self, id: str, after: int = 0) -> AsyncGenerator[Event, None]:
         async with aclosing(self._stream("task-watch", id=id, after=after)) as events:
             async for event in events:
-                yield SimpleNamespace(**{"question": None, "is_parts": None, **event})  # an older node sends neither
+                yield SimpleNamespace(**event)
 
     async def info(self, id: str) -> TaskInfo:
         task = await self._ask("task-show", id=id)
