@@ -8,50 +8,10 @@ from gossamer.shadowing import require_ours
 
 require_ours("crdt")
 
-from crdt import (
-    CHANGE_BYTES_MAX,
-    DEPTH_MAX,
-    KEY_BYTES_MAX,
-    VALUE_BYTES_MAX,
-    ActorReused,
-    Bounded,
-    BoundExceeded,
-    CausalBufferFull,
-    Change,
-    ChangeTooLarge,
-    Conflict,
-    Counter,
-    CrdtError,
-    Cursor,
-    Document,
-    Event,
-    Flag,
-    HistoryCut,
-    InvalidBytes,
-    InvalidValue,
-    List,
-    LogClosed,
-    Map,
-    Multi,
-    ObjectRemoved,
-    Objects,
-    Register,
-    Restored,
-    Set,
-    StrictFlag,
-    StrictSet,
-    Table,
-    Text,
-    TransactionOpen,
-    TypeClash,
-    UnknownOperation,
-    Value,
-    VectorClock,
-    fold,
-)
 from crdt.core.causal import Op, Store
 from crdt.engine.change import Item
 from crdt.engine.transaction import Transaction
+from crdt.names import *
 from crdt.types.handle import Handle
 
 __all__ = [

@@ -27,7 +27,8 @@ def tree_of(module: str) -> ast.Module:
     """The source of a module, which need not be imported."""
     spec = find_spec(module)
     assert spec is not None and spec.origin is not None
-    return ast.parse(Path(spec.origin).read_text(encoding="utf-8"))
+    path = Path(spec.origin)
+    return ast.parse((path.with_suffix(".pyi") if module == "gossamer" else path).read_text(encoding="utf-8"))
 
 
 @functools.cache

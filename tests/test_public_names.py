@@ -13,7 +13,8 @@ from pathlib import Path
 import pytest
 
 import gossamer
-from tests.public_api import MODULES, PACKAGES, exported, listed, members, named_by, names_in
+from tests import stubs
+from tests.public_api import MODULES, PACKAGES, exported, listed, members, named_by
 
 ROOT = Path(__file__).resolve().parent.parent
 
@@ -46,7 +47,9 @@ def test_every_class_in_a_public_signature_can_be_imported() -> None:
 
 
 def test_type_checkers_see_the_same_objects_as_programs() -> None:
-    static = names_in("gossamer")
+    assert stubs.STUB.read_text(encoding="utf-8") == stubs.stub(), "run: python -m tests.stubs"
+    static = {}
+    exec(stubs.stub(), static)
     assert [name for name in listed("gossamer") if static[name] is not getattr(gossamer, name)] == []
 
 

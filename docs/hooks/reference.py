@@ -16,6 +16,7 @@ import re
 import textwrap
 from collections.abc import Iterator
 from importlib import import_module
+from pathlib import Path
 from typing import Any
 
 from mkdocs.structure.files import File, Files
@@ -115,7 +116,9 @@ def public_names() -> list[Public]:
 
 def _listed_names(module: Any) -> list[str]:
     """``__all__`` as it is written. At run time it also has deprecated names."""
-    for node in ast.parse(inspect.getsource(module)).body:
+    path = Path(module.__file__)
+    source = (path.with_suffix(".pyi") if module is gossamer else path).read_text(encoding="utf-8")
+    for node in ast.parse(source).body:
         if isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) == "__all__":
             return list(ast.literal_eval(node.value))
     raise LookupError(f"{module.__name__} has no __all__")
