@@ -418,26 +418,12 @@ def test_tests_reach_the_inside_through_one_module() -> None:
 
 
 def test_every_package_says_what_it_is_for() -> None:
-    """A docstring and ``__all__`` in each ``__init__.py``, and a docstring on top of every module."""
-    wrong = []
-    for path in sources(*(f"{package}/*" for package in PACKAGES)):
-        tree = ast.parse(path.read_text(encoding="utf-8"))
-        if not ast.get_docstring(tree):
-            wrong.append(told(path, 1, "no docstring"))
-        is_reexported = "import __all__ as __all__" in path.read_text(encoding="utf-8")
-        if (
-            path.name == "__init__.py"
-            and not is_reexported
-            and not any(
-                isinstance(node, ast.Assign | ast.AnnAssign)
-                and any(
-                    isinstance(target, ast.Name) and target.id == "__all__"
-                    for target in (node.targets if isinstance(node, ast.Assign) else [node.target])
-                )
-                for node in tree.body
-            )
-        ):
-            wrong.append(told(path, 1, "no __all__"))
+    """A docstring on top of every module."""
+    wrong = [
+        told(path, 1, "no docstring")
+        for path in sources(*(f"{package}/*" for package in PACKAGES))
+        if not ast.get_docstring(ast.parse(path.read_text(encoding="utf-8")))
+    ]
     assert not wrong, "\n".join(wrong)
 
 

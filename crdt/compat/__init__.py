@@ -102,7 +102,7 @@ class _Alias(Loader):
         new = import_module(self._new)
         if hasattr(module, "__path__"):
             # A package keeps its empty path. With that of the new package, Python would load each module again.
-            vars(module).update(__getattr__=partial(getattr, new), __all__=new.__all__)
+            vars(module).update(__getattr__=partial(getattr, new), __all__=getattr(new, "__all__", []))
             return
         if self._warns:
             warnings.warn(f"{module.__name__} is now {self._new}", DeprecationWarning, stacklevel=2)

@@ -1,3 +1,1 @@
 """What all values rest on: actors, clocks, paths, plain values, and the causal kernel."""
-
-__all__: list[str] = []

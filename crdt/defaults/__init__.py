@@ -9,5 +9,3 @@ They consist of ordinary operations, so a replica needs no rule of its own to jo
    writer that receives this removes it before the program can read it (``reconciliation``). Only the author of a
    second copy moves its letters, and subtracts it from a counter.
 """
-
-__all__: list[str] = []

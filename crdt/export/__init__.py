@@ -1,3 +1,1 @@
 """Exports: the values of a document with their types, as JSON, and the writes that restore them."""
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """Lists and texts: the Fugue sequence, its compact storage, moves and nested objects."""
-
-__all__: list[str] = []

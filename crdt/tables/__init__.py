@@ -3,5 +3,3 @@
 ``model`` converts between records and plain values, and ``shape`` chooses the type of each field. ``reading``,
 ``writing`` and ``edits`` connect plain values with the document. ``index`` answers queries, and programs use ``table``.
 """
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """The value types, one file each."""
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """What all layers of a node share: errors, the messages on a link, and small helpers."""
-
-__all__: list[str] = []

@@ -3,5 +3,3 @@
 It uses only the public interface of a node. Slow imports wait until a command needs them, so that help and completion
 answer at once. Text from a peer is escaped before it reaches a terminal.
 """
-
-__all__: list[str] = []

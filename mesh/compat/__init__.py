@@ -1,3 +1,1 @@
 """All that exists only for the programs and the data of earlier releases."""
-
-__all__: list[str] = []

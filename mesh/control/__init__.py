@@ -1,3 +1,1 @@
 """The control protocol, by which a command in another process uses a running node."""
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """A node without its extensions: start and stop, members, messages and state, and the interface for extensions."""
-
-__all__: list[str] = []

@@ -2,5 +2,3 @@
 
 ``mesh/base/extensions.py`` lists them, and the ``__init__.py`` of each declares its commands, names and rights.
 """
-
-__all__: list[str] = []

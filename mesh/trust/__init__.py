@@ -1,3 +1,1 @@
 """Who belongs to a mesh by invitation, and with which rights: pure code. Start with ``trust.py``."""
-
-__all__: list[str] = []

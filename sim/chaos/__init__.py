@@ -1,3 +1,1 @@
 """Faults drawn from the seed."""
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """Simulated users and their operations."""
-
-__all__: list[str] = []

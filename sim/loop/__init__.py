@@ -1,3 +1,1 @@
 """The event loop in virtual time."""
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """Simulated machines: disk, network, discovery, and the clock that a program sees."""
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """What a simulated process has of its own: threads, event loops, signals and modules."""
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """Simulated sockets. Only the kernel is replaced, so asyncio's own transports, servers and TLS run unchanged."""
-
-__all__: list[str] = []

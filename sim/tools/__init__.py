@@ -1,3 +1,1 @@
 """Running many seeds, shrinking a failure, replaying it, and reporting."""
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """The configuration of a member: its flags, its environment and its TOML file."""
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """What commands read: options, arguments and files."""
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """What commands print: results, events and log lines."""
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """What the command line keeps for programs and data directories of earlier releases."""
-
-__all__: list[str] = []

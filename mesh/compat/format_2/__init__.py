@@ -2,5 +2,3 @@
 
 It needs the extension for tasks, which alone loads it.
 """
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """What gateways need for the callers of earlier releases. Only their extensions load it."""
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """The parts of ``Client``: its connection to a member, and the calls, tasks and blobs that it uses over that."""
-
-__all__: list[str] = []

@@ -6,8 +6,6 @@ what messages carry.
 
 from mesh.base.manifest import Manifest
 
-__all__ = ["MANIFEST"]
-
 MANIFEST = Manifest(
     needs=("http", "records", "agents", "tasks", "gateway"),
     entry_points={"gateway": "gateway:A2AGateway"},

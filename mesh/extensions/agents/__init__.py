@@ -6,8 +6,6 @@ sends calls and ``runner`` answers them. ``extension`` joins them to a node.
 
 from mesh.base.manifest import CommandEntry, Manifest
 
-__all__ = ["MANIFEST"]
-
 MANIFEST = Manifest(
     needs=("records",),
     commands=(

@@ -7,8 +7,6 @@ has to do, and each driver is named for its system.
 
 from mesh.base.manifest import CommandEntry, Manifest
 
-__all__ = ["MANIFEST"]
-
 MANIFEST = Manifest(
     needs=("connections", "records", "agents", "tasks"),
     commands=(CommandEntry("history", "cli.history:history", "Agents and tasks", reach="any member"),),

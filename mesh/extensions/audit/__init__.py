@@ -2,8 +2,6 @@
 
 from mesh.base.manifest import CommandEntry, Manifest
 
-__all__ = ["MANIFEST"]
-
 MANIFEST = Manifest(
     commands=(CommandEntry("audit", "cli.commands:audit", "Access"),),
     entry_points={"up": "cli.plugin:AuditPlugin"},

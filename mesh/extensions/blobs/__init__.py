@@ -6,8 +6,6 @@ rendezvous hash of its id.
 
 from mesh.base.manifest import CommandEntry, Manifest
 
-__all__ = ["MANIFEST"]
-
 MANIFEST = Manifest(
     needs=("storage",),
     commands=(CommandEntry("blob", "cli.commands:blob", "Shared state and files", reach="any member"),),

@@ -6,8 +6,6 @@ implement the two protocols, and declare their servers in the group "gateway".
 
 from mesh.base.manifest import CommandEntry, Manifest
 
-__all__ = ["MANIFEST"]
-
 MANIFEST = Manifest(
     needs=("http", "records", "agents", "consensus", "tasks"),
     commands=(

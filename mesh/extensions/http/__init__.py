@@ -2,6 +2,4 @@
 
 from mesh.base.manifest import Manifest
 
-__all__ = ["MANIFEST"]
-
 MANIFEST = Manifest()

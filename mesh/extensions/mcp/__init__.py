@@ -6,8 +6,6 @@ tools of a server as capabilities. ``content`` converts the results in both dire
 
 from mesh.base.manifest import CommandEntry, Manifest
 
-__all__ = ["MANIFEST"]
-
 MANIFEST = Manifest(
     needs=("http", "agents", "tasks", "gateway"),
     commands=(

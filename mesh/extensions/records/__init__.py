@@ -22,8 +22,6 @@ present      Alive or only suspected, in this node's view. A present member that
 
 from mesh.base.manifest import Manifest
 
-__all__ = ["MANIFEST"]
-
 MANIFEST = Manifest(
     needs=("storage",),
     errors=("errors",),

@@ -2,8 +2,6 @@
 
 from mesh.base.manifest import Manifest
 
-__all__ = ["MANIFEST"]
-
 MANIFEST = Manifest(
     needs=("connections", "agents", "consensus"),
 )

@@ -2,8 +2,6 @@
 
 from mesh.base.manifest import CommandEntry, Manifest
 
-__all__ = ["MANIFEST"]
-
 MANIFEST = Manifest(
     needs=("audit", "storage", "blobs", "records", "agents", "consensus"),
     commands=(

@@ -1,3 +1,1 @@
 """Messages to one node: send, request, stream."""
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """Durable messages: stored on disk until they are handled."""
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """How a message reaches its receiver: over a link, relayed by other members, or within this node."""
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """Published messages: topics, subscriptions and groups."""
-
-__all__: list[str] = []

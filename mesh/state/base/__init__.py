@@ -1,3 +1,1 @@
 """What all parts of a space share: services, the keys of stored records, and frames that came too early."""
-
-__all__: list[str] = []

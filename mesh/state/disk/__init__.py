@@ -1,3 +1,1 @@
 """Stores records: the journal, SQLite, and memory for nodes without a disk."""
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """Spaces that only some members hold: who they are, and how they exchange changes without the overlay."""
-
-__all__: list[str] = []

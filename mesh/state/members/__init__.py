@@ -1,3 +1,1 @@
 """Which members store what on disk: confirmations, the quorum, and when logs can be compacted."""
-
-__all__: list[str] = []

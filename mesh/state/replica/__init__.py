@@ -1,3 +1,1 @@
 """One space on this node: its document, one log per writer, snapshots, and repair after faults."""
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """The extension ``agents`` in the simulator."""
-
-__all__: list[str] = []

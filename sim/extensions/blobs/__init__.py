@@ -1,3 +1,1 @@
 """The extension ``blobs`` in the simulator."""
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """The extension ``consensus`` in the simulator."""
-
-__all__: list[str] = []

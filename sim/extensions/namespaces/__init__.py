@@ -1,3 +1,1 @@
 """The extension ``namespaces`` in the simulator."""
-
-__all__: list[str] = []

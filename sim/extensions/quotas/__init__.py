@@ -1,3 +1,1 @@
 """The extension ``quotas`` in the simulator."""
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """The extension ``tasks`` in the simulator."""
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """Observes what an app does, for the report. A run without a report pays nothing for this."""
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """What the parts of consensus share: the interface ``Backend``, its limits, and the errors."""
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """Keys and leases on the mesh's own voters. ``store.py`` has the state, and ``backend.py`` is how members use it."""
-
-__all__: list[str] = []

@@ -2,5 +2,3 @@
 
 Start with ``group.py``.
 """
-
-__all__: list[str] = []

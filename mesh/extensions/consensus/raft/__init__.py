@@ -3,5 +3,3 @@
 ``machine`` has the rules and why they are safe, ``log`` the entries in memory, ``progress`` what a leader knows of a
 follower, ``wire`` what is sent and stored, and ``interface`` what the shell gives and gets.
 """
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """Locks, leaders and keys, as programs use them. They work on any ``Backend``, in a node or in a client."""
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """What the gateways share: their access to the mesh, and the conversion of values and functions."""
-
-__all__: list[str] = []

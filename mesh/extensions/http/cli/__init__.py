@@ -1,3 +1,1 @@
 """What the options of HTTP servers share."""
-
-__all__: list[str] = []

@@ -3,5 +3,3 @@
 ``mesh.messaging.content.spans`` records spans, and ``mesh.extensions.tasks.journal.spans`` gives a task its
 place in a trace.
 """
-
-__all__: list[str] = []

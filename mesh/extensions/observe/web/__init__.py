@@ -7,5 +7,3 @@ decides who may send them, and ``api`` which ones there are.
 ``static`` has one JavaScript module for each view, written with Preact and htm. There is no build step: edit a file,
 and reload. ``pytest -m slow tests/mesh/extensions/observe/web`` drives the page in Chromium.
 """
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """The commands and options of this extension."""
-
-__all__: list[str] = []

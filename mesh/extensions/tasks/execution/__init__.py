@@ -1,3 +1,1 @@
 """Runs a task's function on the node that owns it, and replays what is recorded."""
-
-__all__: list[str] = []

@@ -1,3 +1,1 @@
 """What is recorded of a task, and the status that follows from it."""
-
-__all__: list[str] = []

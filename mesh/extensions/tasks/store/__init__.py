@@ -1,3 +1,1 @@
 """Creates, finds and writes the journals of tasks in replicated records."""
-
-__all__: list[str] = []
