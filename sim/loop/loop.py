@@ -32,7 +32,6 @@ from sim.base.seed import Source
 from sim.base.task import SimFuture, SimTask
 from sim.loop.border import Border
 from sim.loop.calendar import Calendar
-from sim.loop.huge_pages import use_huge_pages
 from sim.loop.task_list import TaskList
 
 T = TypeVar("T")
@@ -42,7 +41,6 @@ STEPS_PER_INSTANT_MAX = 200_000  # handles run without time moving on, before it
 STEPS_PER_COLLECTION = 500_000  # garbage goes at fixed steps, so finalizers run at the same ones in every process
 STEPS_PER_MACHINE = 30_000  # at least: a collection looks at all that all of them hold, 6 s for a thousand
 STEPS_PER_UPKEEP = 50_000  # a few seconds
-MACHINES_MANY = 64  # so many get huge pages
 FOR_EVER = 1 << 100  # ns
 NEVER_S = 1e22  # later than that: a timer for this time never rings
 THREAD_S = 0.001
@@ -79,7 +77,7 @@ class SimLoop(Border):
         self._instant_began = 0  # ``steps`` when time last moved on
         self.tasks = TaskList()
         self.machines = 0
-        self._collected = self._paged = 0  # ``steps`` when garbage went last, and when huge pages were asked for
+        self._collected = 0  # ``steps`` at the last garbage collection
         self._upkeep_at = STEPS_PER_UPKEEP
         self.graveyard: list[object] = []  # what belonged to the dead: kept, so that no ``finally`` runs
         self._handlers: dict[Owner | None, Callable[[Any, dict[str, Any]], object] | None] = {}
@@ -429,9 +427,6 @@ class SimLoop(Border):
         if self.steps - self._collected >= max(STEPS_PER_COLLECTION, STEPS_PER_MACHINE * self.machines):
             gc.collect()
             self._collected = self.steps
-        if self.machines >= MACHINES_MANY and self.steps >= self._paged * 3 // 2:  # less often as memory settles
-            use_huge_pages()
-            self._paged = self.steps
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         """What nobody else dealt with: it fails the run, unless its node is dead or has a handler for it."""
