@@ -1,6 +1,6 @@
 """How long the simulator's report keeps a reader waiting: in a real Chromium, 50 nodes and 100,000 events.
 
-    python -m gossamer.bench.report_page [FILE.html]      # without a file: a made-up run of that size
+    python -m bench.report_page [FILE.html]      # without a file: a made-up run of that size
 
 Each figure is the longest of several turns of one thing a reader does: draw the whole run, scroll through it, zoom,
 search, hide a kind or a node, scroll the list, look at another moment. The bound is 0.2 s.
