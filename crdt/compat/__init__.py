@@ -22,61 +22,28 @@ if TYPE_CHECKING:
 else:
     Loader = object  # on Python 3.11 ``importlib.abc`` loads twenty modules, for each command
 
-__all__ = ["OLD_PATHS", "Renamed", "alias_spec", "present_path", "warn_renamed", "with_old_settings"]
-
 T = TypeVar("T")
 
 INSIDE = frozenset({"gossamer", "mesh", "crdt", "sim", "dataclasses"})  # where no program is warned
 
+
+def moved(old_package: str, new_package: str, modules: str) -> dict[str, str]:
+    """The rows for ``modules``, separated by spaces, which have kept their names."""
+    return {f"{old_package}.{name}": f"{new_package}.{name}" for name in modules.split()}
+
+
 # ``mesh/compat/old_paths.py`` adds the rows of the other packages.
 OLD_PATHS = {
-    "crdt.actors": "crdt.core.actors",
-    "crdt.author": "crdt.sequence.author",
-    "crdt.bounded": "crdt.types.bounded",
-    "crdt.buffer": "crdt.engine.buffer",
-    "crdt.causal": "crdt.core.causal",
+    **moved("crdt", "crdt.core", "actors causal clock errors hlc path removal slots value"),
+    **moved("crdt", "crdt.engine", "buffer change digest events garbage history intake packing retirement snapshot"),
+    **moved("crdt", "crdt.engine", "transaction writer"),
+    **moved("crdt", "crdt.sequence", "author columns difference edits entries fugue moves nested purge spans union"),
+    **moved("crdt", "crdt.types", "bounded counter cursor flag handle list map objects register text"),
     "crdt.cells": "crdt.types.set_elements",
-    "crdt.change": "crdt.engine.change",
-    "crdt.clock": "crdt.core.clock",
-    "crdt.columns": "crdt.sequence.columns",
-    "crdt.counter": "crdt.types.counter",
-    "crdt.cursor": "crdt.types.cursor",
-    "crdt.difference": "crdt.sequence.difference",
-    "crdt.digest": "crdt.engine.digest",
-    "crdt.edits": "crdt.sequence.edits",
-    "crdt.entries": "crdt.sequence.entries",
-    "crdt.errors": "crdt.core.errors",
-    "crdt.events": "crdt.engine.events",
-    "crdt.flag": "crdt.types.flag",
-    "crdt.fugue": "crdt.sequence.fugue",
-    "crdt.garbage": "crdt.engine.garbage",
-    "crdt.handle": "crdt.types.handle",
-    "crdt.history": "crdt.engine.history",
-    "crdt.hlc": "crdt.core.hlc",
-    "crdt.intake": "crdt.engine.intake",
-    "crdt.list": "crdt.types.list",
-    "crdt.map": "crdt.types.map",
-    "crdt.moves": "crdt.sequence.moves",
-    "crdt.nested": "crdt.sequence.nested",
-    "crdt.objects": "crdt.types.objects",
-    "crdt.packing": "crdt.engine.packing",
-    "crdt.path": "crdt.core.path",
     "crdt.plain": "crdt.engine.json_values",
-    "crdt.purge": "crdt.sequence.purge",
-    "crdt.register": "crdt.types.register",
-    "crdt.removal": "crdt.core.removal",
-    "crdt.retirement": "crdt.engine.retirement",
     "crdt.rows": "crdt.types.counter_rows",
     "crdt.sets": "crdt.types.add_wins_set",
-    "crdt.slots": "crdt.core.slots",
-    "crdt.snapshot": "crdt.engine.snapshot",
-    "crdt.spans": "crdt.sequence.spans",
     "crdt.strict": "crdt.types.remove_wins_set",
-    "crdt.text": "crdt.types.text",
-    "crdt.transaction": "crdt.engine.transaction",
-    "crdt.union": "crdt.sequence.union",
-    "crdt.value": "crdt.core.value",
-    "crdt.writer": "crdt.engine.writer",
 }
 
 
