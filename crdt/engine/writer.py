@@ -10,14 +10,7 @@ from weakref import ref as weakref
 from crdt.core.actors import check_actor
 from crdt.core.causal import Op, Store
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, SEQ_MAX, Dot
-from crdt.core.errors import (
-    ActorReused,
-    ChangeTooLarge,
-    CrdtError,
-    InvalidValue,
-    LogClosed,
-    TransactionOpen,
-)
+from crdt.core.errors import ActorReused, ChangeTooLarge, CrdtError, InvalidValue, LogClosed, TransactionOpen
 from crdt.core.hlc import DEFAULT_STAMP, EXPANDED_STAMP, Hlc
 from crdt.core.marks import DEFAULT_MARKS
 from crdt.core.path import Name, Route, Step, WireStep, as_keys, as_wire, is_deep, resolved, whose

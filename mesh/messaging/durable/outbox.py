@@ -27,15 +27,7 @@ from mesh.messaging.content.failures import BUSY, NO_HANDLER
 from mesh.messaging.content.shares import Shares
 from mesh.messaging.durable.dead_letters import DeadLetters, cut_of
 from mesh.messaging.durable.mailbox import Mailbox
-from mesh.messaging.durable.message import (
-    LIFE_BYTES,
-    OUTBOX,
-    Letter,
-    PendingLetter,
-    decode_letter,
-    number_bytes,
-    shown,
-)
+from mesh.messaging.durable.message import LIFE_BYTES, OUTBOX, Letter, PendingLetter, decode_letter, number_bytes, shown
 from mesh.messaging.routing.outgoing import Outgoing
 from mesh.protocol.reasons import DropReason
 from mesh.state.disk.journal import Journal, nothing

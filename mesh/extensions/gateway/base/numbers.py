@@ -10,15 +10,7 @@ from typing import Any
 
 import msgspec
 
-from crdt.typed.schema_reader import (
-    ANY_KIND,
-    Schema,
-    field_options,
-    is_untyped,
-    item_options,
-    kinds_of,
-    options_of,
-)
+from crdt.typed.schema_reader import ANY_KIND, Schema, field_options, is_untyped, item_options, kinds_of, options_of
 from mesh.base.loggers import escaping_logger
 from mesh.messaging.content.part import Part
 

@@ -13,13 +13,7 @@ from mesh.extensions.records.records import Records
 from mesh.extensions.records.wire import Kind, Watch
 from mesh.extensions.storage.errors import UnknownRecord
 from mesh.extensions.tasks.journal import values
-from mesh.extensions.tasks.journal.entries import (
-    AnyEntry,
-    Ended,
-    Submitted,
-    decode,
-    large_of,
-)
+from mesh.extensions.tasks.journal.entries import AnyEntry, Ended, Submitted, decode, large_of
 from mesh.extensions.tasks.journal.head import Head, decode_head
 from mesh.extensions.tasks.journal.interface import Source
 from mesh.extensions.tasks.store.duplicates import Record, find_all, is_dropped
