@@ -5,20 +5,43 @@ and ``causal.register`` adds a new one. Programs import from ``gossamer.crdt``.
 """
 
 from importlib import import_module
-from typing import TYPE_CHECKING
 
 import crdt.compat  # noqa: F401
 
-if TYPE_CHECKING:
-    from crdt.names import *  # noqa: F403
-    from crdt.names import __all__ as __all__
-else:
-    # The names are imported at first use: every command imports ``root_errors``, and few need a document.
-    def __getattr__(name):
-        is_public = name[:1].isupper() or name in ("fold", "__all__")
-        if not is_public or not hasattr(names := import_module("crdt.names"), name):
-            raise AttributeError(f"module 'crdt' has no attribute {name!r}")
-        return getattr(names, name)
+# The names, by their module. Type checkers read ``__init__.pyi``, which ``python -m tests.stubs`` generates.
+_NAMES = {
+    "crdt.core.clock": "VectorClock",
+    "crdt.core.errors": (
+        "ActorReused BoundExceeded CausalBufferFull ChangeTooLarge CrdtError HistoryCut InvalidBytes InvalidValue "
+        "LogClosed ObjectRemoved TransactionOpen TypeClash UnknownOperation"
+    ),
+    "crdt.core.value": "DEPTH_MAX KEY_BYTES_MAX VALUE_BYTES_MAX Value",
+    "crdt.document": "Document",
+    "crdt.engine.change": "CHANGE_BYTES_MAX Change",
+    "crdt.engine.events": "Conflict Event fold",
+    "crdt.export.restore": "Restored",
+    "crdt.tables.table": "Table",
+    "crdt.types.add_wins_set": "Set",
+    "crdt.types.bounded": "Bounded",
+    "crdt.types.counter": "Counter",
+    "crdt.types.cursor": "Cursor",
+    "crdt.types.flag": "Flag StrictFlag",
+    "crdt.types.list": "List",
+    "crdt.types.objects": "Map Objects",
+    "crdt.types.register": "Multi Register",
+    "crdt.types.remove_wins_set": "StrictSet",
+    "crdt.types.text": "Text",
+}
+_HOMES = {name: module for module, names in _NAMES.items() for name in names.split()}
+__all__ = sorted(_HOMES)
 
-    def __dir__():
-        return sorted({*globals(), *__getattr__("__all__")})
+
+def __getattr__(name: str) -> object:
+    """Import a name at its first use: every command imports the roots of errors, and few need a document."""
+    if name not in _HOMES:
+        raise AttributeError(f"module 'crdt' has no attribute {name!r}")
+    return globals().setdefault(name, getattr(import_module(_HOMES[name]), name))
+
+
+def __dir__() -> list[str]:
+    return sorted({*globals(), *_HOMES})

@@ -133,8 +133,6 @@ from mesh.transport.identity import (NodeId, Origin)
 from mesh.transport.lanes import (LanesConfig)
 from mesh.trust.principal import (Principal)
 
-__version__: str
-
 __all__ = [
     "AccessDenied", "AdapterDown", "AdapterError", "AdapterUp", "Agent", "AgentRecord", "AlreadyAnswered",
     "AmbiguousName", "Announcement", "AnotherLoop", "AnotherThread", "AnswerLost", "Answers", "AntiEntropyConfig",
@@ -175,3 +173,5 @@ __all__ = [
     "WritesRefused", "WritesUndone", "create_backup", "register_archive", "register_broker", "register_registry",
     "register_type", "restore_backup", "verify_backup",
 ]
+
+__version__: str

@@ -8,10 +8,10 @@ from gossamer.shadowing import require_ours
 
 require_ours("crdt")
 
+from crdt import *
 from crdt.core.causal import Op, Store
 from crdt.engine.change import Item
 from crdt.engine.transaction import Transaction
-from crdt.names import *
 from crdt.types.handle import Handle
 
 __all__ = [

@@ -46,11 +46,13 @@ def test_every_class_in_a_public_signature_can_be_imported() -> None:
     assert not missing, "\n".join(sorted(missing))
 
 
-def test_type_checkers_see_the_same_objects_as_programs() -> None:
-    assert stubs.STUB.read_text(encoding="utf-8") == stubs.stub(), "run: python -m tests.stubs"
+@pytest.mark.parametrize("package", stubs.PACKAGES)
+def test_type_checkers_see_the_same_objects_as_programs(package: str) -> None:
+    text = stubs.path_of(package).read_text(encoding="utf-8")
+    assert text == stubs.stub(package), "run: python -m tests.stubs"
     static = {}
-    exec(stubs.stub(), static)
-    assert [name for name in listed("gossamer") if static[name] is not getattr(gossamer, name)] == []
+    exec(text, static)
+    assert [name for name in static["__all__"] if static[name] is not getattr(import_module(package), name)] == []
 
 
 @pytest.mark.parametrize(("old", "new"), [("mesh", "gossamer"), ("sim", "gossamer.sim"), ("crdt", "gossamer.crdt")])
