@@ -51,7 +51,7 @@ class Lazy(NamedTuple):
 
 
 class Group(click.Group):
-    """Commands in sections. One that no section names is listed with the others of its module."""
+    """Commands in sections. The help lists those that a section names."""
 
     command_class = Command
 
@@ -71,9 +71,7 @@ class Group(click.Group):
             names.insert(names.index(before) if before in names else len(names), name)
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        there = {*super().list_commands(ctx), *self._lazy}
-        named = [name for names in self._sections.values() for name in names if name in there]
-        return named + sorted(there.difference(named))
+        return [name for names in self._sections.values() for name in names]
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         lazy = self._lazy.get(cmd_name)
@@ -88,19 +86,11 @@ class Group(click.Group):
         return super().resolve_command(ctx, args)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        listed = self.list_commands(ctx)
-        sections = {title: [*names] for title, names in {**self._sections, "Others": ()}.items()}
-        for name in [name for name in listed if not any(name in names for names in sections.values())]:
-            beside = (names for names in sections.values() if self._module(name) in map(self._module, names))
-            next(beside, sections["Others"]).append(name)
-        for title, names in sections.items():
-            rows = [(name, self._help(ctx, name)) for name in names if name in listed]
+        for title, names in self._sections.items():
+            rows = [(name, self._help(ctx, name)) for name in names]
             if rows:
                 with formatter.section(title):
                     formatter.write_dl(rows)
-
-    def _module(self, name: str) -> str | None:
-        return self.commands[name].callback.__module__ if name in self.commands else None
 
     def _help(self, ctx: click.Context, name: str) -> str:
         if name in self._lazy:

@@ -345,6 +345,13 @@ def test_no_help_is_cut_or_wider_than_a_terminal() -> None:
         assert [line for line in lines if line.endswith("...") or len(line) > 80] == [], each
 
 
+def test_every_command_is_in_a_section_of_the_help() -> None:
+    from mesh.cli.commands.root import gossamer as root
+
+    for group in (root, root.commands["task"]):
+        assert {*group.commands} <= {*group.list_commands(click.Context(group))}
+
+
 def test_every_command_is_on_its_page() -> None:
     from mesh.cli.commands.root import gossamer as root
 
