@@ -7,8 +7,6 @@ from typing import Annotated, Any
 import msgspec
 from msgspec import Meta
 
-SAVED_BYTES_MAX = 64 << 10  # of a conversation's value, which its caller keeps and sends with each turn
-
 DRAIN = "mesh/drain"  # a request to a node: True lets its agents finish their calls, False lets them take calls again
 LOAD = "mesh/load"  # a request to a node: the running calls and free slots of each function of its agents
 STOPPING = "mesh/stopping"  # a request to a caller, which answers once it knows that the sender is stopping

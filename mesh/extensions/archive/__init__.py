@@ -10,7 +10,7 @@ from mesh.base.manifest import CommandEntry, Manifest
 MANIFEST = Manifest(
     needs=("connections", "records", "agents", "tasks"),
     commands=(CommandEntry("history", "cli.history:history", "Agents and tasks", reach="any member"),),
-    entry_points={"up": "cli.plugin:ArchivePlugin"},
+    entry_points={"up": "cli.history:ArchivePlugin"},
     errors=("errors",),
     requests=("mesh/archive/fetch", "mesh/archive/find"),
     reader_requests=("mesh/archive/find", "mesh/archive/stays"),

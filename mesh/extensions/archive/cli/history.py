@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from datetime import datetime
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 from click.core import ParameterSource
 
 from mesh.cli.input.options import client_of, command, node_options
 from mesh.cli.output.printer import Output, complain
+from mesh.cli.process.plugin import Plugin
+
+if TYPE_CHECKING:
+    from mesh.cli.process.up import UpOptions
 
 TERMINAL_ROWS, TERMINAL_ID_CHARS = 50, 10  # as in ``task list``
 CELL_CHARS_MAX = 100
@@ -208,3 +212,27 @@ def _cells(row: dict[str, Any]) -> dict[str, Any]:
         "took": duration(None if took_ms is None else round(took_ms)).replace(" ", ""),
         "about": about if len(about) <= CELL_CHARS_MAX else f"{about[:CELL_CHARS_MAX]}…",
     }
+
+
+class ArchivePlugin(Plugin):
+    """The options of ``gossamer up``."""
+
+    options = (
+        click.option(
+            "--archive",
+            metavar="URL|off",
+            default=None,
+            envvar="GOSSAMER_ARCHIVE",
+            help="Also archive finished tasks in this database: postgresql://, mongodb://, redis://, sqlite://. "
+            "off: nowhere.",
+        ),
+        click.option("--archive-calls", is_flag=True, help="Also archive the calls that this node's agents answer."),
+        click.option("--archive-bodies", is_flag=True, help="The same, with their arguments and results."),
+        click.option(
+            "--mirror", metavar="SPACE", multiple=True, help="Copy this space to the archive. May be repeated."
+        ),
+    )
+
+    def configure(self, options: UpOptions, given: Mapping[str, Any]) -> UpOptions:
+        calls = "bodies" if given["archive_bodies"] else given["archive_calls"]
+        return options.with_arguments(archive=given["archive"], archive_calls=calls, mirror=given["mirror"])

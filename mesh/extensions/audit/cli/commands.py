@@ -6,7 +6,7 @@ import io
 import json
 import sys
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import closing, suppress
 from datetime import UTC, datetime
 from itertools import chain, islice
@@ -19,9 +19,11 @@ from mesh.base.escaping import escape
 from mesh.cli.input.group import Command
 from mesh.cli.input.options import PathName, add_join_options, client_of, node_options
 from mesh.cli.output.printer import Output, complain
+from mesh.cli.process.plugin import Plugin
 from mesh.control.errors import ControlError, Misused, NoNode, Refused
 
 if TYPE_CHECKING:
+    from mesh.cli.process.up import UpOptions
     from mesh.extensions.audit.chain import Entry, Head
 
 LINE_CHARS_MAX = 1 << 16  # far above any entry
@@ -236,3 +238,25 @@ def export(data: Path | None, mesh: str | None, as_json: bool) -> None:
 
 # Each node has a log of its own, so without --join the user has to choose one.
 add_join_options(audit)
+
+
+class AuditPlugin(Plugin):
+    """The options of ``gossamer up``."""
+
+    options = (
+        click.option(
+            "--audit/--no-audit",
+            default=None,
+            envvar="GOSSAMER_AUDIT",
+            help="Keep an audit log. Default: with an invitation.",
+        ),
+    )
+
+    def configure(self, options: UpOptions, given: Mapping[str, Any]) -> UpOptions:
+        from dataclasses import replace
+
+        if given["audit"] is None:
+            return options
+        config = options.settings["node"]
+        config = replace(config, audit=replace(config.audit, enabled=given["audit"]))
+        return replace(options, settings={**options.settings, "node": config})

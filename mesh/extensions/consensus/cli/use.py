@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -10,6 +12,10 @@ from mesh.cli.commands.dangers import ask_dangerous, dry_run_option, yes_option
 from mesh.cli.input.group import Command
 from mesh.cli.input.options import client_of, join_options, node_options
 from mesh.cli.output.printer import Output
+from mesh.cli.process.plugin import Plugin
+
+if TYPE_CHECKING:
+    from mesh.cli.process.up import UpOptions
 
 consensus = click.Group("consensus", help="Choose between voters and etcd.")
 consensus.command_class = Command
@@ -35,3 +41,19 @@ def use(target: str, data: Path | None, mesh: str | None, as_json: bool) -> None
 
 
 use.params += join_options()
+
+
+class ConsensusPlugin(Plugin):
+    """The options of ``gossamer up``."""
+
+    options = (
+        click.option(
+            "--consensus",
+            metavar="URL",
+            envvar="GOSSAMER_CONSENSUS",
+            help="Keep locks, leaders and kv in this etcd cluster (etcd://HOST:PORT). Default: what the mesh uses.",
+        ),
+    )
+
+    def configure(self, options: UpOptions, given: Mapping[str, Any]) -> UpOptions:
+        return options.with_arguments(consensus=given["consensus"])

@@ -10,7 +10,7 @@ import click
 from mesh.cli.config.command import MemberCommand, config_options
 from mesh.cli.input.options import PathName, client_of, command, invite_option, log_format_option, node_options
 from mesh.cli.process.plugin import options_of
-from mesh.extensions.consensus.cli.plugin import ConsensusPlugin
+from mesh.extensions.consensus.cli.use import ConsensusPlugin
 from mesh.extensions.gateway.cli.plugin import GatewayPlugin
 
 
