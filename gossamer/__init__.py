@@ -8,8 +8,9 @@ All other modules are internal.
 
 from importlib import import_module
 
-# The public names, by their module. "A=B" is a class that is called B there. Type checkers read ``__init__.pyi``, which
-# ``python -m tests.stubs`` generates from this table.
+from gossamer.name_table import NameTable
+
+# After a change, run ``python -m tests.stubs``.
 _NAMES = {
     "crdt": "Bounded Counter Cursor Flag List Map Multi Register Set Text",
     "crdt.core.errors": "BoundExceeded ChangeTooLarge CrdtError InvalidValue ObjectRemoved TransactionOpen TypeClash",
@@ -138,30 +139,22 @@ _NAMES = {
     "mesh.transport.lanes": "LanesConfig",
     "mesh.trust.principal": "Principal",
 }
-_HOMES = {
-    name.partition("=")[0]: (module, name.rpartition("=")[2])
-    for module, names in _NAMES.items()
-    for name in names.split()
-}
+_TABLE = NameTable(globals(), _NAMES)
+__dir__ = _TABLE.all_names
 
 
 def __getattr__(name: str) -> object:
     """Import a name at its first use, because every run of pytest imports this module where gossamer is installed."""
     if name == "__version__":
         return import_module("importlib.metadata").version("gossamer")
-    if name in _HOMES or name == "__all__" or name[:1].isupper():
+    if name in _TABLE.homes or name == "__all__" or name[:1].isupper():
         import_module("gossamer.shadowing").require_ours("mesh", "crdt")
         mesh = import_module("mesh")  # it also has the old names of events
         if name == "__all__":
-            return sorted({*_HOMES, *mesh.__all__})
-        if name in _HOMES:
-            module, attribute = _HOMES[name]
-            import_module("mesh.base.extensions").require_module(module, name)
-            return globals().setdefault(name, getattr(import_module(module), attribute))
+            return sorted({*_TABLE.homes, *mesh.__all__})
+        if name in _TABLE.homes:
+            import_module("mesh.base.extensions").require_module(_TABLE.homes[name][0], name)
+            return _TABLE.load(name)
         if (found := getattr(mesh, name, None)) is not None:  # an old name is not kept, since each use of it warns
             return found
     raise AttributeError(f"module 'gossamer' has no attribute {name!r}")
-
-
-def __dir__() -> list[str]:
-    return sorted({*globals(), *_HOMES})

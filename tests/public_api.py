@@ -28,7 +28,9 @@ def tree_of(module: str) -> ast.Module:
     spec = find_spec(module)
     assert spec is not None and spec.origin is not None
     path = Path(spec.origin)
-    return ast.parse((path.with_suffix(".pyi") if module == "gossamer" else path).read_text(encoding="utf-8"))
+    return ast.parse(
+        (path.with_suffix(".pyi") if module in MODULES and module not in EXTRAS else path).read_text(encoding="utf-8")
+    )
 
 
 @functools.cache

@@ -117,7 +117,8 @@ def public_names() -> list[Public]:
 def _listed_names(module: Any) -> list[str]:
     """``__all__`` as it is written. At run time it also has deprecated names."""
     path = Path(module.__file__)
-    source = (path.with_suffix(".pyi") if module is gossamer else path).read_text(encoding="utf-8")
+    stub = path.with_suffix(".pyi")
+    source = (stub if stub.exists() else path).read_text(encoding="utf-8")
     for node in ast.parse(source).body:
         if isinstance(node, ast.Assign) and ast.unparse(node.targets[0]) == "__all__":
             return list(ast.literal_eval(node.value))

@@ -1,0 +1,23 @@
+"""Imports the names of a public module at their first use. Type checkers read its generated stub instead."""
+
+from importlib import import_module
+
+
+class NameTable:
+    """``names`` has the names of each internal module, separated by spaces. "A=B" is a class that is called B there."""
+
+    def __init__(self, namespace: dict[str, object], names: dict[str, str]) -> None:
+        self._namespace = namespace
+        words = ((module, word) for module, text in names.items() for word in text.split())
+        self.homes = {word.partition("=")[0]: (module, word.rpartition("=")[2]) for module, word in words}
+
+    def load(self, name: str) -> object:
+        """The ``__getattr__`` of the public module."""
+        if name not in self.homes:
+            raise AttributeError(f"module {self._namespace['__name__']!r} has no attribute {name!r}")
+        module, attribute = self.homes[name]
+        return self._namespace.setdefault(name, getattr(import_module(module), attribute))
+
+    def all_names(self) -> list[str]:
+        """Its ``__dir__``."""
+        return sorted({*self._namespace, *self.homes})
