@@ -77,7 +77,7 @@ def test_a_second_signal_stops_a_node_whose_loop_is_blocked(nodes: Nodes) -> Non
 
 STUBBORN = """
 import asyncio, contextlib, os, threading
-from mesh.cli import stopping
+from mesh.cli.process import stopping
 from tests.mesh.cli.shop import agent, effect
 
 stopping.LINGER_S, stopping.REPORT_S = float(os.environ["LINGER_S"]), 3600.0
