@@ -27,6 +27,9 @@ settings.register_profile("many", settings.get_profile("any machine"), max_examp
 settings.register_profile("few", settings.get_profile("any machine"), max_examples=10)
 settings.load_profile("any machine")
 
+# Tests make many small objects and few cycles. Collecting after each 700 of them takes a tenth of their time.
+gc.set_threshold(20_000)
+
 # Where it is set each of the many processes that tests start would compile everything anew: 0.3 s of a processor.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
