@@ -151,9 +151,8 @@ def __getattr__(name: str) -> object:
         import_module("gossamer.shadowing").require_ours("mesh", "crdt")
         mesh = import_module("mesh")  # it also has the old names of events
         if name == "__all__":
-            return sorted({*_TABLE.homes, *mesh.__all__})
+            return sorted({*_TABLE.installed_names(), *mesh.__all__})
         if name in _TABLE.homes:
-            import_module("mesh.base.extensions").require_module(_TABLE.homes[name][0], name)
             return _TABLE.load(name)
         if (found := getattr(mesh, name, None)) is not None:  # an old name is not kept, since each use of it warns
             return found

@@ -8,6 +8,9 @@ from gossamer.shadowing import require_ours
 
 require_ours("mesh", "crdt")
 
+from mesh.base.extensions import require  # noqa: E402
+
+require("a2a", "gossamer.a2a")
 try:
     from mesh.extensions.a2a.backend import A2ABackend
     from mesh.extensions.a2a.blocks import ToolCall, ToolResult, from_block, to_block

@@ -18,6 +18,6 @@ else:
         cls = getattr(gossamer, name.removeprefix("Blocking"), None) if name.startswith("Blocking") else None
         if not isinstance(cls, type) or not is_loop_bound(cls):
             raise AttributeError(f"module 'gossamer.blocking' has no attribute {name!r}")
-        if cls in (gossamer.TaskContext, gossamer.StepOptions):  # they need no proxy
+        if name in ("BlockingTaskContext", "BlockingStepOptions"):  # they need no proxy
             return cls
         return blocking_class(cls)

@@ -8,6 +8,9 @@ from gossamer.shadowing import require_ours
 
 require_ours("mesh", "crdt")
 
+from mesh.base.extensions import require  # noqa: E402
+
+require("mcp", "gossamer.mcp")
 try:
     from mesh.extensions.gateway.http.endpoint import Endpoint
     from mesh.extensions.gateway.http.oidc import Oidc

@@ -16,8 +16,18 @@ class NameTable:
         if name not in self.homes:
             raise AttributeError(f"module {self._namespace['__name__']!r} has no attribute {name!r}")
         module, attribute = self.homes[name]
+        if ".extensions." in module:
+            import_module("mesh.base.extensions").require_module(module, name)
         return self._namespace.setdefault(name, getattr(import_module(module), attribute))
+
+    def installed_names(self) -> list[str]:
+        """Its ``__all__``, which leaves out the names of absent extensions."""
+        return sorted(
+            name
+            for name, (module, _) in self.homes.items()
+            if ".extensions." not in module or import_module("mesh.base.extensions").is_module_installed(module)
+        )
 
     def all_names(self) -> list[str]:
         """Its ``__dir__``."""
-        return sorted({*self._namespace, *self.homes})
+        return sorted({*self._namespace, *self.installed_names()})

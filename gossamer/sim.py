@@ -15,7 +15,7 @@ _NAMES = {
     "mesh.base.messages": "LinkMessage",
     "sim": (
         "Deadlock Fault Gone Host Livelock NeverFired NodeFailed NotReached NotSimulated SimError SimNode "
-        "Survived World check_clocks converged scenario survives"
+        "World check_clocks converged scenario"
     ),
     "sim.base.faults": "Rule",
     "sim.base.plan": "Broke Plan Planned",
@@ -29,6 +29,7 @@ _NAMES = {
     "sim.chaos.versions": "newer older",
     "sim.checkers.linearizability": "Answer Operation linearizable",
     "sim.convergence": "everybody_sees_everybody",
+    "sim.extensions.tasks.endurance": "Survived survives",
     "sim.loop.loop": "SimLoop",
     "sim.machine.ambient": "Logged",
     "sim.machine.machine": "Process",
@@ -36,6 +37,6 @@ _NAMES = {
     "sim.tools.swarm": "SwarmResult=Result swarm",
 }
 _TABLE = NameTable(globals(), _NAMES)
-__all__ = sorted(name for name in _TABLE.homes if name != "schedules" or find_spec("hypothesis"))
+__all__ = [name for name in _TABLE.installed_names() if name != "schedules" or find_spec("hypothesis")]
 __getattr__ = _TABLE.load
 __dir__ = _TABLE.all_names

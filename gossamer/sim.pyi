@@ -4,8 +4,8 @@
 
 from mesh.base.messages import (LinkMessage)
 from sim import (
-    Deadlock, Fault, Gone, Host, Livelock, NeverFired, NodeFailed, NotReached, NotSimulated, SimError, SimNode,
-    Survived, World, check_clocks, converged, scenario, survives,
+    Deadlock, Fault, Gone, Host, Livelock, NeverFired, NodeFailed, NotReached, NotSimulated, SimError, SimNode, World,
+    check_clocks, converged, scenario,
 )
 from sim.base.faults import (Rule)
 from sim.base.plan import (Broke, Plan, Planned)
@@ -19,6 +19,7 @@ from sim.chaos.strategies import (schedules)
 from sim.chaos.versions import (newer, older)
 from sim.checkers.linearizability import (Answer, Operation, linearizable)
 from sim.convergence import (everybody_sees_everybody)
+from sim.extensions.tasks.endurance import (Survived, survives)
 from sim.loop.loop import (SimLoop)
 from sim.machine.ambient import (Logged)
 from sim.machine.machine import (Process)

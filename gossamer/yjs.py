@@ -7,6 +7,9 @@ from gossamer.shadowing import require_ours
 
 require_ours("mesh", "crdt")
 
+from mesh.base.extensions import require  # noqa: E402
+
+require("yjs", "gossamer.yjs")
 try:
     from mesh.extensions.yjs.connection import Permit, Socket
     from mesh.extensions.yjs.document import text_offset

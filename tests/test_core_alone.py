@@ -29,6 +29,7 @@ async def main():
             lambda: node.import_mcp("http://h"), lambda: Node(bootstrap="dns://name"), lambda: Node(archive=True),
             lambda: Node(consensus="etcd://h"), lambda: client.submit("report"), lambda: client.call("f"),
             lambda: client.blobs, lambda: client.lock("l"), lambda: gossamer.Agent, lambda: gossamer.BlobRef,
+            lambda: __import__("gossamer.a2a"), lambda: __import__("gossamer.mcp"), lambda: __import__("gossamer.yjs"),
         ]
         for call in calls:
             try:
@@ -37,6 +38,25 @@ async def main():
                 print(missing)
 
 asyncio.run(main())
+"""
+NAMES_THAT_ARE_LEFT = """
+import pickle, pydoc
+import gossamer.sim, mesh
+from gossamer import *
+from gossamer.blocking import BlockingSpace
+from gossamer.sim import *
+
+assert pickle.loads(pickle.dumps(NodeConfig())) == NodeConfig()
+assert all(pydoc.render_doc(module) for module in (gossamer, gossamer.sim, mesh))
+print(*globals())
+"""
+REVOCATION = """
+$ gossamer admin create --key admin.key
+$ gossamer invite office --key admin.key --role admin > office.invite
+$ gossamer up --invite office.invite --data office --listen 127.0.0.1:0 --no-discovery  # keeps running
+ready: …
+$ gossamer revoke office --force --key admin.key --data office  # then Ctrl-C in both
+revoked office
 """
 ALL_THAT_IS_LEFT = """
 from gossamer import Node
@@ -85,6 +105,19 @@ def test_each_call_of_an_extension_names_the_one_that_is_missing(core):
     errors = output_of(CALLS, core).splitlines()
     assert len(errors) == CALLS.count("lambda")
     assert errors[0].startswith("node.submit() needs the extension 'tasks'")
+
+
+def test_the_lists_of_public_names_have_those_of_the_core(core):
+    names = output_of(NAMES_THAT_ARE_LEFT, core).split()
+    assert {"Node", "Space", "World"} <= {*names}
+    assert not {"Agent", "TaskFailed", "survives"} & {*names}
+
+
+def test_a_member_is_invited_and_revoked(core, tmp_path):
+    with contextlib.ExitStack() as cleanup:
+        reader = Reader(tmp_path, cleanup)
+        reader.variables["PYTHONPATH"] = str(core)
+        reader.follow([("console", REVOCATION)])
 
 
 @pytest.mark.slow

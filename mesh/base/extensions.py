@@ -1,4 +1,4 @@
-"""The table of extensions: the only place where the core names them. Any of their folders may be absent."""
+"""The table of extensions, through which alone the core imports them. Any of their folders may be absent."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def require(name: str, what: str) -> None:
 
 def is_module_installed(module: str) -> bool:
     """False if ``module`` belongs to an extension that is not installed."""
-    return not module.startswith(f"{PACKAGE}.") or module.split(".")[2] in INSTALLED
+    return not module.startswith((f"{PACKAGE}.", "sim.extensions.")) or module.split(".")[2] in INSTALLED
 
 
 def require_module(module: str, what: str) -> None:
@@ -105,4 +105,6 @@ else:
             return load(_OWNERS[group], f"config:{group}")
         from dataclasses import make_dataclass
 
-        return make_dataclass(group, fields=(), frozen=True)
+        empty = make_dataclass(group, fields=(), frozen=True)
+        empty.__module__ = __name__  # where pickle finds it again
+        return globals().setdefault(group, empty)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -16,7 +16,7 @@ from mesh.cli.input.group import Command
 from mesh.cli.input.options import PathName, client_of, command, join_options, node_options
 from mesh.cli.input.times import now_ms, read_duration_ms
 from mesh.cli.output.printer import Output, complain
-from mesh.control.errors import ControlError, Misused
+from mesh.control.errors import ControlError, Misused, UnknownRequest
 from mesh.transport.system.console import protect_stdout
 
 if TYPE_CHECKING:
@@ -309,8 +309,10 @@ def _announce_removal(client: Any, keys: Sequence[NodeId], trust: Trust, force: 
     """A revocation is final, so a warning about the voters' majority would come too late."""
     from mesh.base.dangers import Removal
 
-    groups = client.ask("voters.status")
-    voters = [[voter for voter in group["voters"] if voter["role"] != "learner"] for group in groups]
+    voters = []
+    with suppress(UnknownRequest):  # a node without consensus
+        groups = client.ask("voters.status")
+        voters = [[voter for voter in group["voters"] if voter["role"] != "learner"] for group in groups]
     ids = {str(key) for key in keys if not trust.is_revoked(key)}
     removal = Removal(ids, client.ask("status").get("spaces", []), voters)
     announce(removal.losses())
