@@ -17,7 +17,8 @@ also a member on another machine."""
 class CommandEntry(NamedTuple):
     """A subcommand of ``gossamer``. The help lists it in ``section``, at the end or ``before`` another command.
 
-    With a ``summary`` for that list, its module is imported only when the command runs.
+    The core's sections are in ``mesh/cli/commands/root.py``. With a ``summary`` for the list, the command's module is
+    imported only when it runs.
     """
 
     name: str

@@ -66,7 +66,7 @@ class Group(click.Group):
 
     def list_in(self, section: str, name: str, before: str = "") -> None:
         """Show a command in ``section``: ``before`` another if that is there, else at the end."""
-        names = self._sections[section]
+        names = self._sections.setdefault(section, [])
         if name not in names:
             names.insert(names.index(before) if before in names else len(names), name)
 
