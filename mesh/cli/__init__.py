@@ -1,5 +1,5 @@
 """The command line: ``gossamer``.
 
-It uses only the public interface of a node. Slow imports wait until a command needs them, so that help and completion
-answer at once. Text from a peer is escaped before it reaches a terminal.
+Slow imports wait until a command needs them, so that help and completion answer at once. Text from a peer is escaped
+before it reaches a terminal.
 """

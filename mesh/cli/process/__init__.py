@@ -1,1 +1,1 @@
-"""Commands that keep running: a node, a crew, a gateway, a bridge, or a program that holds a lock."""
+"""The process of ``gossamer up``, and what other commands that keep running share with it."""

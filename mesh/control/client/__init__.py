@@ -1,1 +1,1 @@
-"""The parts of ``Client``: its connection to a member, and the calls, tasks and blobs that it uses over that."""
+"""The parts of ``Client``: how it finds a member, connects to it, and turns to another."""
