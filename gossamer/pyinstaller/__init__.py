@@ -1,4 +1,4 @@
-"""The hook that PyInstaller finds by the entry point ``pyinstaller40``."""
+"""The hooks that PyInstaller finds by the entry point ``pyinstaller40``."""
 
 from pathlib import Path
 

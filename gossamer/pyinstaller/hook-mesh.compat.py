@@ -11,11 +11,7 @@ def _runs_in_a_node(module: str) -> bool:
     return not module.startswith(("mesh.extensions.gateway.backends.suite", "mesh.compat.transport_front"))
 
 
-hiddenimports = [
-    "gossamer.shadowing",
-    *collect_submodules("crdt"),
-    *collect_submodules("mesh", filter=_runs_in_a_node),
-]
+hiddenimports = collect_submodules("mesh", filter=_runs_in_a_node)
 datas = [
     *collect_data_files("mesh.extensions.observe"),  # the live page
     *copy_metadata("gossamer"),  # its version
