@@ -1,4 +1,4 @@
-"""A main thread that raises ends the threads that use a blocking node. One that returns or exits lets them finish."""
+"""Threads that use a blocking node may finish after the main thread. If that has raised, their time is limited."""
 
 from __future__ import annotations
 
@@ -18,6 +18,9 @@ PROGRAM = """
 import asyncio, multiprocessing, signal, sys, threading
 from contextlib import ExitStack
 from gossamer import Agent, Closed, Node, NodeConfig
+from mesh.transport.system import program_end
+
+program_end.GRACE_S = 0
 
 agent = Agent("worker")
 has_begun = threading.Semaphore(0)
@@ -80,13 +83,20 @@ def test_a_main_thread_that_raises_stops_the_node(tmp_path: Path, end: str) -> N
     assert output_of(tmp_path, f"start(open_node(), wait, own_block, poll)\n{end}") == ["closed"] * 3
 
 
+@needs_late_threads
+@pytest.mark.parametrize("end", ["signal.raise_signal(signal.SIGINT)", "raise KeyError"])
+def test_a_main_thread_that_raises_leaves_time_for_last_writes(tmp_path: Path, end: str) -> None:
+    assert output_of(tmp_path, f"program_end.GRACE_S = 3600\nstart(open_node(), finish)\n{end}") == ["done"]
+
+
+@needs_late_threads
 def test_a_node_that_starts_while_the_main_thread_raises_stops_too(tmp_path: Path) -> None:
     main = """
 class Slow(Node):
     async def start(self):
         await super().start()
         has_begun.release()
-        while threading.main_thread().is_alive():
+        while not program_end._grace_is_over.is_set():
             await asyncio.sleep(0.01)
 
 start(None, lambda _: poll(ExitStack().enter_context(Slow(listen="127.0.0.1:0", discovery=False))))
@@ -96,7 +106,7 @@ raise KeyError
 
 
 @needs_late_threads
-@pytest.mark.parametrize("end", ["", "sys.exit()"])
+@pytest.mark.parametrize("end", ["", "sys.exit()", "import code; code.InteractiveConsole().push('1 / 0')"])
 def test_a_main_thread_that_returns_lets_a_thread_wait_for_its_result(tmp_path: Path, end: str) -> None:
     assert output_of(tmp_path, f"start(open_node(), finish)\n{end}") == ["done"]
 

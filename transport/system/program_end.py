@@ -2,14 +2,17 @@
 
 If its main thread returns or calls ``sys.exit``, the program ends once each other thread has ended or only watches a
 node. A thread in any other wait still works, since its result may come. After Ctrl-C or another uncaught exception in
-the main thread, the program ends at once: other threads may be waiting for just that.
+the main thread, that wait has a limit: some threads have last writes to make, and others run until their node stops.
 """
 
 from __future__ import annotations
 
 import atexit
+import logging
+import math
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import contextmanager
@@ -18,11 +21,14 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 POLL_S = 0.1  # Python reports neither the start nor the end of a thread
+GRACE_S = 5.0  # for other threads, after an exception in the main thread
 OWN_PREFIX = "gossamer-loop"  # of the threads that work for a node, and must not keep it running
 MAIN_HAS_RAISED = "the main thread has ended with an exception"
 
+log = logging.getLogger("gossamer")
+
 _watching: set[threading.Thread] = set()
-_main_has_ended = threading.Event()
+_grace_is_over = threading.Event()
 _outlives_main = threading.Event()
 
 
@@ -38,13 +44,17 @@ def watching() -> Iterator[None]:
 
 
 def is_abandoned() -> bool:
-    """Whether the main thread has ended with an exception, and the exit waits for the calling thread."""
-    return _has_main_raised() and _delays_exit(threading.current_thread())
+    """Whether the program has stopped its nodes after an exception, and its exit waits for the calling thread."""
+    return _grace_is_over.is_set() and _delays_exit(threading.current_thread())
 
 
 def _has_main_raised() -> bool:
-    """Python keeps the exception that it has printed for the main thread. A prompt does so too, and continues."""
-    return _main_has_ended.is_set() and hasattr(sys, "last_value") and not hasattr(sys, "ps1")
+    """Python keeps the traceback that it has printed for the main thread. So does a prompt, which continues.
+
+    Tk and others keep that of an error which they have caught, but it does not begin at the outermost frame.
+    """
+    traceback = getattr(sys, "last_traceback", None)
+    return traceback is not None and traceback.tb_frame.f_back is None and not hasattr(sys, "ps1")
 
 
 def _delays_exit(thread: threading.Thread) -> bool:
@@ -67,22 +77,28 @@ def at_program_end(callback: Callable[[], None], is_needed: Callable[[], bool]) 
         if once.acquire(blocking=False):
             callback()
 
-    def call_after_threads() -> None:
+    def call_after_threads(deadline: float) -> None:
         while (thread := _working_thread()) is not None:
+            if time.monotonic() >= deadline:
+                _grace_is_over.set()
+                if is_needed():
+                    log.warning("%s, so its nodes stop although %r still runs", MAIN_HAS_RAISED, thread.name)
+                break
             thread.join(POLL_S)
         call()
 
     def on_main_ended() -> None:
-        _main_has_ended.set()
-        if not is_needed():
+        has_raised = _has_main_raised()
+        if not is_needed() and not has_raised:
             return
-        if _has_main_raised() or _working_thread() is None:
+        if _working_thread() is None:
             call()
             return
+        deadline = time.monotonic() + GRACE_S if has_raised else math.inf
         atexit.register(call)  # Ctrl-C ends Python's wait for threads
         try:
             # The main thread cannot wait here: others may wait for it, and it has yet to end the idle threads of pools.
-            threading.Thread(target=call_after_threads, name=f"{OWN_PREFIX}-end", daemon=False).start()
+            threading.Thread(target=call_after_threads, args=[deadline], name=f"{OWN_PREFIX}-end", daemon=False).start()
         except RuntimeError:  # Python 3.12.0 to 3.12.2 start no thread once the main thread has returned
             call()
         else:
