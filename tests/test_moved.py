@@ -48,6 +48,14 @@ def test_every_module_of_0_1_can_be_imported():
     subprocess.run([sys.executable, "-W", "ignore", "-c", program, *names], check=True)
 
 
+def test_a_pickle_of_0_4_finds_each_public_class():
+    """A pickled error begins with ``_blank``, and a process may have imported nothing before."""
+    names = ["gossamer.root._blank", *(ROOT / "tests/released/0.4/homes.txt").read_text().split()]
+    program = "import io, pickle, sys; find = pickle.Unpickler(io.BytesIO()).find_class\n"
+    program += "for name in sys.argv[1:]: find(*name.rsplit('.', 1))"
+    subprocess.run([sys.executable, "-W", "ignore", "-c", program, *names], check=True)
+
+
 def test_each_old_path_leads_to_a_module():
     places = [ROOT.joinpath(*new.split(".")) for new in OLD_PATHS.values()]
     assert [place for place in places if not place.is_dir() and not place.with_suffix(".py").exists()] == []

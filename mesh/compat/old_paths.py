@@ -1,7 +1,8 @@
 """Where the modules of earlier releases are now. Importing this module makes their old paths work.
 
 Programs of 0.1 and 0.2 could import any module, so all of theirs are here. Since 0.3 the public names are in
-``gossamer``, and an internal module needs a row only if it defines errors, whose names are stored.
+``gossamer``, and an internal module needs a row only if it defines errors or public classes, which records and pickles
+name by their module.
 
 A row for a package also covers its modules that have no row. The rows of ``crdt`` are in ``crdt/compat/``.
 """
@@ -53,7 +54,12 @@ OLD_PATHS |= {
     "mesh.agents.tasks.handle": "mesh.extensions.tasks.api.handle",
     "mesh.agents.tasks.listing": "mesh.extensions.tasks.store.listing",
     "mesh.agents.values": "crdt.typed",
+    "mesh.base.archive_config": "mesh.extensions.archive.config",
+    "mesh.base.audit_config": "mesh.extensions.audit.config",
     "mesh.base.http": "mesh.extensions.http",
+    "mesh.base.score_weights": "mesh.extensions.agents.config",
+    "mesh.base.urls": "mesh.extensions.connections",
+    "mesh.base.urls.errors": "mesh.base.adapter_errors",
     "mesh.cli.agent_commands": "mesh.extensions.agents.cli.commands",
     "mesh.cli.answers": "mesh.control.node_requests",
     "mesh.cli.blob_commands": "mesh.extensions.blobs.cli.commands",
@@ -101,6 +107,7 @@ OLD_PATHS |= {
     "mesh.messaging.reach": "mesh.messaging.routing.link_on_demand",
     "mesh.messaging.returned": "mesh.messaging.content.answer_type",
     "mesh.messaging.stream": "mesh.messaging.calls.stream_reader",
+    "mesh.namespace": "mesh.extensions.namespaces.namespace",
     "mesh.observe.web.access": "mesh.extensions.http.access",
     "mesh.protocol.tellers": "mesh.protocol.frame_sources",
     "mesh.remote": "mesh.control.client",
