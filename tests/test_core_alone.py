@@ -59,6 +59,7 @@ $ gossamer revoke office --force --key admin.key --data office  # then Ctrl-C in
 revoked office
 """
 ALL_THAT_IS_LEFT = """
+import gossamer
 from gossamer import Node
 from mesh.base.extensions import INSTALLED
 from mesh.cli.__main__ import run
@@ -66,6 +67,11 @@ from sim.scenario import shipped
 
 with Node(listen="127.0.0.1:0", discovery=False) as node:
     node.explain()
+    if "agents" in INSTALLED:
+        agent = gossamer.Agent("echo")
+        agent.capability("echo")(lambda text: text)
+        node.add(agent)
+        assert node.call("echo", "hello") == "hello"
 assert run(["up", "--help"]) == 0 and "split" in shipped()
 print(*INSTALLED)
 """

@@ -13,6 +13,7 @@ from weakref import WeakSet
 from msgspec.structs import replace
 
 from mesh.base.durations import to_seconds
+from mesh.base.extensions import require
 from mesh.compat.agent_node import expects_coroutines
 from mesh.core.blocking import Blocking, live_object
 from mesh.core.dropped_calls import recording
@@ -194,6 +195,7 @@ class Agent:
         """
         if callable(name):
             raise TypeError(f'a task has a name: write @agent.task("NAME") above {name!r}')
+        require("tasks", "@agent.task")
         limit = _limit(max_concurrency)
 
         def register(function: F) -> F:

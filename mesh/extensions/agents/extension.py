@@ -34,7 +34,7 @@ class AgentsExtension(Extension):
     """``Node`` describes the methods. The extension for tasks sets ``task_runner``."""
 
     control = ("mesh.extensions.agents.control",)
-    task_runner: TaskRunner
+    task_runner: TaskRunner | None = None
 
     def __init__(self) -> None:
         self.added: builtins.list[Agent] = []  # they start again with the node

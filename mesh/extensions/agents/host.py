@@ -44,9 +44,11 @@ class TaskRunner(Protocol):
 
 
 class Host:
-    """The agents of one node, created at first use. ``tasks`` runs their tasks."""
+    """The agents of one node, created at first use. ``tasks`` runs their tasks, if that extension is installed."""
 
-    def __init__(self, context: Context, tasks: TaskRunner, metrics: AgentMetrics, on_answered: Observers) -> None:
+    def __init__(
+        self, context: Context, tasks: TaskRunner | None, metrics: AgentMetrics, on_answered: Observers
+    ) -> None:
         self._context, self._on_answered = context, on_answered
         spawn = self._spawn = context.spawn
         self._node = context.node
@@ -76,7 +78,6 @@ class Host:
             self._context, agent, self.publish, self.directory.on_node, self.calls, self._on_answered
         )
         self._serve(agent)
-        self._task_runner.add(runner)
         self._tasks.append(self._spawn(runner.run(), f"agent {agent.name}"))
         self.publish()
 
@@ -94,7 +95,6 @@ class Host:
         def apply() -> None:
             if self._tasks and agent in self.runners:
                 self._serve(agent)
-                self._task_runner.add(self.runners[agent])
                 self.publish()
 
         if self._loop is None or asyncio._get_running_loop() is self._loop:
@@ -112,7 +112,7 @@ class Host:
         self.publish()
 
     def _serve(self, agent: Agent) -> None:
-        """Let the node answer requests for the agent's functions, and no longer for its former ones."""
+        """Let the node run the agent's tasks, and answer requests for its functions but no longer for former ones."""
         for handler in self._handlers.pop(agent, ()):
             self._node.off(handler)
         runner, named = self.runners[agent], partial(handler_name, agent.namespace, agent.name)
@@ -121,6 +121,8 @@ class Host:
             self._node.on(named(each.name), timeout=each.timeout)(runner.handler(each, metrics_of(each.name)))
             for each in agent.functions.values()
         ]
+        if self._task_runner is not None:
+            self._task_runner.add(runner)
 
     def bytes_free(self, agent: Agent) -> int:
         """Return how much of this node's record in the directory the capabilities of ``agent`` may take."""
@@ -140,7 +142,8 @@ class Host:
         event = "member.drained" if request.body else "member.resumed"
         context.dangers.begin(Danger(event, {"name": context.node.name, "caller": caller}))
         if request.body:
-            self._task_runner.release()
+            if self._task_runner is not None:
+                self._task_runner.release()
             await asyncio.gather(*(each.drain() for each in self.runners.values()))
         else:
             for each in self.runners.values():
