@@ -49,7 +49,7 @@ def hundred(world: World) -> None:
     """A hundred nodes write for two minutes, one cut off meanwhile and one restarted: few links each, as many messages
     as the writes are worth, tables that stop growing, and one state."""
     world.run_until(everybody_sees_everybody, within=30.0)
-    world.run_for(20.0)
+    world.run_for(80.0)  # links that were opened for a message at the start close after an idle minute
     world.run_until(connected, within=20.0)
     if (most := max(len(each.inside.dialer.links) for each in world.nodes)) > LINKS_MAX:
         raise Violated(f"a node holds {most} links")

@@ -45,6 +45,16 @@ def test_found_a_site_pays_once_finds_its_blobs_and_serves_its_scripts(seed):
 
 
 @pytest.mark.soak
+def test_a_hundred_nodes_hold():
+    find("hundred")(1)
+
+
+@pytest.mark.parametrize("seed", [1, 2])
+def test_links_on_demand_do_not_count_against_partial_views(seed):
+    find("partial-views")(seed)
+
+
+@pytest.mark.soak
 def test_a_site_holds_for_ten_times_as_long():
     with World(seed=0) as world:
         site.live(world, 10 * site.DAYS)
