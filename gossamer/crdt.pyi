@@ -3,10 +3,10 @@
 # fmt: off
 
 from crdt import (
-    CHANGE_BYTES_MAX, DEPTH_MAX, KEY_BYTES_MAX, VALUE_BYTES_MAX, ActorReused, BoundExceeded, Bounded, CausalBufferFull,
-    Change, ChangeTooLarge, Conflict, Counter, CrdtError, Cursor, Document, Event, Flag, HistoryCut, InvalidBytes,
-    InvalidValue, List, LogClosed, Map, Multi, ObjectRemoved, Objects, Register, Restored, Set, StrictFlag, StrictSet,
-    Table, Text, TransactionOpen, TypeClash, UnknownOperation, Value, VectorClock, fold,
+    ActorReused, BoundExceeded, Bounded, CHANGE_BYTES_MAX, CausalBufferFull, Change, ChangeTooLarge, Conflict, Counter,
+    CrdtError, Cursor, DEPTH_MAX, Document, Event, Flag, HistoryCut, InvalidBytes, InvalidValue, KEY_BYTES_MAX, List,
+    LogClosed, Map, Multi, ObjectRemoved, Objects, Register, Restored, Set, StrictFlag, StrictSet, Table, Text,
+    TransactionOpen, TypeClash, UnknownOperation, VALUE_BYTES_MAX, Value, VectorClock, fold,
 )
 from crdt.core.causal import (Op, Store)
 from crdt.engine.change import (Item)
