@@ -4,14 +4,9 @@
 outside of the mesh. To offer such an agent to all members, use ``Node.import_a2a``.
 """
 
-from gossamer.shadowing import require_ours
+from gossamer.extras import importing_extra
 
-require_ours("mesh", "crdt")
-
-from mesh.base.extensions import require  # noqa: E402
-
-require("a2a", "gossamer.a2a")
-try:
+with importing_extra("a2a"):
     from mesh.extensions.a2a.backend import A2ABackend
     from mesh.extensions.a2a.blocks import ToolCall, ToolResult, from_block, to_block
     from mesh.extensions.a2a.executor import A2AExecutorAgent
@@ -23,9 +18,6 @@ try:
     from mesh.extensions.http.admission import Limits
     from mesh.extensions.http.callers import Caller, Callers, Tokens
     from mesh.extensions.http.tls import Certificates, Tls
-except ModuleNotFoundError as missing:
-    missing.add_note("gossamer.a2a needs an extra: pip install 'gossamer[a2a]'")
-    raise
 
 __all__ = [
     "A2ABackend",

@@ -4,14 +4,9 @@
 members, use ``Node.import_mcp``.
 """
 
-from gossamer.shadowing import require_ours
+from gossamer.extras import importing_extra
 
-require_ours("mesh", "crdt")
-
-from mesh.base.extensions import require  # noqa: E402
-
-require("mcp", "gossamer.mcp")
-try:
+with importing_extra("mcp"):
     from mesh.extensions.gateway.http.endpoint import Endpoint
     from mesh.extensions.gateway.http.oidc import Oidc
     from mesh.extensions.gateway.http.outbound import NotAllowed, Outbound
@@ -19,9 +14,6 @@ try:
     from mesh.extensions.http.callers import Caller, Callers, Tokens
     from mesh.extensions.http.tls import Certificates, Tls
     from mesh.extensions.mcp.server import MCPGateway
-except ModuleNotFoundError as missing:
-    missing.add_note("gossamer.mcp needs an extra: pip install 'gossamer[mcp]'")
-    raise
 
 __all__ = [
     "Caller",

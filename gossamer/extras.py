@@ -1,0 +1,19 @@
+"""Explains why a public module that needs an extra cannot be imported."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from importlib import import_module
+
+from gossamer.shadowing import require_ours
+
+
+@contextmanager
+def importing_extra(name: str) -> Iterator[None]:
+    """A block around the imports of ``gossamer.NAME``. Its extension and its extra have that name too."""
+    require_ours("mesh", "crdt")
+    import_module("mesh.base.extensions").require(name, f"gossamer.{name}")
+    try:
+        yield
+    except ModuleNotFoundError as missing:
+        missing.add_note(f"gossamer.{name} needs an extra: pip install 'gossamer[{name}]'")
+        raise
