@@ -33,7 +33,7 @@ STATE_CHARS_MAX = 512  # the standard asks for 512 at least
 STATE_ENTRY_CHARS = 128  # longer entries are the first to be dropped (3.3.1.5)
 MORE_BYTES_MAX = 512  # what this version does not know
 SENDER_BYTES = 4  # of the id in an envelope
-TRACE_BYTES, ID_BYTES, SPAN_BYTES = 25, 16, 8
+TRACE_BYTES, ID_BYTES = 25, 16
 SAMPLED = 1  # the one flag of level 1; "other bits must be set to zero" (3.2.2.5)
 RECORDED = 0x80  # between nodes only: the sender keeps a span of this message, and so should its handler
 

@@ -21,7 +21,6 @@ class TaskView:
     def __init__(self, out: Output) -> None:
         self._out, self._shown = out, ("", "", "")
         self._bar: Any = None
-        self._is_mid_line = False
 
     def __enter__(self) -> Self:
         if not self._out.json and sys.stdout.isatty():
