@@ -64,9 +64,9 @@ def partial_views(world: World) -> None:
     and logs are folded."""
     world.run_until(everybody_sees_everybody, within=20.0)
     world.run_for(5.0)
+    world.run_until(connected, within=5.0)
     # Links that were opened for a message at the start close when they have been idle for a minute.
     world.run_until(lambda: all(len(each.inside.dialer.links) < 6 for each in world.nodes), within=120.0)
-    world.run_until(connected, within=5.0)
     _write_and_confirm(world, world.nodes[:3], 20)
     world.run_until(_all_folded, within=20.0)
     world.run_until(converged, within=10.0)
