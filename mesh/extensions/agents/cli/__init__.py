@@ -1,1 +1,1 @@
-"""The commands and options of this extension."""
+"""The commands that run and call agents, and crews."""

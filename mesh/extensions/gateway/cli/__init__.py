@@ -1,1 +1,1 @@
-"""The commands and options of this extension."""
+"""The command and the options that run gateways."""

@@ -1,1 +1,1 @@
-"""The commands and options of this extension."""
+"""The command that serves MCP on standard input and output."""

@@ -1,1 +1,1 @@
-"""The commands and options of this extension."""
+"""The commands for private namespaces."""

@@ -1,1 +1,1 @@
-"""The commands and options of this extension."""
+"""The commands and options for the live page, ``top`` and traces."""

@@ -1,1 +1,1 @@
-"""The commands and options of this extension."""
+"""The options that serve Yjs rooms."""
