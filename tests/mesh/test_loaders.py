@@ -14,7 +14,7 @@ import sys
 from gossamer import KeepersUnreachable, MemberUp, MeshError, Node, NodeConfig, Space
 
 def show_loaded():
-    print([name for name in ("mesh.consensus", "mesh.extensions.tasks") if name in sys.modules])
+    print([name for name in ("consensus", "tasks") if f"mesh.extensions.{name}.extension" in sys.modules])
 
 local = {"listen": "127.0.0.1:0", "discovery": False}
 for _ in range(2):
@@ -35,7 +35,7 @@ with Node(**local) as node:
 @pytest.mark.slow
 def test_a_program_that_only_shares_state_loads_no_module_of_tasks_or_consensus(tmp_path):
     output = subprocess.check_output([sys.executable, "-c", SHARES_STATE], cwd=tmp_path, text=True)
-    assert output.splitlines() == ["[]", "['mesh.consensus']", "['mesh.consensus', 'mesh.extensions.tasks']"]
+    assert output.splitlines() == ["[]", "['consensus']", "['consensus', 'tasks']"]
 
 
 def test_metrics_of_unused_features_are_zero():

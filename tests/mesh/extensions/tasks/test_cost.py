@@ -36,7 +36,7 @@ def echoes() -> Agent:
 @pytest.mark.slow
 async def test_finished_tasks_leave_no_memory_and_no_task_behind(tmp_path: Path, monkeypatch) -> None:
     for limit in ("blobs.placement.REMEMBERED_MAX", "records.store.RECENT_MAX"):  # caches: full at once
-        monkeypatch.setattr(f"mesh.extensions.storage.{limit}", AT_ONCE)
+        monkeypatch.setattr(f"mesh.extensions.{limit}", AT_ONCE)
     common = {"secret": "the secret of one test", "mesh": "tasks", "listen": "127.0.0.1:0", "discovery": False}
     async with AsyncExitStack() as stack:
         nodes = list[Node]()

@@ -1,5 +1,5 @@
 # For `promtool test rules`. The job "ill" has every trouble, and "well" is just short of each. One value a minute.
-rule_files: [../../../deploy/alerts.yml]
+rule_files: [../../../../../deploy/alerts.yml]
 tests:
   - interval: 1m
     input_series:
