@@ -30,7 +30,7 @@ from mesh.base.errors import Closed
 from mesh.core.interruptions import give_back, take
 from mesh.core.reserved_loop import is_reserved, reserve, run_reserved
 from mesh.transport.errors import Misuse
-from mesh.transport.system.program_end import MAIN_HAS_RAISED, is_abandoned, watching
+from mesh.transport.system.program_end import INTERRUPTED, is_abandoned, watching
 from mesh.transport.system_env import LoopThread
 
 _VALUES = (Struct, Enum, BaseException, Event, str, bytes, tuple, list, dict)
@@ -51,7 +51,7 @@ def begin(node: Any) -> Any:
     thread.farewell = partial(end, blocking)
     if is_abandoned():  # the program has ended during the start, and has missed this node
         end(blocking)
-        raise Closed("node.start()", MAIN_HAS_RAISED)
+        raise Closed("node.start()", INTERRUPTED)
     return blocking
 
 

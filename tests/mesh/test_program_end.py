@@ -1,4 +1,4 @@
-"""Threads that use a blocking node may finish after the main thread. If that has raised, their time is limited."""
+"""Threads that use a blocking node may finish after the main thread. After Ctrl-C, their time is limited."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 WAIT_S = 120.0  # only a failing test waits this long
+CTRL_C = "signal.raise_signal(signal.SIGINT)"
 
 needs_late_threads = pytest.mark.skipif(
     (3, 12) <= sys.version_info < (3, 12, 3), reason="it starts no thread after the main one"
@@ -78,19 +79,17 @@ def output_of(folder: Path, main: str) -> list[str]:
     return done.stdout.split()
 
 
-@pytest.mark.parametrize("end", ["signal.raise_signal(signal.SIGINT)", "raise KeyError"])
-def test_a_main_thread_that_raises_stops_the_node(tmp_path: Path, end: str) -> None:
-    assert output_of(tmp_path, f"start(open_node(), wait, own_block, poll)\n{end}") == ["closed"] * 3
+def test_ctrl_c_stops_the_node(tmp_path: Path) -> None:
+    assert output_of(tmp_path, f"start(open_node(), wait, own_block, poll)\n{CTRL_C}") == ["closed"] * 3
 
 
 @needs_late_threads
-@pytest.mark.parametrize("end", ["signal.raise_signal(signal.SIGINT)", "raise KeyError"])
-def test_a_main_thread_that_raises_leaves_time_for_last_writes(tmp_path: Path, end: str) -> None:
-    assert output_of(tmp_path, f"program_end.GRACE_S = 3600\nstart(open_node(), finish)\n{end}") == ["done"]
+def test_ctrl_c_leaves_time_for_last_writes(tmp_path: Path) -> None:
+    assert output_of(tmp_path, f"program_end.GRACE_S = 3600\nstart(open_node(), finish)\n{CTRL_C}") == ["done"]
 
 
 @needs_late_threads
-def test_a_node_that_starts_while_the_main_thread_raises_stops_too(tmp_path: Path) -> None:
+def test_a_node_that_is_still_starting_stops_too(tmp_path: Path) -> None:
     main = """
 class Slow(Node):
     async def start(self):
@@ -100,14 +99,15 @@ class Slow(Node):
             await asyncio.sleep(0.01)
 
 start(None, lambda _: poll(ExitStack().enter_context(Slow(listen="127.0.0.1:0", discovery=False))))
-raise KeyError
 """
-    assert output_of(tmp_path, main) == ["closed"]
+    assert output_of(tmp_path, main + CTRL_C) == ["closed"]
 
 
 @needs_late_threads
-@pytest.mark.parametrize("end", ["", "sys.exit()", "import code; code.InteractiveConsole().push('1 / 0')"])
-def test_a_main_thread_that_returns_lets_a_thread_wait_for_its_result(tmp_path: Path, end: str) -> None:
+@pytest.mark.parametrize(
+    "end", ["", "sys.exit()", "raise KeyError", f"import code; code.InteractiveConsole(globals()).push({CTRL_C!r})"]
+)
+def test_any_other_end_lets_a_thread_wait_for_its_result(tmp_path: Path, end: str) -> None:
     assert output_of(tmp_path, f"start(open_node(), finish)\n{end}") == ["done"]
 
 

@@ -1,8 +1,8 @@
 """Finds the end of a program.
 
-If its main thread returns or calls ``sys.exit``, the program ends once each other thread has ended or only watches a
-node. A thread in any other wait still works, since its result may come. After Ctrl-C or another uncaught exception in
-the main thread, that wait has a limit: some threads have last writes to make, and others run until their node stops.
+When its main thread has ended, the program ends once each other thread has ended or only watches a node. A thread in
+any other wait still works, since its result may come. After Ctrl-C that wait has a limit: some threads have last writes
+to make, and others run until their node stops.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 POLL_S = 0.1  # Python reports neither the start nor the end of a thread
-GRACE_S = 5.0  # for other threads, after an exception in the main thread
+GRACE_S = 5.0  # for other threads, after Ctrl-C
 OWN_PREFIX = "gossamer-loop"  # of the threads that work for a node, and must not keep it running
-MAIN_HAS_RAISED = "the main thread has ended with an exception"
+INTERRUPTED = "the program was interrupted with Ctrl-C"
 
 log = logging.getLogger("gossamer")
 
@@ -44,17 +44,18 @@ def watching() -> Iterator[None]:
 
 
 def is_abandoned() -> bool:
-    """Whether the program has stopped its nodes after an exception, and its exit waits for the calling thread."""
+    """Whether the program has stopped its nodes after Ctrl-C, and its exit waits for the calling thread."""
     return _grace_is_over.is_set() and _delays_exit(threading.current_thread())
 
 
-def _has_main_raised() -> bool:
-    """Python keeps the traceback that it has printed for the main thread. So does a prompt, which continues.
+def _was_interrupted() -> bool:
+    """Whether Ctrl-C has ended the main thread. Python keeps the exception that it has printed for it.
 
-    Tk and others keep that of an error which they have caught, but it does not begin at the outermost frame.
+    A prompt does so too, and continues. So does Tk, but its traceback does not begin at the outermost frame.
     """
-    traceback = getattr(sys, "last_traceback", None)
-    return traceback is not None and traceback.tb_frame.f_back is None and not hasattr(sys, "ps1")
+    if not isinstance(getattr(sys, "last_value", None), KeyboardInterrupt) or hasattr(sys, "ps1"):
+        return False
+    return sys.last_traceback is not None and sys.last_traceback.tb_frame.f_back is None
 
 
 def _delays_exit(thread: threading.Thread) -> bool:
@@ -82,19 +83,19 @@ def at_program_end(callback: Callable[[], None], is_needed: Callable[[], bool]) 
             if time.monotonic() >= deadline:
                 _grace_is_over.set()
                 if is_needed():
-                    log.warning("%s, so its nodes stop although %r still runs", MAIN_HAS_RAISED, thread.name)
+                    log.warning("%s, so its nodes stop although %r still runs", INTERRUPTED, thread.name)
                 break
             thread.join(POLL_S)
         call()
 
     def on_main_ended() -> None:
-        has_raised = _has_main_raised()
-        if not is_needed() and not has_raised:
+        was_interrupted = _was_interrupted()
+        if not is_needed() and not was_interrupted:
             return
         if _working_thread() is None:
             call()
             return
-        deadline = time.monotonic() + GRACE_S if has_raised else math.inf
+        deadline = time.monotonic() + GRACE_S if was_interrupted else math.inf
         atexit.register(call)  # Ctrl-C ends Python's wait for threads
         try:
             # The main thread cannot wait here: others may wait for it, and it has yet to end the idle threads of pools.
