@@ -516,3 +516,15 @@ def test_the_oldest_supported_python_can_read_it() -> None:
     for path in sources(*(f"{package}/*" for package in (*PACKAGES, "tests"))):
         ast.parse(path.read_text(encoding="utf-8"), filename=str(path), feature_version=(3, 11))
     assert sys.version_info >= (3, 11)
+
+
+def test_a_request_is_answered_by_the_extension_that_sends_it_or_by_one_that_it_needs() -> None:
+    folder = ROOT / "mesh" / "extensions"
+    texts = [(path.relative_to(folder).parts[0], path.read_text(encoding="utf-8")) for path in folder.rglob("*.py")]
+    owners = {tag: name for name, text in texts for tag in re.findall(r'tag="([\w.-]+)"', text)}
+    asked = {(name, tag) for name, text in texts for tag in re.findall(r'\.ask\(\s*"([\w.-]+)"', text)}
+    assert ("consensus", "locks") in asked
+    present: dict[str, set[str]] = {}  # wherever that extension is
+    for name, manifest in extensions.INSTALLED.items():
+        present[name] = {name}.union(*(present[needed] for needed in manifest.needs))
+    assert [(name, tag) for name, tag in asked if owners.get(tag, name) not in present[name]] == []

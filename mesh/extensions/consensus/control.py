@@ -1,10 +1,11 @@
-"""The requests by which a client uses the ``Backend`` of its member. Transactions and results are MessagePack.
+"""The requests by which clients and commands use the ``Backend`` of a member. Transactions and results are MessagePack.
 
 A member imports this module with the first request of any kind, so the rest is imported when it is needed.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import TYPE_CHECKING, Annotated, Any, Literal
@@ -13,14 +14,19 @@ import msgspec
 from msgspec import Meta
 
 from mesh.base.dangers import Danger
+from mesh.base.errors import ValueRefused
 from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, DangerousRequest
 from mesh.core.node import CoreNode
 from mesh.extensions.consensus.base.rights import VOTE, WRITE_KEYS
 from mesh.extensions.consensus.extension import ConsensusExtension
 
 if TYPE_CHECKING:
+    from mesh.extensions.consensus.base.backend import Entry, Page
     from mesh.extensions.consensus.member_backend import MemberBackend
 
+CALLERS_MAX = 5000  # holders and waiters that are read of all locks, and as many of all leaders
+
+Prefix = Annotated[str, Meta(max_length=1024)]
 Positive = Annotated[float, Meta(gt=0)]
 Revision = Annotated[int, Meta(ge=0)]
 
@@ -143,3 +149,65 @@ class ChangeLease(ControlRequest, frozen=True, tag="consensus.lease"):
             case "revoke":
                 return await _backend(node).revoke(self.lease, timeout=self.timeout)
         return True
+
+
+class Locks(ControlQuery, frozen=True, tag="locks"):
+    """The leaders and locks whose names begin with ``prefix``, each with its holder and the callers that wait."""
+
+    prefix: Prefix = ""
+
+    async def answer(self, node: CoreNode) -> Any:
+        rows = []
+        has_more = False
+        for kind in ("leader", "lock"):
+            page = await read_prefix(node, f"{kind}/{self.prefix}", CALLERS_MAX)
+            queues: dict[str, list[Entry]] = defaultdict(list)
+            for entry in page.entries:
+                name, _ = split_key(entry)
+                queues[name].append(entry)
+            if page.has_more:
+                has_more = True
+                queues.popitem()  # its holder may be among the callers that were not read
+            for name, queue in queues.items():
+                queue.sort(key=lambda entry: entry.created)
+                holder, *waiters = map(_caller, queue)
+                token = queue[0].created
+                rows.append({"kind": kind, "name": name, "holder": holder, "token": token, "waiters": waiters})
+        return {"locks": rows, "has_more": has_more}
+
+
+async def read_prefix(node: CoreNode, prefix: str, limit: int) -> Page:
+    """Return the first entries with this prefix. A mesh without consensus has none. Raises ``NoQuorum``."""
+    from mesh.extensions.consensus.base.backend import TIMEOUT_S, Page, Range
+    from mesh.extensions.consensus.coordination import CoordinationExtension
+    from mesh.extensions.consensus.recipes.listing import read_all
+
+    consensus = ConsensusExtension.of(node)
+    await consensus.context.catch_up()
+    if not consensus.has_consensus:
+        return Page((), 0, False)
+    backend = CoordinationExtension.of(node).service.backend
+    return await read_all(backend, Range.of_prefix(prefix.encode()), limit=limit, timeout=TIMEOUT_S)
+
+
+def split_key(entry: Entry) -> tuple[str, str]:
+    """Return the name of the lock or store, and the rest of the key. See ``prefix_of``."""
+    _, _, path = entry.key.decode(errors="replace").partition("/")
+    name, _, rest = path.partition("\0")
+    return name, rest
+
+
+def value_of(entry: Entry) -> Any:
+    from mesh.extensions.consensus.recipes.values import decode_value
+
+    try:
+        return decode_value("", entry.value)
+    except ValueRefused:
+        return entry.value  # another program has written it to etcd
+
+
+def _caller(entry: Entry) -> str:
+    match value_of(entry):
+        case [str(name), _]:
+            return name
+    return "?"
