@@ -222,6 +222,8 @@ class Membership:
         exception that it raises is logged.
         """
         if callback is None:
+            if "look" not in old:
+                raise TypeError("observe() needs a callback")
             warn_renamed("observe(look=…)", "callback")
             callback = old["look"]
         return self._observers.add(callback)
