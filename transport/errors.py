@@ -33,6 +33,17 @@ class Misuse(TransportError, root.UsageError):
     """The API was called incorrectly. This is a bug in the caller, and should not be caught."""
 
 
+class CallDropped(Misuse):
+    """A task does not try the function again: that would repeat its other effects, and drop the call again."""
+
+    def __init__(self, method: str) -> None:
+        super().__init__(
+            f"{method}() of `agent.node` was not carried out, because its coroutine was never awaited. The function's "
+            "other effects stay. Await it in an `async def`, return it, or pass it to the loop: "
+            "with `asyncio.run_coroutine_threadsafe` in a thread, or `asyncio.create_task` on the loop"
+        )
+
+
 class Forked(Misuse):
     """A node was used in a child process after ``fork()``. Nothing was done."""
 

@@ -21,7 +21,7 @@ from types import MethodType
 from typing import Any, NamedTuple, Self
 
 from mesh.core.blocking import is_loop_bound, is_ours
-from mesh.transport.errors import Misuse
+from mesh.transport.errors import CallDropped
 
 _CURRENT: ContextVar[NodeCalls] = ContextVar("gossamer.node_calls")
 
@@ -51,14 +51,14 @@ class NodeCalls:
         self._review(len(self._undecided))
         self._undecided.clear()
         if self._dropped and kind is None:
-            raise self._error()
+            raise CallDropped(self._dropped)
 
     def add(self, method: str, coroutine: Coroutine[Any, Any, Any]) -> None:
         """Record a call, from any thread. Raises ``Misuse`` for an earlier one, since a function may never return."""
         self._review(2)  # more than is added, so that the list stays short
         if self._dropped:
             coroutine.close()
-            raise self._error()
+            raise CallDropped(self._dropped)
         self._undecided.append(_Call(method, coroutine))
 
     def _review(self, count: int) -> None:
@@ -77,13 +77,6 @@ class NodeCalls:
                 self._dropped = self._dropped or call.method
             else:
                 self._undecided.append(call)
-
-    def _error(self) -> Misuse:
-        return Misuse(
-            f"{self._dropped}() of `agent.node` was not carried out, because its coroutine was never awaited. "
-            "Await it in an `async def`, return it, or pass it to the loop: "
-            "with `asyncio.run_coroutine_threadsafe` in a thread, or `asyncio.create_task` on the loop"
-        )
 
 
 @contextmanager

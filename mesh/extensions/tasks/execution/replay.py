@@ -29,6 +29,7 @@ from mesh.extensions.tasks.journal.entries import (
 from mesh.extensions.tasks.journal.errors import Fatal, NameInUse
 from mesh.extensions.tasks.journal.status import Status
 from mesh.transport.backoff import pause_after
+from mesh.transport.errors import CallDropped
 
 if TYPE_CHECKING:
     from mesh.extensions.tasks.execution.call_order import CallOrder
@@ -41,6 +42,7 @@ JITTER_MAX = 3.0  # durations that differ by less than this factor are similar
 NAME_OVERHEAD_BYTES = 5  # the longest header of a string in MessagePack
 RETRY_S = 1.0  # the pause before the second attempt, doubled for each further one
 RETRY_MAX_S = 300.0
+FATAL = (Fatal, CallDropped)  # errors after which no further try follows
 POLL_S = 1.0  # how often a replay checks whether a recorded call can still come
 POLL_MAX_S = 60.0  # the same in a long wait
 IDLE_POLLS = 5  # it gives up after this many in a row have found nothing to wait for
@@ -532,7 +534,7 @@ class Errors:
         # A step or a child has had its own retries. Further attempts would multiply them.
         step_errors = {id(cause.error) for cause in causes if cause.kind == "step"}
         parts = (error, *error_texts.leaves(error))
-        is_final = any(isinstance(part, Fatal) or id(part) in step_errors for part in parts)
+        is_final = any(isinstance(part, FATAL) or id(part) in step_errors for part in parts)
         if is_final or status.tries >= retries:
             # Failures in other branches are cleared too, or each of them would need a retry of its own.
             beside = [raised for raised in self._raised if raised.kind == "step" and self._is_last(raised)]

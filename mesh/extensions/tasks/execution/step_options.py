@@ -9,8 +9,7 @@ from typing import Any, ParamSpec, TypeVar, overload
 
 from mesh.base import error_texts
 from mesh.base.durations import positive_seconds, seconds, to_seconds
-from mesh.extensions.tasks.execution.replay import RETRY_MAX_S, RETRY_S
-from mesh.extensions.tasks.journal.errors import Fatal
+from mesh.extensions.tasks.execution.replay import FATAL, RETRY_MAX_S, RETRY_S
 
 DOUBLINGS_MAX = 30  # so that the pause after very many tries does not overflow
 
@@ -25,7 +24,7 @@ class Policy:
     retries: int | None = None
     timeout_s: float | None = None
     backoff_s: float = RETRY_S
-    fatal: tuple[type[BaseException], ...] = (Fatal,)
+    fatal: tuple[type[BaseException], ...] = FATAL
     has_process: bool = False
 
     def pause_s(self, error: BaseException, failed: int, task_retries: int) -> float | None:
@@ -62,7 +61,7 @@ def policy_of(
     backoff_s = seconds("backoff", backoff)
     if to_seconds(backoff) < 0:
         raise ValueError(f"backoff is a number of seconds from 0, not {backoff!r}")
-    return Policy(retries, timeout_s, backoff_s, (Fatal, *classes), bool(process))
+    return Policy(retries, timeout_s, backoff_s, (*FATAL, *classes), bool(process))
 
 
 class StepOptions:

@@ -114,16 +114,17 @@ async def test_a_capability_may_leave_a_call_to_the_loop(shop: Shop, body: str) 
 
 
 @pytest.mark.parametrize("kind", ["task", "step", "once"])
-async def test_a_task_or_step_that_drops_a_call_fails(shop: Shop, kind: str) -> None:
-    work = shop.plain(DROPS[0])
+async def test_a_task_or_step_that_drops_a_call_fails_without_repeating_its_effects(shop: Shop, kind: str) -> None:
+    work = shop.plain(f"kept.append('paid')\n{DROPS[0]}")
 
     async def job(ctx: TaskContext) -> None:
         await getattr(ctx, kind)("work", work)
 
-    shop.agent.task("job", retries=0)(work if kind == "task" else job)
+    shop.agent.task("job", retries=2)(work if kind == "task" else job)
     shop.node.add(shop.agent)
     with pytest.raises(TaskFailed, match=NOT_CARRIED_OUT):
         await (await shop.node.submit("job"))
+    assert shop.kept == ["paid"]
 
 
 @pytest.mark.parametrize("stream", [False, True])
