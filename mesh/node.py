@@ -53,8 +53,8 @@ if TYPE_CHECKING:
 A = TypeVar("A", bound="AnyAgent")
 
 
-def _if_installed(name: str, place: str) -> tuple[type[Extension], ...]:
-    return (load(name, place),) if name in INSTALLED else ()
+def _if_installed(name: str, target: str) -> tuple[type[Extension], ...]:
+    return (load(name, target),) if name in INSTALLED else ()
 
 
 class Node(CoreNode, Work):

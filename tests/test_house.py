@@ -198,15 +198,15 @@ def enters_the_world(path: Path) -> Iterator[str]:
     """What in this file asks the world for a time, a random number or a thread, past ``Env``."""
     for line, name in imports(path):
         if name.split(".")[0] in WORLD_MODULES or name.endswith(WORLD_CALLS):
-            yield told(path, line, f"imports {name}")
+            yield located(path, line, f"imports {name}")
     for line, text in uses(path):
         if text.endswith(WORLD_CALLS) or text.rsplit(".", 1)[-1] in WORLD_METHODS:
-            yield told(path, line, f"uses {text}")
+            yield located(path, line, f"uses {text}")
         if text.startswith("random.") and text != "random.Random":
-            yield told(path, line, f"uses {text}")
+            yield located(path, line, f"uses {text}")
 
 
-def told(path: Path, line: int, what: str) -> str:
+def located(path: Path, line: int, what: str) -> str:
     return f"{path.relative_to(ROOT)}:{line}: {what}"
 
 
@@ -215,7 +215,7 @@ def test_arrows_of_import_point_down(package: str) -> None:
     """From ``sim`` down to ``crdt``, also for types. No package imports ``gossamer``, which is above all of them."""
     allowed = MAY_IMPORT[package] | {package}
     wrong = [
-        told(path, line, name)
+        located(path, line, name)
         for path in sources(f"{package}/*")
         for line, name in imports(path, for_types=True)
         if name.split(".")[0] in {*PACKAGES, "gossamer", "tests", "examples"} - allowed
@@ -230,12 +230,12 @@ def test_cores_are_pure() -> None:
     for path in cores:
         for line, name in imports(path):
             if name.split(".")[0] in CORE_NEVER:
-                wrong.append(told(path, line, f"imports {name}"))
+                wrong.append(located(path, line, f"imports {name}"))
             if name.split(".")[0] == "random" and name not in {"random", "random.Random"}:
-                wrong.append(told(path, line, f"imports {name}; a core is given its rng"))
+                wrong.append(located(path, line, f"imports {name}; a core is given its rng"))
         for line, text in uses(path):
             if text.startswith("random.") and text != "random.Random":
-                wrong.append(told(path, line, f"uses {text}; a core is given its rng"))
+                wrong.append(located(path, line, f"uses {text}; a core is given its rng"))
     assert not wrong, "\n".join(sorted(wrong))
 
 
@@ -249,7 +249,7 @@ def test_cores_import_no_shell_of_ours() -> None:
         for path in sources(*(f"{package}/*" for package in PACKAGES))
     }
     wrong = [
-        told(path, line, f"imports {name}, which is no core")
+        located(path, line, f"imports {name}, which is no core")
         for path in sources(*CORES)
         for line, name in imports(path)
         if name in modules and name not in cores and modules[name].name != "__init__.py"
@@ -289,7 +289,7 @@ def test_a_task_that_is_kept_begins_after_the_call_that_makes_it() -> None:
     """Where programs choose eager tasks, a short one ends first, and then its maker records it as running for ever."""
     kept = re.compile(r"self\.\S+ = asyncio\.(create_task|ensure_future)\(")
     wrong = [
-        told(path, line, "use start_later")
+        located(path, line, "use start_later")
         for path in sources(*(f"{package}/*" for package in PACKAGES))
         for line, text in enumerate(path.read_text(encoding="utf-8").splitlines(), 1)
         if kept.search(text)
@@ -300,7 +300,7 @@ def test_a_task_that_is_kept_begins_after_the_call_that_makes_it() -> None:
 def test_extensions_know_the_interface_of_a_node_only() -> None:
     folders = {f"mesh/{each.parent.name}" for each in ROOT.glob("mesh/*/__init__.py") if not each.parent.is_symlink()}
     wrong = [
-        told(path, line, f"imports {name}")
+        located(path, line, f"imports {name}")
         for path in sources(*(f"{folder}/*" for folder in sorted(folders - {*NODE_ITSELF})))
         for line, name in imports(path, for_types=True)
         if name.startswith(NODE_INSIDES) and not name.startswith(FACADE_ALSO)
@@ -324,7 +324,7 @@ def folder_imports() -> dict[str, dict[str, str]]:
             there = target if (ROOT / target).is_dir() else target.parent
             is_module = (ROOT / target).with_suffix(".py").exists() or (ROOT / target).is_dir()
             if is_module and here != there:
-                found.setdefault(str(here), {}).setdefault(str(there), told(path, line, f"imports {name}"))
+                found.setdefault(str(here), {}).setdefault(str(there), located(path, line, f"imports {name}"))
     return found
 
 
@@ -372,7 +372,7 @@ def test_only_the_facade_and_the_table_name_an_extension() -> None:
     allowed = {*ROOT.glob("mesh/*.py"), *sources(TABLE, "sim/__init__.py")}
     allowed |= {*sources("mesh/extensions/*", "mesh/compat/*", "sim/extensions/*")}
     wrong = [
-        told(path, line, text.strip())
+        located(path, line, text.strip())
         for path in sources(*(f"{package}/*" for package in PACKAGES))
         if path not in allowed
         for line, text in enumerate(path.read_text(encoding="utf-8").splitlines(), 1)
@@ -412,14 +412,14 @@ def test_tests_reach_the_inside_through_one_module() -> None:
             owner, _, attribute = text.rpartition(".")
             is_private = attribute.startswith("_") and not attribute.startswith("__")
             if is_private and owner not in {"self", "cls", "os"}:
-                wrong.append(told(path, line, f"{text}: add it to tests/inside.py"))
+                wrong.append(located(path, line, f"{text}: add it to tests/inside.py"))
     assert not wrong, "\n".join(wrong)
 
 
 def test_every_package_says_what_it_is_for() -> None:
     """A docstring on top of every module."""
     wrong = [
-        told(path, 1, "no docstring")
+        located(path, 1, "no docstring")
         for path in sources(*(f"{package}/*" for package in PACKAGES))
         if not ast.get_docstring(ast.parse(path.read_text(encoding="utf-8")))
     ]
@@ -492,7 +492,7 @@ def unusual_words(path: Path) -> Iterator[str]:
             found = re.search(rf"\b({pattern})\b", text, re.IGNORECASE)
             is_yjs_term = pattern == YJS_TERM and "yjs" in str(path.relative_to(ROOT))
             if found and found[0] not in released and not is_yjs_term:
-                yield told(path, line, f"{found[0]!r}: write {instead}")
+                yield located(path, line, f"{found[0]!r}: write {instead}")
 
 
 def test_names_and_comments_use_the_words_of_the_field() -> None:

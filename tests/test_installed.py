@@ -32,5 +32,5 @@ def test_a_project_has_its_own_modules_of_our_names(command: tuple[str, ...], na
 def test_the_plugin_for_pytest_loads_nothing_of_ours() -> None:
     """Every run of pytest loads it."""
     program = "import sys, pytest; old = {*sys.modules}; import gossamer.pytest_plugin; print(*{*sys.modules} - old)"
-    told = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
-    assert sorted(told.split()) == ["gossamer", "gossamer.name_table", "gossamer.pytest_plugin"]
+    output = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
+    assert sorted(output.split()) == ["gossamer", "gossamer.name_table", "gossamer.pytest_plugin"]

@@ -77,14 +77,14 @@ def require_module(module: str, what: str) -> None:
         require(module.split(".")[2], what)
 
 
-def load(name: str, place: str) -> Any:
-    """Import what is at ``place`` in the extension ``name``."""
-    module, _, attribute = place.partition(":")
+def load(name: str, target: str) -> Any:
+    """Import what is at ``target`` in the extension ``name``."""
+    module, _, attribute = target.partition(":")
     return getattr(import_module(f"{PACKAGE}.{name}.{module}"), attribute)
 
 
 def entry_points(group: str) -> dict[str, str]:
-    """The place that each installed extension declares for ``group``, by the name of the extension."""
+    """The target that each installed extension declares for ``group``, by the name of the extension."""
     return {
         name: manifest.entry_points[group] for name, manifest in INSTALLED.items() if group in manifest.entry_points
     }

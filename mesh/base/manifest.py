@@ -1,6 +1,6 @@
 """What an extension declares to the core. Its ``__init__.py`` has one ``Manifest``, and imports nothing else.
 
-A manifest is plain data, since every command and every node reads all of them. It refers to code by a *place*:
+A manifest is plain data, since every command and every node reads all of them. It refers to code by a *target*:
 "module:name", where the module is relative to the extension's folder.
 """
 
@@ -22,7 +22,7 @@ class CommandEntry(NamedTuple):
     """
 
     name: str
-    place: str
+    target: str
     section: str
     reach: Reach = "chosen node"
     summary: str = ""
@@ -35,7 +35,7 @@ class Manifest(NamedTuple):
     needs: tuple[str, ...] = ()
     commands: tuple[CommandEntry, ...] = ()
 
-    # Places by group. The core reads three groups, and an extension may read others:
+    # Targets by group. The core reads three groups, and an extension may read others:
     #   "up"        a ``Plugin``: its options of ``gossamer up``
     #   "settings"  a dataclass with defaults, whose keys in a configuration begin with the extension's name
     #   "remote"    a ``Remote``: the requests of its commands that take another way with ``--join``

@@ -39,7 +39,7 @@ log = logging.getLogger("gossamer.agents")
 class GuessedHooks:
     """Calls the plain hooks of one agent on one node, and remembers where each one runs.
 
-    It receives what it needs of the node and of the agent:
+    The core imports other modules of this package, so to avoid a circle it receives what it needs:
 
     - ``call`` runs a plain function in a thread, and ``call_on_loop`` runs it on the loop.
     - ``loop_functions`` lists the agent's functions that run on the loop, or may do so.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.test_house import imports, sources, told
+from tests.test_house import imports, located, sources
 
 BELOW = {"core": (), "sequence": ("core",), "types": ("core", "sequence"), "engine": ("core", "sequence", "types")}
 
@@ -13,7 +13,7 @@ BELOW = {"core": (), "sequence": ("core",), "types": ("core", "sequence"), "engi
 def test_a_folder_imports_those_below_it(folder: str) -> None:
     allowed = tuple(f"crdt.{each}" for each in (folder, "compat", *BELOW[folder]))
     wrong = [
-        told(path, line, name)
+        located(path, line, name)
         for path in sources(f"crdt/{folder}/*")
         for line, name in imports(path, for_types=True)
         if name.startswith("crdt") and not f"{name}.".startswith(tuple(f"{each}." for each in allowed))

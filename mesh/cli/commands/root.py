@@ -91,7 +91,7 @@ def _add_core_commands() -> None:
 
 
 def _load_command(extension: str, entry: CommandEntry) -> click.Command:
-    return _with_reach(load(extension, entry.place))
+    return _with_reach(load(extension, entry.target))
 
 
 def _add_extension_commands() -> None:

@@ -17,7 +17,7 @@ Settings: TypeAlias = Mapping[str, Any]
 
 DEFAULTS: Settings = {
     "node": NodeConfig(tune_interpreter=True),
-    **{extension: load(extension, place) for extension, place in entry_points("settings").items()},
+    **{extension: load(extension, target) for extension, target in entry_points("settings").items()},
 }
 
 

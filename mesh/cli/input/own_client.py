@@ -88,7 +88,7 @@ class Remote(NamedTuple):
 
 
 def _remotes() -> Iterator[Remote]:
-    return (load(extension, place) for extension, place in entry_points("remote").items())
+    return (load(extension, target) for extension, target in entry_points("remote").items())
 
 
 async def answer_through(client: Client, do: str, fields: dict[str, Any]) -> Any:

@@ -44,7 +44,7 @@ class Plugin:
 
 def installed_plugins() -> list[type[Plugin]]:
     """Those of all extensions."""
-    return [load(extension, place) for extension, place in entry_points("up").items()]
+    return [load(extension, target) for extension, target in entry_points("up").items()]
 
 
 def options_of(plugins: Iterable[type[Plugin]]) -> Callable[[F], F]:

@@ -55,11 +55,8 @@ SCHEMA_BYTES_MAX = 16 << 10  # what fits beside the error of a ``once``; a large
 REFUSAL_CHARS_MAX = 1000  # of the reason why an answer or a given result was refused
 CLOCK_RECHECK_S = 30.0  # a resumed wait reads the clock again after this time, which doubles
 SLEEP_RECORDED_S = 1.0  # a shorter sleep that is cut short begins anew
-CALL_MODULES = (
-    "mesh.shared_methods",
-    "mesh.node",
-    "mesh.extensions.namespaces.namespace",
-)  # their methods return the type of ``returns=``
+# The methods in these modules return the type of ``returns=``.
+CALL_MODULES = ("mesh.shared_methods", "mesh.node", "mesh.extensions.namespaces.namespace")
 CONFIRM_AFTER_S = (0.1, 1.0, 1.0)  # a ``once`` whose start was committed longer ago asks the majority again
 KINDS = {StepCompleted: "step", StepFailed: "step", Answered: "question", TimedOut: "question"}
 
