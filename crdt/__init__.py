@@ -20,6 +20,8 @@ _NAMES = {
     "crdt.engine.change": "CHANGE_BYTES_MAX Change",
     "crdt.engine.events": "Conflict Event fold",
     "crdt.export.restore": "Restored",
+    "crdt.tables.change": "FieldChange RecordChange",
+    "crdt.tables.query": "Range",
     "crdt.tables.table": "Table",
     "crdt.types.add_wins_set": "Set",
     "crdt.types.bounded": "Bounded",

@@ -12,6 +12,8 @@ from crdt.document import (Document)
 from crdt.engine.change import (CHANGE_BYTES_MAX, Change)
 from crdt.engine.events import (Conflict, Event, fold)
 from crdt.export.restore import (Restored)
+from crdt.tables.change import (FieldChange, RecordChange)
+from crdt.tables.query import (Range)
 from crdt.tables.table import (Table)
 from crdt.types.add_wins_set import (Set)
 from crdt.types.bounded import (Bounded)
@@ -26,8 +28,8 @@ from crdt.types.text import (Text)
 
 __all__ = [
     "ActorReused", "BoundExceeded", "Bounded", "CHANGE_BYTES_MAX", "CausalBufferFull", "Change", "ChangeTooLarge",
-    "Conflict", "Counter", "CrdtError", "Cursor", "DEPTH_MAX", "Document", "Event", "Flag", "HistoryCut",
+    "Conflict", "Counter", "CrdtError", "Cursor", "DEPTH_MAX", "Document", "Event", "FieldChange", "Flag", "HistoryCut",
     "InvalidBytes", "InvalidValue", "KEY_BYTES_MAX", "List", "LogClosed", "Map", "Multi", "ObjectRemoved", "Objects",
-    "Register", "Restored", "Set", "StrictFlag", "StrictSet", "Table", "Text", "TransactionOpen", "TypeClash",
-    "UnknownOperation", "VALUE_BYTES_MAX", "Value", "VectorClock", "fold",
+    "Range", "RecordChange", "Register", "Restored", "Set", "StrictFlag", "StrictSet", "Table", "Text",
+    "TransactionOpen", "TypeClash", "UnknownOperation", "VALUE_BYTES_MAX", "Value", "VectorClock", "fold",
 ]

@@ -106,9 +106,14 @@ class Document(Intake, Objects):
 
     # -- tables and defaults -----------------------------------------------------------------------------------------
 
-    def table(self, key: str, model: type[Record], *, index: str | Iterable[str] = ()) -> Table[Record]:
-        """Return the table at ``key``, with records of the class ``model``. ``index`` names fields for ``where``."""
-        return Table(self, key, model, index)
+    def table(
+        self, key: str, model: type[Record], *, index: str | Iterable[str] = (), strict: bool = False
+    ) -> Table[Record]:
+        """Return the table at ``key``, with records of the class ``model``. ``index`` names fields for queries.
+
+        With ``strict``, a query raises ``InvalidValue`` while a stored record does not fit the model.
+        """
+        return Table(self, key, model, index, strict)
 
     def defaults(self, values: Mapping[str, Any]) -> None:
         """Declare initial values. Dicts and records become maps, lists become lists, and the rest become registers.

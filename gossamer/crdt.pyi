@@ -4,9 +4,10 @@
 
 from crdt import (
     ActorReused, BoundExceeded, Bounded, CHANGE_BYTES_MAX, CausalBufferFull, Change, ChangeTooLarge, Conflict, Counter,
-    CrdtError, Cursor, DEPTH_MAX, Document, Event, Flag, HistoryCut, InvalidBytes, InvalidValue, KEY_BYTES_MAX, List,
-    LogClosed, Map, Multi, ObjectRemoved, Objects, Register, Restored, Set, StrictFlag, StrictSet, Table, Text,
-    TransactionOpen, TypeClash, UnknownOperation, VALUE_BYTES_MAX, Value, VectorClock, fold,
+    CrdtError, Cursor, DEPTH_MAX, Document, Event, FieldChange, Flag, HistoryCut, InvalidBytes, InvalidValue,
+    KEY_BYTES_MAX, List, LogClosed, Map, Multi, ObjectRemoved, Objects, Range, RecordChange, Register, Restored, Set,
+    StrictFlag, StrictSet, Table, Text, TransactionOpen, TypeClash, UnknownOperation, VALUE_BYTES_MAX, Value,
+    VectorClock, fold,
 )
 from crdt.core.causal import (Op, Store)
 from crdt.engine.change import (Item)
@@ -15,8 +16,9 @@ from crdt.types.handle import (Handle)
 
 __all__ = [
     "ActorReused", "BoundExceeded", "Bounded", "CHANGE_BYTES_MAX", "CausalBufferFull", "Change", "ChangeTooLarge",
-    "Conflict", "Counter", "CrdtError", "Cursor", "DEPTH_MAX", "Document", "Event", "Flag", "Handle", "HistoryCut",
-    "InvalidBytes", "InvalidValue", "Item", "KEY_BYTES_MAX", "List", "LogClosed", "Map", "Multi", "ObjectRemoved",
-    "Objects", "Op", "Register", "Restored", "Set", "Store", "StrictFlag", "StrictSet", "Table", "Text", "Transaction",
-    "TransactionOpen", "TypeClash", "UnknownOperation", "VALUE_BYTES_MAX", "Value", "VectorClock", "fold",
+    "Conflict", "Counter", "CrdtError", "Cursor", "DEPTH_MAX", "Document", "Event", "FieldChange", "Flag", "Handle",
+    "HistoryCut", "InvalidBytes", "InvalidValue", "Item", "KEY_BYTES_MAX", "List", "LogClosed", "Map", "Multi",
+    "ObjectRemoved", "Objects", "Op", "Range", "RecordChange", "Register", "Restored", "Set", "Store", "StrictFlag",
+    "StrictSet", "Table", "Text", "Transaction", "TransactionOpen", "TypeClash", "UnknownOperation", "VALUE_BYTES_MAX",
+    "Value", "VectorClock", "fold",
 ]

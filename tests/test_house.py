@@ -102,7 +102,7 @@ DOORS = (
     "mesh/extensions/consensus/cli/held_command.py",  # supervises a real process, and never runs in a world
     "transport/system/*", "transport/system_env/*", "transport/threads.py", "transport/host_names.py", "sim/*",
     "transport/switch_interval.py", "mesh/core/function_threads.py",
-    "mesh/core/reserved_loop.py",  # for threads of the program
+    "mesh/core/reserved_loop.py", "mesh/base/open_edit.py",  # for threads of the program
     "mesh/client.py", "mesh/control/client/background.py",  # the same
     "mesh/compat/hook_guess.py",  # recognises thread-locals, and starts no thread
     "mesh/cli/process/stopping.py",  # the time between two signals, also while the loop is blocked
@@ -119,6 +119,7 @@ DOORS = (
     "mesh/extensions/brokers/rabbitmq.py",  # the time from which a real stream is read
     "mesh/extensions/connections/worker.py",  # a thread for the client library of a real server
     "crdt/typed/validation.py", "mesh/extensions/tasks/journal/failures.py",  # import the class UUID, and generate none
+    "crdt/tables/query.py", "crdt/tables/outline.py",  # the same
     "mesh/extensions/tasks/execution/context.py",  # makes a UUID from the entropy of its node
 )  # fmt: skip
 WORLD_MODULES = frozenset({"time", "uuid", "secrets", "threading", "concurrent", "multiprocessing"})
@@ -229,7 +230,9 @@ def test_cores_are_pure() -> None:
     wrong = []
     for path in cores:
         for line, name in imports(path):
-            if name.split(".")[0] in CORE_NEVER:
+            # A document without a node has no shell that could log for it.
+            is_allowed = (path.name, path.parent.name, name) == ("unfit.py", "tables", "logging")
+            if name.split(".")[0] in CORE_NEVER and not is_allowed:
                 wrong.append(located(path, line, f"imports {name}"))
             if name.split(".")[0] == "random" and name not in {"random", "random.Random"}:
                 wrong.append(located(path, line, f"imports {name}; a core is given its rng"))

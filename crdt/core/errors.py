@@ -23,7 +23,7 @@ class InvalidValue(CrdtError, ValueRefused):
 
     ``rule`` names the violated rule. ``path`` is the place in the given value, as keys and indices, outermost first.
 
-    Internal: ``below``.
+    Internal: ``below``, ``detached``.
     """
 
     def __init__(self, rule: str) -> None:
@@ -34,6 +34,12 @@ class InvalidValue(CrdtError, ValueRefused):
     def below(self, step: str | int) -> None:
         """Note that it was found under this key or index."""
         self.path = (step, *self.path)
+
+    def detached(self, *above: str) -> InvalidValue:
+        """A copy without a traceback, whose path begins with ``above``."""
+        copy = InvalidValue(self.rule)
+        copy.path = (*above, *self.path)
+        return copy
 
     def __str__(self) -> str:
         steps = [f"[{each}]" if type(each) is int else f".{str(each)[:40]}" for each in self.path[:PLACES_SHOWN]]

@@ -12,7 +12,7 @@ from crdt.defaults.marks import Keys, shown_at
 from crdt.engine.writer import Writer
 from crdt.export.content import NIL, Content, content_of, fingerprint
 from crdt.export.writes import delete_key, finish, write_key
-from crdt.tables.reading import PARTS, Kind, Stored
+from crdt.tables.reading import CHANGED, PARTS, Kind, Stored
 from crdt.tables.writing import created_part, remove_remnants
 from crdt.types.map import MapStore, delete
 from crdt.types.objects import Map
@@ -96,6 +96,7 @@ def _write(doc: Writer, key: str, id: str, current: Record, wanted: Record) -> N
     table = Map(doc, (key,))
     if current.marks.state == wanted.marks.state and not current.is_absent:
         finish(write_key(table, id, wanted.content))
+        delete(doc, (TABLE_MARKS + key, CHANGED, id))  # they would name the authors of what was overwritten
         _mark_parts(doc, key, id, current.marks, wanted.marks)
         edited = read_record(doc, key, id)
         if edited.marks == wanted.marks and fingerprint(edited.content) == fingerprint(wanted.content):

@@ -1,5 +1,9 @@
 """Typed tables: a view of an ordinary map, in which each record is a map of its fields.
 
-``model`` converts between records and plain values, and ``shape`` chooses the type of each field. ``reading``,
-``writing`` and ``edits`` connect plain values with the document. ``index`` answers queries, and programs use ``table``.
+- ``model`` converts between records and plain values, and ``shape`` chooses the type of each field. ``outline``
+  describes a model to a node that lacks its class, and ``outlined_model`` reads that.
+- ``reading``, ``writing`` and ``edits`` connect plain values with the document. ``undo`` prepares a revert, and
+  ``authors`` finds who wrote a field.
+- ``query`` says what a query means, and ``index`` answers it quickly. ``unfit`` logs what it leaves out.
+- ``rows`` joins these into a table of plain values. Programs use ``table``, and get a ``change`` from it.
 """

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Iterable
+from functools import partial
 from itertools import groupby
 from operator import itemgetter
 from typing import Any, NamedTuple, TypeAlias
@@ -13,6 +14,7 @@ from crdt.core.path import Name
 from crdt.core.value import Value, canonical
 from crdt.sequence.nested import ListStore
 from crdt.tables.model import Sources
+from crdt.tables.reading import Stored
 from crdt.tables.shape import REGISTER, Shape
 from crdt.types.elements import names_in, remove_at
 from crdt.types.list import List
@@ -23,11 +25,29 @@ Matches: TypeAlias = dict[int, int]  # from indices of one list to those of anot
 Trait: TypeAlias = Callable[[Value], Hashable]  # None: the value has no such trait
 
 
+class Origin(NamedTuple):
+    """What the old and the new version of a record were made from.
+
+    An edit has read the record as ``stored``, and knows the ``sources`` of its items. A save has only its ``base``,
+    which may be older than ``stored``; ``current`` is what the model makes of ``stored``.
+    """
+
+    stored: Stored
+    sources: Sources | None = None
+    base: Value = None
+    current: Value = None
+
+
 class Read(NamedTuple):
-    """A list as it was stored when the program read it. ``names`` are those of its items, if it has any."""
+    """A list as it was stored when the program read it. ``names`` are those of its items, if it has any.
+
+    ``sources`` and ``current`` are those of the ``Origin``.
+    """
 
     values: list[Value]
     names: list[Name] | None = None
+    sources: Sources | None = None
+    current: list[Value] | None = None
 
 
 def is_same(one: Value, other: Value) -> bool:
@@ -45,7 +65,7 @@ def edit_object(handle: Any, shape: Shape, old: Value, new: Value) -> None:
         case "map":
             _edit_item(handle, shape, old, new)
         case "list":
-            edit_list(handle, shape, old, new, Read(old), {})
+            edit_list(handle, shape, old, new, Read(old))
         case "set":
             _edit_set(handle, old, new)
         case "text":
@@ -86,20 +106,21 @@ def _edit_item(item: Map, shape: Shape, old: dict[str, Value], new: dict[str, Va
             raise
 
 
-def edit_list(handle: List, shape: Shape, old: list[Value], new: list[Value], read: Read, sources: Sources) -> None:
-    """The model has made ``old`` of ``read``, and the program has made ``new`` of that."""
+def edit_list(handle: List, shape: Shape, old: list[Value], new: list[Value], read: Read) -> None:
+    """The program has made ``new`` of ``old``. The model has made ``old`` of ``read``, or of an earlier version."""
     item = shape.entries or REGISTER
-
-    def source(value: Value) -> Hashable:
-        return id(sources[id(value)][0]) if id(value) in sources else None
-
-    def identity(value: Value) -> Hashable:
-        return canonical(value[item.identity]) if type(value) is dict and item.identity in value else None
-
-    to_old = _matches(new, old, source, canonical, identity)
-    to_read = _matches(old, read.values, canonical, identity, lambda value: type(value) is dict or None)
+    to_old = match_items(item, new, old, read.sources)
+    if read.current is None:
+        to_read = _match_stored(item, old, read.values)
+        known: Iterable[int] = range(len(read.values))
+    else:
+        to_stored = _match_stored(item, read.current, read.values)
+        to_read = {
+            index: to_stored[at] for index, at in match_items(item, old, read.current).items() if at in to_stored
+        }
+        known = to_read.values()  # others have added the rest
     if read.names is None:
-        to_now = _matches(read.values, handle.value, canonical, identity)
+        to_now = match_items(item, read.values, handle.value)
     else:
         store = handle._doc.find(handle._path, ListStore)
         to_now = _matches(read.names, [] if store is None else names_in(store), tuple)
@@ -108,13 +129,44 @@ def edit_list(handle: List, shape: Shape, old: list[Value], new: list[Value], re
     for index, place in places.items():
         _edit_element(handle, place, item, old[to_old[index]], new[index])
 
-    removed = set(to_now.values()) - set(places.values())
+    removed = {to_now[origin] for origin in known if origin in to_now} - set(places.values())
     shifted = {place: at for at, place in enumerate(place for place in range(len(handle)) if place not in removed)}
     remove_at(handle, removed)
     places = {index: shifted[place] for index, place in places.items()}
     if list(kept.values()) != sorted(kept.values()):
         places = _move(handle, places)
     _insert(handle, item, new, [index for index in range(len(new)) if index not in kept], places)
+
+
+def match_items(item: Shape, values: list[Value], others: list[Value], sources: Sources | None = None) -> Matches:
+    """Pair the items of two versions of a list. With ``sources``, the program has changed the objects of ``others``."""
+    if sources is None:
+        return _matches(values, others, canonical, partial(_field, item.identity))
+
+    def source(value: Value) -> Hashable:
+        return id(sources[id(value)][0]) if id(value) in sources else None
+
+    # A changed item is still the same object. So another one is new, whatever its first field is.
+    return _matches(values, others, source, canonical, partial(_field, item.identity if item.is_frozen else "id"))
+
+
+def _match_stored(item: Shape, values: list[Value], stored: list[Value]) -> Matches:
+    """Pair the items of the model with the stored ones, which may lack fields or have further ones."""
+    if len(values) == len(stored) and all(map(partial(_has_same_registers, item), values, stored)):
+        return {index: index for index in range(len(values))}
+    return _matches(
+        values, stored, canonical, partial(_field, item.identity), lambda value: type(value) is dict or None
+    )
+
+
+def _has_same_registers(item: Shape, value: Value, stored: Value) -> bool:
+    if type(value) is not dict or type(stored) is not dict:
+        return is_same(value, stored)
+    return all(value[key] == stored[key] for key in value.keys() & stored.keys() if item.at(key).kind == "register")
+
+
+def _field(key: str, value: Value) -> Hashable:
+    return canonical(value[key]) if type(value) is dict and key in value else None
 
 
 def _matches(values: list[Value], others: list[Value], *traits: Trait) -> Matches:

@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import is_dataclass
+from decimal import Decimal
 from functools import lru_cache
 from types import NoneType
-from typing import Any, TypeAlias
+from typing import Any, Protocol, TypeAlias
 
 import msgspec
 
 from crdt.core.errors import InvalidValue
-from crdt.core.value import Value
+from crdt.core.value import Value, check_key
+from crdt.tables.query import Query, Range, require_one_kind, zero_of
 from crdt.tables.shape import REGISTER, Shape, Shapes, fields_by_key, without_none
 from crdt.typed.conversion import Mismatch, build
 from crdt.typed.converter import Converter, converter_of
@@ -32,12 +34,24 @@ _INTEGER = re.compile(r"-?\d{1,20}")
 Sources: TypeAlias = dict[int, tuple[Any, Value]]  # an object of the program and its plain dict, by the `id` of that
 
 
+class PlainModel(Protocol):
+    """What a table of plain values needs of a model."""
+
+    shape: Shape
+
+    def record(self, plain: Value) -> Any:
+        """An object with the fields as attributes. Raises ``InvalidValue`` if ``plain`` does not fit."""
+
+    def normalised(self, plain: Value) -> Value:
+        """A stored record as this model would write it: with its defaults, and without the fields of other versions."""
+
+
 class Model:
     """What a table knows of the class of its records. Raises ``InvalidValue`` for a class that it cannot store."""
 
     def __init__(self, converter: Converter) -> None:
         self._converter = converter
-        root = converter.root
+        root = self.root = converter.root
         self.cls = root.cls
         self.name = type_name(root.annotation)
         shapes = Shapes(root)
@@ -46,9 +60,10 @@ class Model:
             raise InvalidValue(
                 f"a record is a dataclass, a pydantic model or a msgspec struct with named fields, got {self.name}"
             )
-        self._forms = {field.name: field.form for field in root.fields if field.name}
+        self.forms = {field.name: field.form for field in root.fields if field.name}
+        self.names = {key: field.name for key, field in fields_by_key(root).items() if field.name}  # by stored key
         is_particular = any(_has_int_keys(form) or _forbids_unknown(form) for form in converter.forms)
-        is_nested = any(part.fields for form in self._forms.values() for part in form.below())
+        is_nested = any(part.fields for form in self.forms.values() for part in form.below())
         self._needs_fitting = shapes.has_items or is_particular
         self._needs_walk = shapes.has_items or is_nested
 
@@ -78,6 +93,15 @@ class Model:
         # Fields that are unchanged keep their sources.
         return {key: plain[key] if repr(plain.get(key, ...)) == repr(new) else new for key, new in normalised.items()}
 
+    def checked_as(self, id: str, record: Any, sources: Sources | None = None) -> Value:
+        """Like ``checked``, for the record with this id."""
+        check_key(id)
+        try:
+            return self.checked(record, {} if sources is None else sources)
+        except InvalidValue as wrong:
+            wrong.below(id)
+            raise
+
     def record(self, plain: Value) -> Any:
         """Raises ``InvalidValue``."""
         plain = _as_value(plain)  # a copy, since the record shares its untyped parts, and the program changes them
@@ -88,20 +112,100 @@ class Model:
         except Exception as error:
             raise _invalid_value(error) from error
 
+    def normalised(self, plain: Value) -> Value:
+        try:
+            return self.plain(self.record(plain), {})
+        except InvalidValue:  # it is being repaired
+            return known_fields(self.shape, plain)
+
+    def query(
+        self, where: Mapping[str, Any] | None, order: str | None = None, limit: int | None = None, offset: int = 0
+    ) -> Query:
+        """The arguments of ``select``, with values as the fields would hold them. Raises ``InvalidValue``."""
+        if not isinstance(where, Mapping | None):
+            raise InvalidValue(f"the conditions are a dict by field, got {type(where).__name__}")
+        for name, number in (("limit", 0 if limit is None else limit), ("offset", offset)):
+            if type(number) is not int or not 0 <= number < 1 << 62:
+                raise InvalidValue(f"{name} is a whole number from 0, got {number!r:.40}")
+        if not isinstance(order, str | None):
+            raise InvalidValue(f'the order is the name of a field, such as "at" or "-at", got {type(order).__name__}')
+        field = None if order is None else order.removeprefix("-")
+        if field == "id" and field not in self.forms:
+            field = None
+        if field is not None:
+            self.check_field(field)
+        conditions = {name: self._condition(name, wanted) for name, wanted in (where or {}).items()}
+        limiting = {name: wanted for name, wanted in conditions.items() if not _is_open_range(wanted)}
+        return Query(limiting, field, order is not None and order.startswith("-"), offset, limit)
+
+    def _condition(self, name: str, wanted: Any) -> Any:
+        if type(wanted) is not Range:
+            return self.field_value(name, wanted)
+        self.check_field(name)
+        limits = Range(self._limit(name, wanted.low), self._limit(name, wanted.high))
+        require_one_kind(name, {}, limits)
+        return limits
+
+    def _limit(self, name: str, value: Any) -> Any:
+        """A limit need not be a value that the field could hold, so constraints and choices do not apply to it."""
+        form = without_none(self.forms[name])
+        is_number = isinstance(value, int | float | Decimal)
+        if value is None or form.kind == "choice" or (is_number and form.cls in (int, float)):
+            return value
+        if form.kind == "leaf" and type(value) is not form.cls:
+            return _built(converter_of(form.cls).root, name, value)
+        return value
+
+    def zero(self, name: str) -> Any:
+        """The sum of the field ``name`` over no records. Raises ``InvalidValue`` if its values cannot be added."""
+        self.check_field(name)
+        return zero_of(name, without_none(self.forms[name]).cls)
+
+    def indexed(self, index: str | Iterable[str]) -> tuple[str, ...]:
+        """The names of the fields in the argument ``index``. Raises ``InvalidValue``."""
+        names = (index,) if isinstance(index, str) else tuple(index)
+        for name in names:
+            self.check_field(name)
+        return names
+
     def check_field(self, name: str) -> None:
-        if name not in self._forms:
-            raise InvalidValue(f"{self.name} has no field {name!r}: it has {', '.join(self._forms)}")
+        if name not in self.forms:
+            raise InvalidValue(f"{self.name} has no field {name!r}: it has {', '.join(self.forms)}")
 
     def field_value(self, name: str, value: Any) -> Any:
         """``value`` as the field ``name`` would hold it. Raises ``InvalidValue``."""
         self.check_field(name)
-        form = self._forms[name]
+        form = self.forms[name]
         if type(value) is form.cls or any(part.kind in ("any", "unknown") for part in form.below()):
             return value
-        try:
-            return build(form, _fitted(form, REGISTER, stored_form(value)), {}, f".{name}")
-        except Mismatch as wrong:
-            raise _invalid_value(wrong) from None
+        return _built(form, name, value)
+
+
+def _built(form: Form, name: str, value: Any) -> Any:
+    try:
+        return build(form, _fitted(form, REGISTER, stored_form(value)), {}, f".{name}")
+    except Mismatch as wrong:
+        raise _invalid_value(wrong) from None
+
+
+def _is_open_range(wanted: Any) -> bool:
+    return type(wanted) is Range and wanted.low is None and wanted.high is None
+
+
+def known_fields(shape: Shape, plain: Value, is_in_item: bool = False) -> Value:
+    """``plain`` without the fields that the shape lacks, and with the empty fields of items."""
+    kind = shape.kind_for(plain)
+    if kind == "list":
+        return [known_fields(shape.entries or REGISTER, item, is_in_item=True) for item in plain]
+    if kind != "map":
+        return plain
+    if is_in_item:
+        plain = {key: type(EMPTY[field.kind])() for key, field in shape.fields.items() if field.kind in EMPTY} | plain
+    return {
+        key: known_fields(shape.at(key), entry, is_in_item)
+        for key, entry in plain.items()
+        if key in shape.fields or not shape.fields
+    }
 
 
 def model_of(cls: Any) -> Model:

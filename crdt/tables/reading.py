@@ -7,6 +7,7 @@ A map cannot say that it was deleted, nor that a list in it is empty. Marks do:
   Of two concurrent creations, the later one *replaces* what the earlier one put into a list, a text or a counter.
 - ``parts/ID/…`` has a path and a kind for each part that an edit has added, and None as the kind if one has removed it.
   A removal wins. An entry of a dict that one edit has added and another has removed leaves no mark.
+- ``changed/ID/FIELD`` says who last edited a field that is no register (``authors``). It does not affect the value.
 
 An edit that is concurrent with a delete leaves remnants in the map, which the marks hide. A record without marks is a
 default, or was written through a plain map.
@@ -38,6 +39,7 @@ from crdt.types.register import RegisterStore, is_weak
 from crdt.types.text import TextStore
 
 PARTS = "parts"
+CHANGED = "changed"
 ABSENT: Any = object()
 SHAPES_CACHED = 256  # most records of a table are created with the same parts
 

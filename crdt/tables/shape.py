@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from enum import Enum, auto
+from functools import cached_property
 from types import NoneType
 from typing import Annotated, Any, get_args, get_origin
 
@@ -25,6 +26,12 @@ class Shape:
         self.fields: dict[str, Shape] = {}
         self.entries: Shape | None = None
         self.identity = "id"  # the field by which an item of a list is recognised
+        self.is_frozen = False  # so a program can change it only by making another object
+
+    @cached_property
+    def is_nested(self) -> bool:
+        """Whether there may be another model inside this one."""
+        return any(field.fields or field.entries is not None for field in self.fields.values())
 
     def at(self, key: str) -> Shape:
         return self.fields.get(key) or self.entries or REGISTER
@@ -60,7 +67,7 @@ class Shapes:
         if (present := without_none(form)) is not form:
             return self._shape(present, removable, markers)
         shape = Shape()
-        if chosen := [marker for marker in markers if _is_marker(marker)]:
+        if chosen := [marker for marker in markers if is_marker(marker)]:
             shape.kind = _marked_kind(form, chosen[0], inside)
             return shape
         if (form, inside) in self._known:
@@ -83,6 +90,7 @@ class Shapes:
         keys = [field.key for field in form.fields if field.name]
         if keys and shape.identity not in keys:
             shape.identity = keys[0]
+        shape.is_frozen = _is_frozen(form)
         pydantic_fields = model_fields(form.cls)  # which hold the markers apart from the annotation
         for key, field in fields_by_key(form).items():
             markers = tuple(getattr(pydantic_fields.get(field.key), "metadata", ()))
@@ -114,7 +122,14 @@ def _kind_of(form: Form) -> str:
     return "map" if form.kind == "dict" or (form.kind == "structure" and not form.is_positional) else "register"
 
 
-def _is_marker(marker: Any) -> bool:
+def _is_frozen(form: Form) -> bool:
+    is_frozen_dataclass = getattr(getattr(form.cls, "__dataclass_params__", None), "frozen", False)
+    is_frozen_attrs = getattr(form.cls.__setattr__, "__name__", "") == "_frozen_setattrs"
+    is_frozen_model = getattr(form.cls, "model_config", {}).get("frozen")
+    return bool(is_frozen_dataclass or is_frozen_attrs or is_frozen_model or form.config("frozen"))
+
+
+def is_marker(marker: Any) -> bool:
     """Also the ``Counter`` and ``Text`` of ``collections`` and ``typing``, which an editor may import by mistake."""
     is_ours = isinstance(marker, type) and issubclass(marker, Handle)
     return is_ours or marker is str or getattr(marker, "__name__", None) in ("Counter", "Text")

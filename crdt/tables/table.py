@@ -2,55 +2,52 @@
 
 from __future__ import annotations
 
-import base64
-import hashlib
 from collections.abc import ItemsView, Iterable, Iterator, KeysView, Mapping, ValuesView
 from contextlib import AbstractContextManager
 from types import TracebackType
 from typing import Any, Generic, TypeVar, overload
 
 from crdt.core.errors import InvalidValue
-from crdt.core.marks import TABLE_MARKS
-from crdt.core.value import Value, canonical, check_key
+from crdt.core.value import Value
 from crdt.defaults.declared import declare
 from crdt.engine.writer import Writer
-from crdt.tables.index import Index, index_of
+from crdt.tables.change import FieldChange, PlainChange, RecordChange, field_changes, plain_versions, record_change
+from crdt.tables.change import Record as Record
+from crdt.tables.edits import Origin
+from crdt.tables.index import Index
 from crdt.tables.model import Sources, model_of
-from crdt.tables.reading import ABSENT, Stored
+from crdt.tables.query import total
+from crdt.tables.reading import ABSENT
+from crdt.tables.rows import Rows
 from crdt.tables.writing import RecordWriter, delete_record
-from crdt.types.map import MapStore
 
-Record = TypeVar("Record")
 Other = TypeVar("Other")
-
-SMALL_RECORD_BYTES = 512  # such a record surely has keys, values and a change of allowed sizes
 
 
 class Table(Mapping[str, Record], Generic[Record]):
     """A shared mapping of ids to records, sorted by id. A record is a dataclass, a pydantic model or a msgspec struct.
 
-    Reads return copies: change a record with ``edit``, or assign it. Only the fields that differ are written, so
-    concurrent edits of different fields both stay. A delete wins over a concurrent edit.
+    Reads return copies: change a record with ``save`` or ``edit``, or assign it. Only the fields that differ are
+    written, so concurrent edits of different fields both stay. A delete wins over a concurrent edit.
 
     A wrong value raises ``InvalidValue`` with the name of its field, and changes nothing. A stored record that does
-    not fit the model raises the same when it is read by its id. Iteration, ``len`` and ``where`` leave it out, and
-    ``invalid`` lists it.
+    not fit the model raises the same when it is read by its id, and ``invalid`` lists it. Iteration, ``len`` and
+    queries leave it out, and log a warning for each cause. In a ``strict`` table they raise instead.
     """
 
-    def __init__(self, doc: Writer, key: str, model: type[Record], index: str | Iterable[str] = ()) -> None:
-        check_key(TABLE_MARKS + check_key(key))
-        doc.target(key, MapStore, False)
+    def __init__(
+        self, doc: Writer, key: str, model: type[Record], index: str | Iterable[str] = (), strict: bool = False
+    ) -> None:
         self._doc = doc
         self._key = key
         self._model = model_of(model)
-        self._indexed = (index,) if isinstance(index, str) else tuple(index)
-        for field in self._indexed:
-            self._model.check_field(field)
+        self._rows = Rows(doc, key, self._model, self._model.indexed(index))
+        self._is_strict = strict
 
     # -- reading -----------------------------------------------------------------------------------------------------
 
     def __getitem__(self, id: str) -> Record:
-        return self._record(self._existing(id))
+        return self._record(id, self._rows.existing(id).value)
 
     @overload
     def get(self, id: str, /) -> Record | None: ...
@@ -58,11 +55,11 @@ class Table(Mapping[str, Record], Generic[Record]):
     def get(self, id: str, /, default: Record | Other) -> Record | Other: ...
     def get(self, id: str, /, default: Any = None) -> Any:
         """Return the record ``id``, or ``default`` if there is none."""
-        stored = Stored(self._doc, self._key, id)
-        return default if stored.value is ABSENT else self._record(stored)
+        plain = self._rows.get(id)
+        return default if plain is ABSENT else self._record(id, plain)
 
     def __contains__(self, id: object) -> bool:
-        return isinstance(id, str) and Stored(self._doc, self._key, id).value is not ABSENT
+        return isinstance(id, str) and self._rows.get(id) is not ABSENT
 
     def __len__(self) -> int:
         return len(self._index().valid)
@@ -86,33 +83,83 @@ class Table(Mapping[str, Record], Generic[Record]):
         return self.where().items()
 
     def where(self, /, **fields: Any) -> dict[str, Record]:
-        """Return the records whose fields have these values, by id. Without an index, it reads all records.
+        """Return the records whose fields have these values, by id. It is short for ``select(fields)``."""
+        return self.select(fields)
 
-        An index is local and in memory. The first query after a start or a snapshot builds it from all records.
+    def select(
+        self,
+        where: Mapping[str, Any] | None = None,
+        *,
+        order: str | None = None,
+        limit: int | None = None,
+        offset: int = 0,
+    ) -> dict[str, Record]:
+        """Return the records that meet all conditions, by id. ``where`` has a value or a ``Range`` for some fields.
+
+        ``order`` is a field, with a leading "-" for the highest value first. None is the lowest value, and equal
+        values are ordered by id. The default is the order of the ids, which "-id" reverses unless the model has that
+        field. The result skips ``offset`` records, and has at most ``limit``.
+
+        With an index on the fields of the query, its cost follows the size of the result. Without one, it reads all
+        records. An index is local and in memory. The first query after a start or a snapshot builds it.
+
+        Raises ``InvalidValue`` for values that cannot be compared, such as datetimes with and without a time zone.
         """
-        wanted = {name: self._model.field_value(name, value) for name, value in fields.items()}
-        found = {}
-        for id in sorted(self._index().candidates(wanted)):
-            record = self[id]
-            if all(getattr(record, name) == value for name, value in wanted.items()):
-                found[id] = record
-        return found
+        query = self._model.query(where, order, limit, offset)
+        return {id: self[id] for id in self._index().select(self._doc, query)}
+
+    def count(self, where: Mapping[str, Any] | None = None) -> int:
+        """Return the number of records that ``select(where)`` would return."""
+        query = self._model.query(where)
+        return self._index().count(self._doc, query)
+
+    def sum(self, field: str, where: Mapping[str, Any] | None = None) -> Any:
+        """Return the sum of ``field`` over the records of ``select(where)``. None counts as zero.
+
+        The sum of decimals is exact. It is quicker if ``field`` has an index.
+        """
+        zero = self._model.zero(field)
+        query = self._model.query(where)
+        return total(field, self._index().values(self._doc, query, field), zero)
+
+    def changed(self, id: str) -> dict[str, FieldChange]:
+        """Return who last wrote each field of the record ``id``, and when. Raises ``KeyError``."""
+        authors = self._rows.authors(id).items()
+        return field_changes(self._model, {key: (self._member(actor), time_ms) for key, (actor, time_ms) in authors})
 
     def invalid(self) -> dict[str, str]:
         """Return the ids of the stored records that do not fit the model, each with the reason."""
-        return dict(sorted(self._index().invalid.items()))
+        invalid = self._rows.index().invalid
+        return {id: str(invalid[id]) for id in sorted(invalid)}
 
     # -- writing -----------------------------------------------------------------------------------------------------
 
     def __setitem__(self, id: str, record: Record) -> None:
-        self._save(id, self._checked(id, record))
+        self._rows.put(id, self._model.checked_as(id, record))
 
     def add(self, record: Record) -> str:
         """Store ``record`` under a new id, and return that. Such ids are unique in the mesh, and sort by time."""
-        author = hashlib.blake2b(self._doc.actor.encode(), digest_size=4).digest()
-        id = base64.b32hexencode(self._doc.hlc.tick().to_bytes(8) + author).decode().rstrip("=").lower()
-        self._save(id, self._model.checked(record, {}))
-        return id
+        return self._rows.add(self._model.checked(record, {}))
+
+    def save(self, id: str, record: Record, *, base: Record) -> RecordChange[Record]:
+        """Write what differs between ``base`` and ``record``, and return the change. Use it to save a form.
+
+        ``base`` is the record as the form has shown it. What others have written since then stays, and a counter gets
+        the difference. In a list of models, items are matched by their field ``id``, or else by their first field.
+
+        Raises ``KeyError`` if the record was deleted, and ``InvalidValue`` if the result would not fit the model.
+        """
+        before, after = self._rows.save(id, self._model.checked_as(id, base), self._model.checked_as(id, record))
+        return self._own_change(id, before, after)
+
+    def revert(self, change: RecordChange[Record]) -> RecordChange[Record]:
+        """Undo a change from ``save`` or ``watch``. Returns the change that this makes, which you can revert in turn.
+
+        A field that has got another value since then keeps that. A record that the change has created is deleted, and
+        one that it has deleted is stored again, unless its id is in use. Otherwise it raises like ``save``.
+        """
+        before, after = self._rows.revert(change.id, *plain_versions(self._model, change))
+        return self._own_change(change.id, before, after)
 
     def edit(self, id: str) -> AbstractContextManager[Record]:
         """Return a context manager that reads the record ``id``, and at its end writes what the block has changed.
@@ -120,32 +167,26 @@ class Table(Mapping[str, Record], Generic[Record]):
         Changes that arrive in the meantime stay. An exception in the block writes nothing. Raises ``KeyError`` if there
         is no such record, or if it is deleted before the block ends.
 
-        In a list of models, an item that you assign is matched by its field ``id``, or else by its first field. Without
-        asyncio, the node waits during the block, so keep it short.
+        An item that you put into a list is new, unless it equals one that was there or has the same ``id``. Frozen
+        items are matched as in ``save``.
         """
-        return _Edit(self, id)
+        return Edit(self, id)
 
     def update(self, records: Mapping[str, Record] | Iterable[tuple[str, Record]]) -> None:
         """Store any number of records, each as one change. All are checked before the first is written.
 
         A node does nothing else until this returns. On a server, store a few thousand records in each call.
         """
-        checked = {id: self._checked(id, record) for id, record in dict(records).items()}
-        with self._doc.bulk():
-            for id, plain in checked.items():
-                self._try_out(id, plain)
-            for id, plain in checked.items():
-                self._save(id, plain)
+        self._rows.update({id: self._model.checked_as(id, record) for id, record in dict(records).items()})
 
     def defaults(self, records: Mapping[str, Record]) -> None:
         """Declare initial records. Each is there once, loses to every write, and stays deleted once it is deleted."""
         if records:
-            checked = {id: self._checked(id, record) for id, record in records.items()}
+            checked = {id: self._model.checked_as(id, record) for id, record in records.items()}
             declare(self._doc, {self._key: checked}, {(self._key, id) for id in checked})
 
     def __delitem__(self, id: str) -> None:
-        self._existing(id)
-        delete_record(self._doc, self._key, id)
+        self._rows.delete(id)
 
     @overload
     def pop(self, id: str, /) -> Record: ...
@@ -161,7 +202,7 @@ class Table(Mapping[str, Record], Generic[Record]):
 
     def clear(self) -> None:
         """Delete all records, also the invalid ones, each as one change."""
-        index = self._index()
+        index = self._rows.index()
         with self._doc.bulk():
             for id in sorted([*index.valid, *index.invalid]):
                 delete_record(self._doc, self._key, id)
@@ -170,61 +211,41 @@ class Table(Mapping[str, Record], Generic[Record]):
         return f"Table({self._key!r}, {self._model.name})"
 
     def _index(self) -> Index:
-        return index_of(self._doc, self._key, self._model, self._indexed)
+        """The index for a query, which must not leave out a record in silence."""
+        index = self._rows.index()
+        if index.invalid:
+            if self._is_strict:
+                id = min(index.invalid)
+                raise index.invalid[id].detached(self._key, id)
+            index.unfit.report()
+        return index
 
-    def _existing(self, id: str) -> Stored:
-        stored = Stored(self._doc, self._key, id)
-        if stored.value is ABSENT:
-            raise KeyError(id)
-        return stored
-
-    def _record(self, stored: Stored) -> Record:
+    def _record(self, id: str, plain: Value) -> Record:
         try:
-            record: Record = self._model.record(stored.value)
+            record: Record = self._model.record(plain)
         except InvalidValue as wrong:
-            wrong.path = (*stored.path, *wrong.path)
+            wrong.path = (self._key, id, *wrong.path)
             raise
         return record
 
-    def _checked(self, id: str, record: Record, sources: Sources | None = None) -> Value:
-        check_key(id)
-        try:
-            return self._model.checked(record, {} if sources is None else sources)
-        except InvalidValue as wrong:
-            wrong.below(id)
-            raise
+    def _member(self, actor: str) -> str:
+        """The name under which people know ``actor``."""
+        return actor
 
-    def _save(self, id: str, plain: Value) -> None:
-        stored = Stored(self._doc, self._key, id)
-        writer = RecordWriter(stored, self._model.shape)
-        if type(stored.value) is not dict:
-            writer.create(plain)
-            return
-        try:
-            old = self._model.plain(self._model.record(stored.value), {})
-        except InvalidValue:  # it is being repaired, and keeps the fields of other versions
-            old = {key: value for key, value in stored.value.items() if key in self._model.shape.fields}
-        writer.edit(old, plain)
-
-    def _try_out(self, id: str, plain: Value) -> None:
-        """Raise what the limits of a document would raise for this record."""
-        try:
-            if len(canonical(plain)) > SMALL_RECORD_BYTES:
-                scratch = type(self._doc)(self._doc.actor, None, None, keep_history=False)
-                RecordWriter(Stored(scratch, self._key, id), self._model.shape).create(plain)
-        except InvalidValue as wrong:
-            wrong.below(id)
-            raise
+    def _own_change(self, id: str, before: Value, after: Value) -> RecordChange[Record]:
+        return record_change(self._model, PlainChange(id, before, after, self._member(self._doc.actor), local=True))
 
 
-class _Edit(AbstractContextManager[Record]):
+class Edit(AbstractContextManager[Record]):
+    """The context manager that ``Table.edit`` returns."""
+
     def __init__(self, table: Table[Record], id: str) -> None:
         self._table = table
         self._id = id
 
     def __enter__(self) -> Record:
-        self._read = self._table._existing(self._id)
-        self._record = self._table._record(self._read)
+        self._read = self._table._rows.existing(self._id)
+        self._record = self._table._record(self._id, self._read.value)
         self._sources: Sources = {}
         self._old = self._table._model.plain(self._record, self._sources)
         self._version = self._table._doc.version()
@@ -236,7 +257,7 @@ class _Edit(AbstractContextManager[Record]):
         if kind is not None:
             return
         table = self._table
-        new = table._checked(self._id, self._record, self._sources)
+        new = table._model.checked_as(self._id, self._record, self._sources)
         is_current = self._version is not None and self._version == table._doc.version()
-        stored = self._read if is_current else table._existing(self._id)
-        RecordWriter(stored, table._model.shape, self._read, self._sources).edit(self._old, new)
+        stored = self._read if is_current else table._rows.existing(self._id)
+        RecordWriter(stored, table._model.shape, Origin(self._read, self._sources)).edit(self._old, new)

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any
 
 from crdt.core.errors import InvalidValue
+from crdt.core.hlc import EXPANDED_STAMP
 from crdt.core.marks import RECORDS, TABLE_MARKS, key_for
+from crdt.core.path import Step, as_wire
 from crdt.core.value import Value
 from crdt.defaults.marks import Keys, group_of, mark_of, shown_at
 from crdt.engine.writer import Writer
-from crdt.tables.edits import Read, edit_list, edit_object, is_same
-from crdt.tables.model import Sources
-from crdt.tables.reading import ABSENT, PARTS, Stored
-from crdt.tables.shape import Shape
+from crdt.tables.edits import Origin, Read, edit_list, edit_object, is_same
+from crdt.tables.reading import ABSENT, CHANGED, PARTS, Stored
+from crdt.tables.shape import REGISTER, Shape
 from crdt.types.counter import Counter
 from crdt.types.elements import remove_at
 from crdt.types.handle import HANDLES
@@ -31,6 +33,7 @@ def delete_record(doc: Writer, key: str, id: str) -> None:
 def remove_remnants(doc: Writer, key: str, id: str) -> None:
     delete(doc, (key, id))
     delete(doc, (TABLE_MARKS + key, PARTS, id))
+    delete(doc, (TABLE_MARKS + key, CHANGED, id))
     for section in ("copies", "removed"):
         delete(doc, (*group_of((key, id)), section))
 
@@ -44,15 +47,15 @@ def created_part(doc: Writer, record: Keys, path: Keys, kind: str | None) -> lis
 class RecordWriter:
     """Writes to the record that ``stored`` has just read, as one change. Paths begin at the record."""
 
-    def __init__(
-        self, stored: Stored, shape: Shape, read: Stored | None = None, sources: Sources | None = None
-    ) -> None:
-        """``read`` is the state on which the program has based its edit, if that is an earlier one."""
-        self._read = read or stored
-        self._sources = sources or {}
+    def __init__(self, stored: Stored, shape: Shape, origin: Origin | None = None) -> None:
+        """``origin`` is what the program has based its edit on, if that may be an earlier state."""
+        self._origin = origin or Origin(stored)
+        self._read = self._origin.stored
         earlier = self._read.parts
         self._removed_since = {path for path, kind in stored.parts.items() if kind is None and earlier.get(path, True)}
         self._removed_since |= {path for path, kind in earlier.items() if kind and path not in stored.parts}
+        if self._origin.base is not None:
+            self._removed_since = set(_removed_parts(shape, self._origin.base, self._origin.current))
         self._doc = stored.doc
         self._stored = stored
         self._shape = shape
@@ -76,14 +79,14 @@ class RecordWriter:
                 return
         key, id = self._stored.path
         with self._doc.together():
-            store = self._stored.store
-            if store is not None and type(store) is not MapStore:
-                delete(self._doc, (TABLE_MARKS + key, RECORDS, id))
-                self._doc.expand((key, id), "map", self._stored.value)
+            _expand_plain_value(self._stored)
             self._edit_map((), self._shape, old, new, self._stored.value)
             self._keep_if_empty(new)
             for path, kind in self._marked.items():
                 assign(self._doc, (TABLE_MARKS + key, PARTS, id, key_for(list(path))), [list(path), kind])
+            for field, value in new.items():
+                if self._shape.at(field).kind_for(value) != "register" and not is_same(old.get(field), value):
+                    assign(self._doc, (TABLE_MARKS + key, CHANGED, id, field), None)
 
     def _set_register(self, field: str, value: Value) -> bool:
         """The usual edit, which needs no transaction. Returns False, and does nothing, for any other."""
@@ -129,6 +132,8 @@ class RecordWriter:
             store = shown_at(self._doc, place)
             if self._stored.parts.get(path) or (store is not None and store.kind != kind):
                 self._remove(path)
+            elif len(path) > 1 and is_weak(store):
+                self._mark(path, None)  # if the entry is removed later, a concurrent copy of its default stays hidden
             assign(self._doc, place, new)
             return
         if shape.kind_for(old) != kind:
@@ -143,15 +148,17 @@ class RecordWriter:
         if kind == "map":
             self._edit_map(path, shape, old, new, now)
         elif kind == "list":
-            edit_list(handle, shape, old, new, self._list_as_read(path, old), self._sources)
+            edit_list(handle, shape, old, new, self._list_as_read(path, old))
         else:
             edit_object(handle, shape, old, new)
 
     def _list_as_read(self, path: Keys, default: list[Value]) -> Read:
-        values = self._read.value
-        for key in path:
-            values = values.get(key) if type(values) is dict else None
-        return Read(values, self._read.item_names.get(path)) if type(values) is list else Read(default)
+        values = _value_at(self._read.value, path)
+        if type(values) is not list:
+            return Read(default, sources=self._origin.sources)
+        current = _value_at(self._origin.current, path)
+        names = self._read.item_names.get(path)
+        return Read(values, names, self._origin.sources, current if type(current) is list else None)
 
     def _open(self, path: Keys, kind: str, value: Value) -> Any:
         """The field as an object of that kind, without remnants. If it is none yet, it begins with ``value``."""
@@ -188,6 +195,76 @@ class RecordWriter:
             self._mark(part, None)
             delete(self._doc, mark_of((*self._stored.path, *part), "copies"))
         delete(self._doc, place)
+
+
+def write_lacking(stored: Stored, shape: Shape, value: dict[str, Value]) -> None:
+    """Write the fields of ``value`` that the record lacks, as ``setdefault`` does.
+
+    They equal the defaults of the model, so an edit has skipped them. But a later model may have other defaults.
+    """
+    doc = stored.doc
+    lacking = list(_lacking(stored, stored.path, shape, stored.value, value))
+    if not lacking:
+        return
+    with doc.together():
+        _expand_plain_value(stored)
+    for path, field, entry in lacking:
+        parent = doc.find(path[:-1], MapStore)
+        if parent is None or not parent.is_live():
+            continue  # it is inside a default, which is one value
+        if field.kind_for(entry) == "register":
+            doc.write_weakly(path, entry)
+        else:
+            with doc.weakly(EXPANDED_STAMP):  # like the field of a plain record, it gives way to an object
+                assign(doc, as_wire(path), entry)
+
+
+def _lacking(
+    stored: Stored, place: tuple[Step, ...], shape: Shape, present: Value, value: Value
+) -> Iterator[tuple[tuple[Step, ...], Shape, Value]]:
+    """The place, the shape and the value of each field that ``value`` has, and ``present`` lacks."""
+    kind = shape.kind_for(value)
+    if kind != shape.kind_for(present):
+        return
+    if kind == "list":
+        names = stored.item_names.get(place[2:], ())
+        for name, stored_item, item in zip(names, present, value, strict=False):
+            yield from _lacking(stored, (*place, name), shape.entries or REGISTER, stored_item, item)
+    elif kind == "map":
+        is_in_item = any(type(step) is not str for step in place)  # there, a field that is lacking is empty
+        for key, entry in value.items():
+            field = shape.at(key)
+            if key in present:
+                yield from _lacking(stored, (*place, key), field, present[key], entry)
+            elif key in shape.fields and not (is_in_item and field.kind_for(entry) != "register"):
+                yield (*place, key), field, entry
+
+
+def _expand_plain_value(stored: Stored) -> None:
+    """Make a map of a record that was written as one value, through a plain map."""
+    key, id = stored.path
+    if stored.store is not None and type(stored.store) is not MapStore:
+        delete(stored.doc, (TABLE_MARKS + key, RECORDS, id))
+        stored.doc.expand((key, id), "map", stored.value)
+
+
+def _removed_parts(shape: Shape, base: Value, current: Value, above: Keys = ()) -> Iterator[Keys]:
+    """The maps, lists, sets, texts and counters of ``base`` that were removed from their dict, or set to None."""
+    for key, value in base.items():
+        field = shape.at(key)
+        kind = field.kind_for(value)
+        if kind == "register" or (key in shape.fields and key not in current):
+            continue
+        if field.kind_for(current.get(key)) != kind:
+            yield (*above, key)
+        elif kind == "map":
+            yield from _removed_parts(field, value, current[key], (*above, key))
+
+
+def _value_at(value: Value, path: Keys) -> Value:
+    for key in path:
+        value = value.get(key) if type(value) is dict else None
+    return value
 
 
 def _can_vanish(shape: Shape, fields: dict[str, Value]) -> bool:

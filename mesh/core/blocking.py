@@ -4,8 +4,9 @@ The node runs on an event loop in a thread of its own. The program holds a proxy
 and waits for its result. A result that is bound to the loop gets a proxy, too (``is_loop_bound``), so a new feature
 needs no code here. ``blocking_types.pyi`` has the signatures for type checkers.
 
-A class can depart from this in two ways. ``_blocking_NAME(do, …)`` replaces the method ``NAME``, and runs in the
-caller's thread. ``_enter_block`` replaces ``__aenter__``, and receives a ``Block`` around the caller.
+A class can depart from this in three ways. ``_blocking_NAME(do, …)`` replaces the method ``NAME``, and runs in the
+caller's thread. So do the methods that ``_needs_no_loop`` lists. ``_enter_block`` replaces ``__aenter__``, and receives
+a ``Block`` around the caller.
 """
 
 from __future__ import annotations
@@ -27,8 +28,11 @@ from crdt import Event, Set, Table
 from crdt.types.handle import Handle
 from mesh.base.blocks import enter_block
 from mesh.base.errors import Closed
+from mesh.base.open_edit import EditIsOpen, OpenEdit, own_edit, require_no_edit, without_writes
 from mesh.core.interruptions import give_back, take
 from mesh.core.reserved_loop import is_reserved, reserve, run_reserved
+from mesh.state.space import Space
+from mesh.state.table import NodeEdit
 from mesh.transport.errors import Misuse
 from mesh.transport.system.program_end import INTERRUPTED, is_abandoned, watching
 from mesh.transport.system_env import LoopThread
@@ -117,7 +121,12 @@ class Blocking:
             result = work(self._live)
             return _awaited(result) if _is_awaitable_object(result) and not self._thread.is_here() else result
 
-        return self._do(call)
+        def call_in_turn() -> Any:
+            require_no_edit(own)  # it may write, and cannot be repeated once it has begun
+            return call()
+
+        own = own_edit(self._thread)
+        return self._do(call if self._thread.is_here() else call_in_turn)
 
     def stop(self, *args: Any, **kwargs: Any) -> Awaitable[None] | None:
         """Stop the node, if it still runs. A handler may await the result, but does not have to."""
@@ -138,8 +147,20 @@ class Blocking:
             raise Closed("this object", "its node or client is not running; use it inside their `with` block")
         if is_reserved(self._thread):
             return self._wrap(run_reserved(self._thread, partial(_call_without_waiting, call)))
+        if (edit := own_edit(self._thread)) is not None:
+            result = edit.run(call)
+            return self._wrap(self._run(lambda: result) if _is_pending(result) else result)
+        if isinstance(self._live, Handle | Table | Space):
+            call = partial(_after_edit, self._live, call)
+        while True:
+            try:
+                return self._wrap(self._run(call))
+            except EditIsOpen as edit_is_open:
+                edit_is_open.wait()
+
+    def _run(self, call: Callable[[], Any]) -> Any:
         try:
-            return self._wrap(self._thread.run(partial(_call_and_wait, call)))
+            return self._thread.run(partial(_call_and_wait, call))
         except Exception as error:
             if not self._thread.is_from_close(error):
                 raise
@@ -179,6 +200,8 @@ class Blocking:
         if isinstance(inspect.getattr_static(self._live, name, None), property | cached_property):
             return self._do(getattr, self._live, name)
         found = getattr(self._live, name)
+        if name in getattr(type(self._live), "_needs_no_loop", ()):
+            return wraps(found)(lambda *args, **kwargs: self._wrap(found(*args, **kwargs)))
         if inspect.isroutine(found):
             own = None if self._thread.is_here() else getattr(type(self._live), f"_blocking_{name}", None)
             return wraps(found)(partial(self._do, found) if own is None else partial(own, self._live, self._do))
@@ -245,6 +268,13 @@ async def _call_and_wait(call: Callable[[], Any]) -> Any:
     return await result if _is_pending(result) else result
 
 
+def _after_edit(live: Any, call: partial[Any]) -> Any:
+    """Make a call to shared state, unless it would write while another thread edits. Raises ``EditIsOpen`` then."""
+    if any(isinstance(argument, Iterator) for argument in (*call.args, *call.keywords.values())):
+        require_no_edit()  # a second try would find it used up
+    return without_writes(live._doc, call)
+
+
 def _call_without_waiting(call: Callable[[], Any]) -> Any:
     result = call()
     if _is_pending(result):
@@ -307,13 +337,41 @@ def _exit(self: Blocking, *error: Any) -> Any:
 
 def _enter_atomic(self: Blocking) -> Any:
     """A synchronous block, such as a transaction, relies on no other code running on the loop until it ends."""
+    if isinstance(self._live, NodeEdit) and not (self._thread.is_here() or is_reserved(self._thread)):
+        return _enter_edit(self)
+    own = own_edit(self._thread)
+    while True:
+        try:
+            with ExitStack() as here:
+                here.enter_context(reserve(self._thread))
+                if not self._thread.is_here():
+                    self._do(require_no_edit, own)
+                there = ExitStack()
+                here.push(partial(self._do, there.__exit__))
+                result = self._do(there.enter_context, self._live)
+                self._entered.append(here.pop_all())
+            return result
+        except EditIsOpen as edit_is_open:
+            edit_is_open.wait()
+
+
+def _enter_edit(self: Blocking) -> Any:
+    """An edit keeps only the writes of other threads out, so it may stay open for long."""
+    edit = own_edit(self._thread) or OpenEdit(self._thread)
+    block = object()
+
+    def enter() -> Any:
+        require_no_edit(edit)
+        record = self._live.__enter__()
+        edit.enter(block, self._live._place)
+        return record
+
     with ExitStack() as here:
-        here.enter_context(reserve(self._thread))
-        there = ExitStack()
-        here.push(partial(self._do, there.__exit__))
-        result = self._do(there.enter_context, self._live)
+        here.callback(edit.leave, block)
+        record = self._do(enter)
+        here.push(lambda *error: edit.run(partial(self._live.__exit__, *error)))
         self._entered.append(here.pop_all())
-    return result
+    return record
 
 
 def _exit_atomic(self: Blocking, *error: Any) -> Any:

@@ -133,10 +133,11 @@ class SharedState:
         """The shared map ``key`` in the space "main": values and nested objects under keys."""
         return self.space().map(key)
 
-    def table(self, key: str, model: type[Record], *, index: str | Iterable[str] = ()) -> Table[Record]:
-        """The table ``key`` in the space "main": records of the class ``model`` by id. ``index`` names fields for
-        ``where``."""
-        return self.space().table(key, model, index=index)
+    def table(
+        self, key: str, model: type[Record], *, index: str | Iterable[str] = (), strict: bool = False
+    ) -> Table[Record]:
+        """The table ``key`` in the space "main": records of the class ``model`` by id. See ``Space.table``."""
+        return self.space().table(key, model, index=index, strict=strict)
 
     def list(self, key: str) -> List:
         """The list ``key`` in the space "main". An element that two nodes move at the same time is not duplicated."""

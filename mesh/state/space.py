@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
 from types import TracebackType
-from typing import Any, Protocol
+from typing import Any, Protocol, TypeVar
 
 from crdt import Conflict, Document, Objects, Restored
 from crdt.compat import Renamed
@@ -15,19 +15,24 @@ from crdt.core.value import check_key
 from crdt.export.capture import Export
 from crdt.export.decoder import decode
 from crdt.export.restore import Restore
+from crdt.tables.change import PlainChange
 from crdt.tables.table import Record
 from mesh.base.callbacks import log as logger
 from mesh.base.dangers import Danger
 from mesh.base.durations import to_seconds
 from mesh.base.errors import TransactionSpansAwait
+from mesh.base.open_edit import wait_for_edit
 from mesh.base.own_loop import running_task
 from mesh.state.listener import Listener, ValueChange
 from mesh.state.members.quorum import Level
 from mesh.state.replica.rejected_writes import LostWrite, forget, writes
 from mesh.state.replica.replica import Replica
 from mesh.state.replica.watch import Watch
-from mesh.state.table import Table, skipped_if_denied
+from mesh.state.table import PlainWatch, Table, skipped_if_denied
 from mesh.transport.base import Timer
+from mesh.transport.identity import Origin
+
+T = TypeVar("T")
 
 
 class Replication(Protocol):
@@ -54,6 +59,8 @@ class Transaction:
 
     def __enter__(self) -> None:
         replica = self._replica
+        if replica.writer.open_transaction is None:
+            wait_for_edit(replica.doc)
         if self._timer is None:  # else it is entered twice, which the document refuses
             self._inner = replica.doc.transaction()
         self._inner.__enter__()  # aborts the transaction of another task
@@ -184,9 +191,14 @@ class Space(Objects):
         """Return figures on memory use, as ``Document.stats`` does. Takes time in proportion to the space's size."""
         return self._doc.stats()
 
-    def table(self, key: str, model: type[Record], *, index: str | Iterable[str] = ()) -> Table[Record]:
-        """Return the table at ``key``, with records of the class ``model``. ``index`` names fields for ``where``."""
-        return Table(self._doc, key, model, index, self._watchable)
+    def table(
+        self, key: str, model: type[Record], *, index: str | Iterable[str] = (), strict: bool = False
+    ) -> Table[Record]:
+        """Return the table at ``key``, with records of the class ``model``. ``index`` names fields for queries.
+
+        With ``strict``, a query raises ``InvalidValue`` while a stored record does not fit the model.
+        """
+        return Table(self._doc, key, model, index, self._watchable, self._name_of, strict)
 
     def defaults(self, values: Mapping[str, Any]) -> None:
         """Declare initial values. Dicts and records become maps, lists become lists, and the rest become registers.
@@ -272,6 +284,23 @@ class Space(Objects):
         It ends with ``cancel()`` of the result, when the space is closed, or when the node stops.
         """
         return Listener(self._watchable(), callback, path)
+
+    def _watch_table(self, key: str, convert: Callable[[PlainChange], T]) -> PlainWatch[T]:
+        """The changes of a table whose model this node does not have."""
+        return PlainWatch(self._watchable(), key, convert)
+
+    async def _ready_once(self) -> None:
+        """Like ``ready``, but only until that has returned once. After that it would wait for others' latest writes."""
+        if not self._replica.has_been_ready:
+            await self.ready()
+            self._replica.has_been_ready = True
+
+    def _name_of(self, actor: str) -> str:
+        """The name of the member that writes as ``actor``."""
+        try:
+            return self._replica.services.name_of(Origin.parse(actor).node)
+        except ValueError:  # the content of a space from before it had a log
+            return actor
 
     def _watchable(self) -> Replica:
         self._replica.writer.check_home()

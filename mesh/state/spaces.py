@@ -79,6 +79,7 @@ class Spaces:
         self.leads, self.shown_as, self.counted = self._quorum.leads, self._quorum.shown_as, self._quorum.counted
         self.unheard, self.counts = self._quorum.unheard, self._quorum.counts
         self.remembered_name = self._quorum.remembered_name
+        services.name_of = self._quorum.name_of
         self.may_return = self._quorum.may_return
         self.stopped_disks = self._quorum.stopped_disks
         self.former_disks = self._quorum.former.names

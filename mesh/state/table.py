@@ -5,38 +5,29 @@ from __future__ import annotations
 import marshal
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
-from dataclasses import dataclass
+from contextlib import AbstractContextManager, contextmanager
+from functools import partial
 from itertools import count
-from typing import Any, Generic, NamedTuple
+from typing import Generic, NamedTuple, TypeVar
 
 import crdt
-from crdt import Event, InvalidValue
+from crdt import Event
+from crdt.tables.change import PlainChange, Record, watched_change
+from crdt.tables.change import RecordChange as RecordChange
+from crdt.tables.index import index_of
 from crdt.tables.model import Model
 from crdt.tables.reading import ABSENT, Stored, ids_in
-from crdt.tables.table import Record
+from crdt.tables.table import Edit
 from mesh.base.callbacks import log as logger
 from mesh.base.errors import AccessDenied
-from mesh.base.reader import Reader
+from mesh.base.open_edit import Place, wait_for_edit
+from mesh.base.reader import Reader, Readers
 from mesh.state.replica.replica import Replica
 from mesh.transport.identity import Origin
 
+T = TypeVar("T")
+
 _WITHOUT_REFERENCES = 2  # the version of `marshal` in which equal values have equal bytes
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RecordChange(Generic[Record]):
-    """The record ``id`` went from ``old`` to ``new``. Either is None if the record is absent or invalid.
-
-    ``member`` is the name of the member that wrote. It is None if several did, if the record came in a snapshot, or if
-    writes were undone. ``local`` is true if only this node wrote.
-    """
-
-    id: str
-    old: Record | None
-    new: Record | None
-    member: str | None
-    local: bool
 
 
 class Table(crdt.Table[Record], Generic[Record]):
@@ -49,18 +40,50 @@ class Table(crdt.Table[Record], Generic[Record]):
         model: type[Record],
         index: str | Iterable[str],
         watchable: Callable[[], Replica],
+        name_of: Callable[[str], str] = str,
+        strict: bool = False,
     ) -> None:
-        super().__init__(doc, key, model, index)
+        super().__init__(doc, key, model, index, strict)
         self._watchable = watchable
+        self._name_of = name_of
 
     def defaults(self, records: Mapping[str, Record]) -> None:
         """Declare initial records, as ``Space.defaults`` does for values."""
         with skipped_if_denied():
             super().defaults(records)
 
+    def edit(self, id: str) -> AbstractContextManager[Record]:
+        """Return a context manager that reads the record ``id``, and at its end writes what the block has changed.
+
+        See ``gossamer.crdt.Table.edit``. Without asyncio, the node and other threads' reads continue during the block,
+        and other threads' writes wait for its end. An async handler that edits the same record, or begins a
+        transaction, stops the node for at most a second to wait too. For a dialog or a form, use ``save``.
+        """
+        return NodeEdit(self, id)
+
     def watch(self) -> TableWatch[Record]:
-        """Return an async iterator of the changes from now on. It keeps a packed copy of the table for ``old``."""
-        return TableWatch(self._watchable(), self._key, self._model)
+        """Return an async iterator of the changes from now on.
+
+        The watches of a table share a packed copy of it, from which they take ``old``. A change in which neither
+        version fits the model is delivered only in a ``strict`` table; other tables log it.
+        """
+        return TableWatch(self._watchable(), self._key, self._model, self._is_strict)
+
+    def _member(self, actor: str) -> str:
+        return self._name_of(actor)
+
+
+class NodeEdit(Edit[Record]):
+    """The context manager that ``Table.edit`` returns on a node."""
+
+    @property
+    def _place(self) -> Place:
+        return self._table._doc, self._table._key, self._id
+
+    def __enter__(self) -> Record:
+        if self._table._doc._transaction is None:  # else it is part of a transaction, which has waited
+            wait_for_edit(self._place[0], self._place[1:])
+        return super().__enter__()
 
 
 @contextmanager
@@ -72,37 +95,34 @@ def skipped_if_denied() -> Iterator[None]:
         logger.info("defaults are skipped, and appear once a writer declares them: %s", denial)
 
 
-class _Unread(NamedTuple):
+class _Packed(NamedTuple):
+    """A change of a record. ``origin`` is empty unless one actor has made it."""
+
     id: str
     old: bytes | None
     new: bytes | None
     origin: str
 
 
-class TableWatch(Reader[RecordChange[Record]], Generic[Record]):
-    """An async iterator of the changes in a table. The ``old`` of a change is the ``new`` of the one before it.
+class _View(Reader[None]):
+    """A packed copy of a table, which turns the events of its space into changes for all its ``watches``."""
 
-    Writers never wait for it. Once ``watch_events_max`` changes are unread, a further change of a record is merged with
-    its latest unread one. So are writes of another node that arrive together. ``coalesced`` counts the skipped values.
+    queued = 0
 
-    Internal: ``feed``, ``queued``, ``key``.
-    """
-
-    def __init__(self, replica: Replica, key: str, model: Model) -> None:
+    def __init__(self, replica: Replica, key: str) -> None:
         super().__init__(replica.watches)
         self.key = key
-        self.coalesced = 0
+        self.watches = Readers[PlainWatch[object]](replica.watches.check)
         self._replica = replica
-        self._model = model
         self._records = {id: raw for id in ids_in(replica.doc, key) if (raw := self._read(id)) is not None}
-        self._numbers = count()
-        self._unread: OrderedDict[int, _Unread] = OrderedDict()
-        self._latest: dict[str, int] = {}  # the number of the latest unread change of each record
 
-    @property
-    def queued(self) -> int:
-        """The number of unread changes."""
-        return len(self._unread)
+    @classmethod
+    def of(cls, replica: Replica, key: str) -> _View:
+        """The view that the table's watches keep alive, or a new one."""
+        for reader in replica.watches:
+            if isinstance(reader, cls) and reader.key == key and not reader._is_ended:
+                return reader
+        return cls(replica, key)
 
     def feed(self, events: list[Event]) -> None:
         """What changed just now."""
@@ -121,15 +141,53 @@ class TableWatch(Reader[RecordChange[Record]], Generic[Record]):
             new = self._read(id)
             if new is not None:
                 self._records[id] = new
-            self.coalesced += max(0, len(changes.get(id, ())) - 1)
-            if new != old:
-                self._enqueue(_Unread(id, old, new, origin))
+            for watch in self.watches:
+                watch._receive(_Packed(id, old, new, origin), skipped=max(0, len(changes.get(id, ())) - 1))
 
     def _read(self, id: str) -> bytes | None:
         plain = Stored(self._replica.doc, self.key, id).value
         return None if plain is ABSENT else marshal.dumps(plain, _WITHOUT_REFERENCES)
 
-    def _enqueue(self, change: _Unread) -> None:
+    def _next(self) -> None:
+        """It has no items of its own."""
+
+
+class PlainWatch(Reader[T]):
+    """The unread changes of a table. ``convert`` makes an item of each, or None of one that is to be skipped."""
+
+    def __init__(self, replica: Replica, key: str, convert: Callable[[PlainChange], T | None]) -> None:
+        super().__init__(replica.watches)
+        self.key = key
+        self.coalesced = 0
+        self._replica = replica
+        self._convert = convert
+        self._view = _View.of(replica, key)
+        self._view.watches.add(self)  # type: ignore[arg-type]
+        self._numbers = count()
+        self._unread: OrderedDict[int, _Packed] = OrderedDict()
+        self._latest: dict[str, int] = {}  # the number of the latest unread change of each record
+
+    @property
+    def queued(self) -> int:
+        """The number of unread changes."""
+        return len(self._unread)
+
+    def feed(self, events: list[Event]) -> None:
+        """The view reads the events, once for all watches."""
+
+    async def aclose(self) -> None:
+        """Close the iterator. A pending ``__anext__`` also ends, after the items that are already queued."""
+        await super().aclose()
+        self._view.watches.remove(self)  # type: ignore[arg-type]
+        if not self._view.watches:
+            await self._view.aclose()
+
+    def _receive(self, change: _Packed, skipped: int) -> None:
+        if self._is_ended:
+            return
+        self.coalesced += skipped
+        if change.old == change.new:
+            return
         if len(self._unread) >= self._replica.services.config.watch_events_max and change.id in self._latest:
             earlier = self._unread.pop(self._latest.pop(change.id))
             change = change._replace(old=earlier.old, origin=change.origin if change.origin == earlier.origin else "")
@@ -139,20 +197,34 @@ class TableWatch(Reader[RecordChange[Record]], Generic[Record]):
             self._unread[number] = change
             self._filled.set()
 
-    def _next(self) -> RecordChange[Record] | None:
+    def _next(self) -> T | None:
+        services = self._replica.services
         while self._unread:
             number, change = self._unread.popitem(last=False)
             if self._latest.get(change.id) == number:
                 del self._latest[change.id]
-            old = self._record(change.old)
-            new = self._record(change.new)
-            if old is None and new is None:
-                continue
-            services = self._replica.services
+            old, new = (ABSENT if raw is None else marshal.loads(raw) for raw in (change.old, change.new))
             writer = Origin.parse(change.origin).node if change.origin else None
             member = None if writer is None else services.network.table.name_of(writer)
-            return RecordChange(id=change.id, old=old, new=new, member=member, local=writer == services.identity.id)
+            if (
+                item := self._convert(PlainChange(change.id, old, new, member, writer == services.identity.id))
+            ) is not None:
+                return item
         return None
+
+
+class TableWatch(PlainWatch[RecordChange[Record]], Generic[Record]):
+    """An async iterator of the changes in a table. The ``old`` of a change is the ``new`` of the one before it.
+
+    Writers never wait for it. Once ``watch_events_max`` changes are unread, a further change of a record is merged with
+    its latest unread one. So are writes of another node that arrive together. ``coalesced`` counts the skipped values.
+
+    Internal: ``feed``, ``queued``, ``key``.
+    """
+
+    def __init__(self, replica: Replica, key: str, model: Model, strict: bool = False) -> None:
+        unfit = None if strict else index_of(replica.doc, key, model).unfit
+        super().__init__(replica, key, partial(watched_change, model, unfit))
 
     async def __anext__(self) -> RecordChange[Record]:
         return await super().__anext__()  # so that the stub of the blocking form has this type
@@ -160,9 +232,3 @@ class TableWatch(Reader[RecordChange[Record]], Generic[Record]):
     def take_all(self) -> list[RecordChange[Record]]:
         """Remove and return the unread changes, without waiting for more."""
         return list(iter(self._next, None))
-
-    def _record(self, raw: bytes | None) -> Any:
-        try:
-            return None if raw is None else self._model.record(marshal.loads(raw))
-        except InvalidValue:
-            return None

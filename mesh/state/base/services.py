@@ -75,6 +75,7 @@ class Services:
     spread: Callable[[str, LinkMessage], None] = field(init=False)  # to the peers that hold a stream
     awaited: Container[Slot] = field(default=(), init=False)  # logs that a member wants confirmed
     holders: Callable[[str], int] = field(init=False)  # how many members hold a stream, this node among them
+    name_of: Callable[[NodeId], str] = field(init=False)  # also of a member that is known from disk alone
     _dropped_told: int = field(default=0, init=False)  # monotonic ns before which it is not said again
 
     def __post_init__(self) -> None:

@@ -71,6 +71,7 @@ class Replica:
 
     def __init__(self, services: Services, name: str, disk: Storage | None = None) -> None:
         self.services, self.name = services, name  # of its stream
+        self.has_been_ready = False  # for the requests of clients
         self.watches = Readers[Watch](lambda: self.writer.check_home())
         self.state = SpaceState(
             name, services, self.load_document, self.watches, services.storage if disk is None else disk

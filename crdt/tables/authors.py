@@ -1,0 +1,63 @@
+"""Finds who last wrote each field of a record, and when.
+
+A register stores both. Counters, sets, lists and texts store no time, and a removal leaves no trace. So each edit of
+such a field also writes the mark ``changed/ID/FIELD``, a register of which only the author and the timestamp count.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, NamedTuple
+
+from crdt.core.clock import INDEX_BITS, INDEX_MASK
+from crdt.core.hlc import CLOCK_SET_S, LOGICAL_BITS, WEAK_STAMPS
+from crdt.core.marks import RECORDS, TABLE_MARKS
+from crdt.tables.reading import CHANGED, Stored
+from crdt.types.map import MapStore
+from crdt.types.register import RegisterStore, Written
+
+
+class Author(NamedTuple):
+    """``time_ms`` counts from 1970, and is None if the write has no time."""
+
+    actor: str
+    time_ms: int | None
+
+
+def authors_of(stored: Stored, fields: Iterable[str]) -> dict[str, Author]:
+    """The authors of these fields. It leaves out a default, and a field whose latest write has left no mark."""
+    authors = {}
+    for field in fields:
+        written = _latest_write(stored, field)
+        if written is not None and written[1] not in WEAK_STAMPS:
+            dot, stamp, _ = written
+            time_ms = stamp >> LOGICAL_BITS
+            has_time = time_ms > CLOCK_SET_S * 1000
+            authors[field] = Author(stored.doc.actors.names[dot & INDEX_MASK], time_ms if has_time else None)
+    return authors
+
+
+def _latest_write(stored: Stored, field: str) -> Written | None:
+    doc = stored.doc
+    key, id = stored.path
+    store = stored.shown(stored.store, (field,)) if type(stored.store) is MapStore else stored.store
+    if field not in stored.value:
+        return None
+    if type(store) is RegisterStore:
+        return _winner(stored, store)
+    edited = _winner(stored, doc.find((TABLE_MARKS + key, CHANGED, id, field), RegisterStore))
+    created = _winner(stored, doc.find((TABLE_MARKS + key, RECORDS, id), RegisterStore))
+    if edited is not None and (created is None or edited[1] >= created[1]):
+        return edited
+    return created if created is not None and _is_as_created(store, created) else None
+
+
+def _winner(stored: Stored, store: RegisterStore | None) -> Written | None:
+    return None if store is None or store.last is None else store.ordered(stored.doc.actors)[-1]
+
+
+def _is_as_created(store: Any, created: Written) -> bool:
+    """Whether no later operation shows in it. A restore and a plain map write without marks."""
+    actor = created[0] & INDEX_MASK
+    last = created[0] >> INDEX_BITS
+    return store is None or all(dot & INDEX_MASK == actor and dot >> INDEX_BITS <= last for dot in store.dots())

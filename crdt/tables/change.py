@@ -1,0 +1,111 @@
+"""What has changed in a record, and who has changed it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from datetime import UTC, datetime, timedelta
+from typing import Generic, NamedTuple, TypeVar
+
+from crdt.core.errors import InvalidValue
+from crdt.core.value import Value
+from crdt.tables.model import Model
+from crdt.tables.reading import ABSENT
+from crdt.tables.unfit import UnfitLog
+
+Record = TypeVar("Record")
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_TIME_MS_MAX = (datetime.max.replace(tzinfo=UTC) - _EPOCH) // timedelta(milliseconds=1)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RecordChange(Generic[Record]):
+    """The record ``id`` went from ``old`` to ``new``. Either is None if the record is absent or invalid.
+
+    ``invalid`` is the error if the record no longer fits the model, and else None. Check it before you take a ``new``
+    of None for a delete.
+
+    ``member`` is the name of the member that wrote. It is None if several did, if the record came in a snapshot, or if
+    writes were undone. ``local`` is true if only this node wrote.
+    """
+
+    id: str
+    old: Record | None
+    new: Record | None
+    member: str | None
+    local: bool
+    invalid: InvalidValue | None = field(default=None, compare=False)
+    _was_invalid: bool = field(default=False, compare=False, repr=False)
+
+
+@dataclass(frozen=True, slots=True)
+class FieldChange:
+    """The latest write of a field: the name of the ``member`` that wrote, and the ``time`` on its clock, in UTC.
+
+    Either is None if it is not known, as for a default.
+    """
+
+    member: str | None = None
+    time: datetime | None = None
+
+
+class PlainChange(NamedTuple):
+    """A change of a record as plain values, of which either may be ``ABSENT``. See ``RecordChange``."""
+
+    id: str
+    old: Value
+    new: Value
+    member: str | None
+    local: bool
+
+
+def record_change(model: Model, plain: PlainChange) -> RecordChange[Record]:
+    """The change with records of the model."""
+    old, old_error = _read(model, plain.old)
+    new, invalid = _read(model, plain.new)
+    return RecordChange(
+        id=plain.id,
+        old=old,
+        new=new,
+        member=plain.member,
+        local=plain.local,
+        invalid=invalid,
+        _was_invalid=old_error is not None,
+    )
+
+
+def watched_change(model: Model, unfit: UnfitLog | None, plain: PlainChange) -> RecordChange[Record] | None:
+    """What a watch delivers for ``plain``, if anything. A strict table has no ``unfit``."""
+    change: RecordChange[Record] = record_change(model, plain)
+    if unfit is None:
+        return change
+    if change.invalid is not None:
+        unfit.note(change.id, change.invalid)
+        unfit.report()
+    # Programs rely on one of the two versions being a record.
+    return None if change.old is None and change.new is None else change
+
+
+def plain_versions(model: Model, change: RecordChange[Record]) -> tuple[Value, Value]:
+    """The record before and after ``change``, or None where it is absent. Raises ``InvalidValue``."""
+    if change.invalid is not None or change._was_invalid:
+        raise InvalidValue(f"the change of {change.id!r:.80} cannot be reverted: one version does not fit the model")
+    before, after = (None if record is None else model.checked(record, {}) for record in (change.old, change.new))
+    return before, after
+
+
+def field_changes(model: Model, authors: dict[str, tuple[str, int | None]]) -> dict[str, FieldChange]:
+    """By the names of all fields. ``authors`` has a name and milliseconds since 1970, by the keys of some."""
+    changes = dict.fromkeys(model.forms, FieldChange())
+    for key, (member, time_ms) in authors.items():
+        time = None if time_ms is None else _EPOCH + timedelta(milliseconds=min(time_ms, _TIME_MS_MAX))
+        if (name := model.names.get(key)) is not None:
+            changes[name] = FieldChange(member, time)
+    return changes
+
+
+def _read(model: Model, plain: Value) -> tuple[Value, InvalidValue | None]:
+    try:
+        return (None if plain is ABSENT else model.record(plain)), None
+    except InvalidValue as wrong:
+        return None, wrong

@@ -1,0 +1,140 @@
+"""What a query means: its conditions, its order and its sum."""
+
+from __future__ import annotations
+
+import decimal
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from datetime import date, datetime, time, timedelta, timezone
+from decimal import Decimal
+from typing import Any, TypeAlias
+from uuid import UUID
+
+from crdt.core.errors import InvalidValue
+
+Getter: TypeAlias = Callable[[str, str], Any]  # the value of a field, by the id of its record and its name
+SortKey: TypeAlias = tuple[str, Any]  # what kind of value it is, and a value that compares with the others of its kind
+
+NO_VALUE = ""  # the kind of None, which sorts before all others
+UNORDERED = "a value without an order"
+_KINDS = (
+    (str, "a text"),
+    (int | float | Decimal, "a number"),
+    (date, "a date"),
+    (timedelta, "a duration"),
+    (bytes, "bytes"),
+    (UUID, "a UUID"),
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Range:
+    """A condition of a query: ``low <= value < high``. A limit that is None is open."""
+
+    low: Any
+    high: Any
+
+    def __contains__(self, value: Any) -> bool:
+        if value is None:
+            return self.low is None and self.high is None
+        return bool((self.low is None or self.low <= value) and (self.high is None or value < self.high))
+
+
+@dataclass(frozen=True, slots=True)
+class Query:
+    """``conditions`` has a value or a ``Range`` for some fields. Without ``order``, records are ordered by id."""
+
+    conditions: Mapping[str, Any]
+    order: str | None = None
+    is_descending: bool = False
+    offset: int = 0
+    limit: int | None = None
+
+    @property
+    def end(self) -> int | None:
+        """How many records lie before the end of the result."""
+        return None if self.limit is None else self.offset + self.limit
+
+    def matches(self, id: str, value_of: Getter) -> bool:
+        """Raises ``InvalidValue`` for a value that cannot be compared with its range."""
+        for field, wanted in self.conditions.items():
+            value = value_of(id, field)
+            if type(wanted) is not Range:
+                if value != wanted:
+                    return False
+            elif value is None or not _is_inside(id, field, value, wanted):
+                return False
+        return True
+
+    def arranged(self, ids: Iterable[str], value_of: Getter) -> list[str]:
+        """The result, given the ids of all records that match. Raises ``InvalidValue``."""
+        if self.order is None:
+            return sorted(ids, reverse=self.is_descending)[self.offset : self.end]
+        keys = {id: sort_key(value_of(id, self.order)) for id in sorted(ids)}
+        require_one_kind(self.order, {kind: id for id, (kind, _) in keys.items()})
+        # The sort is stable, so equal values keep the order of their ids.
+        return sorted(keys, key=keys.__getitem__, reverse=self.is_descending)[self.offset : self.end]
+
+
+def sort_key(value: Any) -> SortKey:
+    """Keys of any two values can be compared, so one odd record cannot break an index."""
+    if value is None:
+        return NO_VALUE, 0
+    if isinstance(value, datetime | time):
+        noun = "a datetime" if isinstance(value, datetime) else "a time"
+        if (offset := value.utcoffset()) is None:
+            return f"{noun} without a time zone", value
+        if type(value.tzinfo) is not timezone:
+            value = value.replace(tzinfo=timezone(offset))  # in an hour that a zone repeats, it would equal nothing
+        return f"{noun} with a time zone", value
+    if isinstance(value, Decimal) and value.is_nan():
+        return UNORDERED, 0
+    for cls, kind in _KINDS:
+        if isinstance(value, cls):
+            return kind, value
+    return UNORDERED, 0
+
+
+def require_one_kind(field: str, examples: Mapping[str, str], wanted: Range | None = None) -> None:
+    """Raise ``InvalidValue`` unless the values of ``field`` can be ordered, and compared with ``wanted``.
+
+    ``examples`` has the id of a record for each kind of value.
+    """
+    found = {kind: f"the record {id!r:.80} has {kind}" for kind, id in examples.items()}
+    if wanted is not None:
+        for limit in (wanted.low, wanted.high):
+            kind, _ = sort_key(limit)
+            found.setdefault(kind, f"the range has {kind}")
+    found.pop(NO_VALUE, None)
+    if len(found) > 1 or UNORDERED in found:
+        raise InvalidValue(
+            f"the values of {field!r} cannot be compared, since {' and '.join(found.values())}: use numbers, texts, "
+            "dates or times, all of one kind"
+        )
+
+
+def _is_inside(id: str, field: str, value: Any, wanted: Range) -> bool:
+    try:
+        return value in wanted
+    except (TypeError, ArithmeticError):
+        require_one_kind(field, {sort_key(value)[0]: id}, wanted)
+        raise
+
+
+def zero_of(field: str, cls: type | None) -> Any:
+    """The sum of no values of ``cls``, or of an unknown class. Raises ``InvalidValue`` if they cannot be added."""
+    if cls is Decimal or cls is timedelta:
+        return cls(0)
+    if cls is None or issubclass(cls, int | float):
+        return 0
+    raise InvalidValue(f"the field {field!r} has the type {cls.__name__}, but a sum needs numbers or durations")
+
+
+def total(field: str, values: Iterable[Any], zero: Any) -> Any:
+    """The sum of the values that are not None. That of decimals is exact. Raises ``InvalidValue``."""
+    present = [value for value in values if value is not None]
+    try:
+        with decimal.localcontext(prec=decimal.MAX_PREC):
+            return sum(present, zero)
+    except (TypeError, ArithmeticError) as wrong:
+        raise InvalidValue(f"the values of {field!r} cannot be added: {wrong}") from None

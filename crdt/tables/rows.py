@@ -1,0 +1,141 @@
+"""``Rows``: a table of plain values. A node uses it also for a client, whose classes it does not have."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+
+from crdt.core.errors import InvalidValue
+from crdt.core.marks import TABLE_MARKS
+from crdt.core.value import Value, canonical, check_key
+from crdt.engine.writer import Writer
+from crdt.tables.authors import Author, authors_of
+from crdt.tables.edits import Origin
+from crdt.tables.index import Index, index_of
+from crdt.tables.model import PlainModel
+from crdt.tables.reading import ABSENT, Stored
+from crdt.tables.undo import undone
+from crdt.tables.writing import RecordWriter, delete_record, write_lacking
+from crdt.types.map import MapStore
+
+SMALL_RECORD_BYTES = 512  # such a record surely has keys, values and a change of allowed sizes
+
+
+class Rows:
+    """The records under ``key``. Its callers have checked each record that they pass with the model."""
+
+    def __init__(self, doc: Writer, key: str, model: PlainModel, indexed: Collection[str] = ()) -> None:
+        check_key(TABLE_MARKS + check_key(key))
+        doc.target(key, MapStore, False)
+        self.doc = doc
+        self.key = key
+        self._model = model
+        self._indexed = indexed
+
+    def get(self, id: str) -> Value:
+        """The record, or ``ABSENT``."""
+        return Stored(self.doc, self.key, id).value
+
+    def existing(self, id: str) -> Stored:
+        """Raises ``KeyError``."""
+        stored = Stored(self.doc, self.key, id)
+        if stored.value is ABSENT:
+            raise KeyError(id)
+        return stored
+
+    def index(self) -> Index:
+        """The current index."""
+        if self.doc.on_access is not None:
+            self.doc.on_access()
+        index = index_of(self.doc, self.key, self._model)
+        index.refresh(self.doc, self._indexed)
+        return index
+
+    def authors(self, id: str) -> dict[str, Author]:
+        """Who last wrote each field, by its key. Raises ``KeyError``."""
+        stored = self.existing(id)
+        return authors_of(stored, self._model.shape.fields) if type(stored.value) is dict else {}
+
+    def put(self, id: str, plain: Value) -> None:
+        """Make the record equal to ``plain``."""
+        stored = Stored(self.doc, self.key, check_key(id))
+        writer = RecordWriter(stored, self._model.shape)
+        if type(stored.value) is not dict:
+            writer.create(plain)
+            return
+        writer.edit(self._model.normalised(stored.value), plain)
+        if self._model.shape.is_nested or not plain.keys() <= stored.value.keys():
+            write_lacking(Stored(self.doc, self.key, id), self._model.shape, plain)
+
+    def add(self, plain: Value) -> str:
+        """Store it under a new id, and return that."""
+        author = hashlib.blake2b(self.doc.actor.encode(), digest_size=4).digest()
+        id = base64.b32hexencode(self.doc.hlc.tick().to_bytes(8) + author).decode().rstrip("=").lower()
+        self.put(id, plain)
+        return id
+
+    def update(self, plains: Mapping[str, Value]) -> None:
+        """Store each as one change, after all have passed ``try_out``."""
+        with self.doc.bulk():
+            for id, plain in plains.items():
+                self.try_out(id, plain)
+            for id, plain in plains.items():
+                self.put(id, plain)
+
+    def try_out(self, id: str, plain: Value) -> None:
+        """Raise what the limits of a document would raise for this record."""
+        check_key(id)
+        try:
+            if len(canonical(plain)) > SMALL_RECORD_BYTES:
+                scratch = type(self.doc)(self.doc.actor, None, None, keep_history=False)
+                RecordWriter(Stored(scratch, self.key, id), self._model.shape).create(plain)
+        except InvalidValue as wrong:
+            wrong.below(id)
+            raise
+
+    def save(self, id: str, base: Value, new: Value) -> tuple[Value, Value]:
+        """Write what differs between ``base`` and ``new``. Returns the record before and after. Raises ``KeyError``."""
+        stored = self.existing(id)
+        if type(stored.value) is not dict:
+            self._model.record(stored.value)  # raises, since it has no fields to write to
+        origin = Origin(stored, base=base, current=self._model.normalised(stored.value))
+        before = self.get(id)
+        with self.doc.together():
+            RecordWriter(stored, self._model.shape, origin).edit(base, new)
+            after = self.get(id)
+            self._keep_fit(id, before, after)
+        return before, after
+
+    def revert(self, id: str, before: Value, after: Value) -> tuple[Value, Value]:
+        """Undo the change from ``before`` to ``after``, where None is no record. Returns and raises like ``save``."""
+        now = self.get(id)
+        if before is not None and after is not None:
+            current = self._model.normalised(self.existing(id).value)
+            return self.save(id, after, undone(self._model.shape, before, after, current))
+        if after is not None and now is not ABSENT:
+            self.delete(id)
+        elif before is not None and now is ABSENT:
+            self.put(id, before)
+        return now, self.get(id)
+
+    def delete(self, id: str) -> None:
+        """Raises ``KeyError``."""
+        self.existing(id)
+        delete_record(self.doc, self.key, id)
+
+    def _keep_fit(self, id: str, before: Value, after: Value) -> None:
+        """Refuse a write that breaks a validator together with what others have written. Queries would lose it."""
+        try:
+            self._model.record(after)
+        except InvalidValue as wrong:
+            if self._fits(before):
+                wrong.below(id)
+                raise
+
+    def _fits(self, plain: Value) -> bool:
+        with suppress(InvalidValue):
+            self._model.record(plain)
+            return True
+        return False

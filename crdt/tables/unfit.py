@@ -1,0 +1,40 @@
+"""Reports the stored records that do not fit their model, since queries leave them out."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Hashable
+
+from crdt.core.errors import InvalidValue
+
+CAUSES_MAX = 10  # for one table. The text of a validator may contain the value, and then each record is a cause.
+
+log = logging.getLogger("gossamer")
+
+
+class UnfitLog:
+    """Logs one warning for each cause."""
+
+    def __init__(self, key: str) -> None:
+        self._key = key
+        self._causes: set[Hashable] = set()
+        self._unreported: list[tuple[str, str]] = []
+
+    def note(self, id: str, error: InvalidValue) -> None:
+        """Keep the warning for ``report``."""
+        cause = (error.rule, *(step for step in error.path if type(step) is str))
+        if cause not in self._causes and len(self._causes) < CAUSES_MAX:
+            self._causes.add(cause)
+            self._unreported.append((id, str(error)))
+
+    def report(self) -> None:
+        """Log the causes that are new."""
+        while self._unreported:
+            id, reason = self._unreported.pop(0)
+            log.warning(
+                "the record %.80r of the table %r does not fit its model, so queries leave it out: %.400r. "
+                "`invalid()` lists all such records, and with `strict=True` queries raise instead",
+                id,
+                self._key,
+                reason,
+            )
