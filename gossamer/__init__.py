@@ -12,7 +12,7 @@ from gossamer.name_table import NameTable
 
 # After a change, run ``python -m tests.stubs``.
 _NAMES = {
-    "crdt": "Bounded Counter Cursor Flag List Map Multi Register Set Text",
+    "crdt": "Bounded Counter Cursor FieldChange Flag List Map Multi Range RecordChange Register Set Text",
     "crdt.core.errors": "BoundExceeded ChangeTooLarge CrdtError InvalidValue ObjectRemoved TransactionOpen TypeClash",
     "crdt.core.root_errors": "MayHaveHappened NotPermitted TryAgain UsageError",
     "crdt.typed.registration": "register_type",
@@ -30,6 +30,8 @@ _NAMES = {
     "mesh.blocking_types": "BlockingClient BlockingNode",
     "mesh.client": "Client",
     "mesh.control.client.errors": "MeshUnreachable",
+    "mesh.control.client.table": "ClientTable",
+    "mesh.control.client.table_watch": "ClientTableWatch",
     "mesh.control.socket_extension": "ControlSocket",
     "mesh.core.config": "NodeConfig",
     "mesh.core.extension": "ExtensionContext=Context Extension Peer",
@@ -131,7 +133,7 @@ _NAMES = {
     "mesh.state.replica.watch": "Watch",
     "mesh.state.space": "Space Transaction",
     "mesh.state.store": "Scan Store",
-    "mesh.state.table": "RecordChange Table TableWatch",
+    "mesh.state.table": "Table TableWatch",
     "mesh.transport.base": "Announcement Discovery Env Hint Timer",
     "mesh.transport.config": "DialerConfig",
     "mesh.transport.errors": "Misuse",

@@ -2,7 +2,9 @@
 # ruff: noqa
 # fmt: off
 
-from crdt import (Bounded, Counter, Cursor, Flag, List, Map, Multi, Register, Set, Text)
+from crdt import (
+    Bounded, Counter, Cursor, FieldChange, Flag, List, Map, Multi, Range, RecordChange, Register, Set, Text,
+)
 from crdt.core.errors import (
     BoundExceeded, ChangeTooLarge, CrdtError, InvalidValue, ObjectRemoved, TransactionOpen, TypeClash,
 )
@@ -22,6 +24,8 @@ from mesh.base.urls.url import (Url)
 from mesh.blocking_types import (BlockingClient, BlockingNode)
 from mesh.client import (Client)
 from mesh.control.client.errors import (MeshUnreachable)
+from mesh.control.client.table import (ClientTable)
+from mesh.control.client.table_watch import (ClientTableWatch)
 from mesh.control.socket_extension import (ControlSocket)
 from mesh.core.config import (NodeConfig)
 from mesh.core.extension import (Context as ExtensionContext, Extension, Peer)
@@ -125,7 +129,7 @@ from mesh.state.replica.rejected_writes import (LostWrite)
 from mesh.state.replica.watch import (Watch)
 from mesh.state.space import (Space, Transaction)
 from mesh.state.store import (Scan, Store)
-from mesh.state.table import (RecordChange, Table, TableWatch)
+from mesh.state.table import (Table, TableWatch)
 from mesh.transport.base import (Announcement, Discovery, Env, Hint, Timer)
 from mesh.transport.config import (DialerConfig)
 from mesh.transport.errors import (Misuse)
@@ -140,34 +144,35 @@ __all__ = [
     "AuditConfig", "AuditLogAltered", "Backend", "BacklogFull", "Backup", "BackupError", "BackupMember", "BlobDamaged",
     "BlobNotDeleted", "BlobRef", "Blobs", "BlobsFull", "BlockingClient", "BlockingNode", "BodyInvalid", "BoundExceeded",
     "Bounded", "Broker", "Busy", "Call", "CallInfo", "CannotListen", "Capability", "CertificateExpiring",
-    "ChainTooLong", "ChangeTooLarge", "ChildTask", "Client", "ClockAhead", "ClockUnset", "Closed", "Compacted",
-    "ConsensusFull", "ConsensusRefused", "ControlSocket", "Conversation", "CoreNode", "Counter", "CrdtError", "Cursor",
-    "DataOfAnotherMesh", "DeadLetter", "DialerConfig", "Discovery", "DropReason", "Dropped", "Env", "EventLoopBlocked",
-    "Expired", "Extension", "ExtensionContext", "Fact", "Fatal", "Flag", "FrameSourcesConfig", "Group", "HandlerFailed",
-    "Hint", "Holder", "HyParViewConfig", "InvalidUrl", "InvalidValue", "InvitationReused", "KeepersUnreachable",
-    "KeyChange", "KeyEntry", "KeyList", "KeyTaken", "KeyValues", "KeyWatch", "LanesConfig", "Lease", "LeaseExpired",
-    "LeaseLost", "LeaseNotReleased", "LinkLost", "LinkOpened", "List", "Listener", "LocalBackend", "Lock",
-    "LockTimeout", "LogForked", "LogRenewed", "LostEvent", "LostWrite", "MajorityOverridden", "Map", "MayHaveHappened",
-    "MayNotListen", "Member", "MemberDown", "MemberGone", "MemberRevoked", "MemberSuspect", "MemberUp",
-    "MembersMissing", "MemoryArchive", "MemoryBroker", "MemoryRegistry", "MeshBackend", "MeshError", "MeshUnreachable",
-    "Message", "MessageContext", "MessageDeadLettered", "MessageEnvelope", "MessagingConfig", "MissingExtra", "Misuse",
-    "Multi", "NameInUse", "Namespace", "NoEndpoint", "NoHandler", "NoProvider", "NoQuorum", "NoSuchLetter", "Node",
-    "NodeConfig", "NodeId", "NodeRestored", "NotAMessage", "NotAdmitted", "NotAsked", "NotAwaited", "NotConfirmed",
-    "NotHandedOver", "NotPermitted", "NotPrivate", "NotReached", "NotSupported", "NotUncertain", "ObjectRemoved",
-    "Origin", "OutboxFull", "OutcomeUnknown", "Part", "PartitionConfig", "PartitionHealed", "PartitionSuspected",
-    "Peer", "PeerMisbehaved", "PeerRefused", "PendingLetter", "PlumtreeConfig", "Pool", "Principal", "ProberConfig",
-    "ProvidersBusy", "PublishFull", "Quota", "QuotaExceeded", "QuotaOverdrawn", "QuotaReclaimed", "QuotaRevoked",
-    "Record", "RecordChange", "RecordFenced", "RecordsRefused", "Register", "Registry", "RegistryEntry", "Remote",
-    "Reply", "Request", "RequestTimeout", "RightDenied", "Route", "RouteCounts", "RouteEnded", "RouteLost",
-    "RouteNotDurable", "RouteRejected", "RouteResumed", "RouteStopped", "RouteWaiting", "RowRefused", "Scan",
-    "ScoreWeights", "Set", "SignalsFull", "Space", "SpaceDropped", "SpaceNotReady", "SpaceReadOnly", "SpaceRemoved",
-    "SpaceRestoring", "SpaceStalled", "StackConfig", "StateConfig", "StateDamaged", "StateDiverged", "StateLost",
-    "StateRepaired", "StepOptions", "StorageFailed", "StorageFault", "StorageInUse", "Store", "Subscription",
-    "SuspicionConfig", "SwimConfig", "Table", "TableWatch", "TaskCanceled", "TaskContext", "TaskDuplicated",
-    "TaskEvent", "TaskFailed", "TaskHandle", "TaskList", "TaskOver", "TaskStatus", "TaskSummary", "TasksEvicted",
-    "TasksFull", "Text", "TimelineEntry", "Timer", "TooFewCopies", "TooManySpaces", "TookTooLong", "TopicMessage",
-    "Trace", "Traced", "Transaction", "TransactionOpen", "TransactionSpansAwait", "TryAgain", "Turn", "TypeClash",
-    "Uncertain", "UnexpectedResult", "UnfitValue", "UnknownBlob", "UnknownDataFormat", "UnknownMember", "UnknownRecord",
+    "ChainTooLong", "ChangeTooLarge", "ChildTask", "Client", "ClientTable", "ClientTableWatch", "ClockAhead",
+    "ClockUnset", "Closed", "Compacted", "ConsensusFull", "ConsensusRefused", "ControlSocket", "Conversation",
+    "CoreNode", "Counter", "CrdtError", "Cursor", "DataOfAnotherMesh", "DeadLetter", "DialerConfig", "Discovery",
+    "DropReason", "Dropped", "Env", "EventLoopBlocked", "Expired", "Extension", "ExtensionContext", "Fact", "Fatal",
+    "FieldChange", "Flag", "FrameSourcesConfig", "Group", "HandlerFailed", "Hint", "Holder", "HyParViewConfig",
+    "InvalidUrl", "InvalidValue", "InvitationReused", "KeepersUnreachable", "KeyChange", "KeyEntry", "KeyList",
+    "KeyTaken", "KeyValues", "KeyWatch", "LanesConfig", "Lease", "LeaseExpired", "LeaseLost", "LeaseNotReleased",
+    "LinkLost", "LinkOpened", "List", "Listener", "LocalBackend", "Lock", "LockTimeout", "LogForked", "LogRenewed",
+    "LostEvent", "LostWrite", "MajorityOverridden", "Map", "MayHaveHappened", "MayNotListen", "Member", "MemberDown",
+    "MemberGone", "MemberRevoked", "MemberSuspect", "MemberUp", "MembersMissing", "MemoryArchive", "MemoryBroker",
+    "MemoryRegistry", "MeshBackend", "MeshError", "MeshUnreachable", "Message", "MessageContext", "MessageDeadLettered",
+    "MessageEnvelope", "MessagingConfig", "MissingExtra", "Misuse", "Multi", "NameInUse", "Namespace", "NoEndpoint",
+    "NoHandler", "NoProvider", "NoQuorum", "NoSuchLetter", "Node", "NodeConfig", "NodeId", "NodeRestored",
+    "NotAMessage", "NotAdmitted", "NotAsked", "NotAwaited", "NotConfirmed", "NotHandedOver", "NotPermitted",
+    "NotPrivate", "NotReached", "NotSupported", "NotUncertain", "ObjectRemoved", "Origin", "OutboxFull",
+    "OutcomeUnknown", "Part", "PartitionConfig", "PartitionHealed", "PartitionSuspected", "Peer", "PeerMisbehaved",
+    "PeerRefused", "PendingLetter", "PlumtreeConfig", "Pool", "Principal", "ProberConfig", "ProvidersBusy",
+    "PublishFull", "Quota", "QuotaExceeded", "QuotaOverdrawn", "QuotaReclaimed", "QuotaRevoked", "Range", "Record",
+    "RecordChange", "RecordFenced", "RecordsRefused", "Register", "Registry", "RegistryEntry", "Remote", "Reply",
+    "Request", "RequestTimeout", "RightDenied", "Route", "RouteCounts", "RouteEnded", "RouteLost", "RouteNotDurable",
+    "RouteRejected", "RouteResumed", "RouteStopped", "RouteWaiting", "RowRefused", "Scan", "ScoreWeights", "Set",
+    "SignalsFull", "Space", "SpaceDropped", "SpaceNotReady", "SpaceReadOnly", "SpaceRemoved", "SpaceRestoring",
+    "SpaceStalled", "StackConfig", "StateConfig", "StateDamaged", "StateDiverged", "StateLost", "StateRepaired",
+    "StepOptions", "StorageFailed", "StorageFault", "StorageInUse", "Store", "Subscription", "SuspicionConfig",
+    "SwimConfig", "Table", "TableWatch", "TaskCanceled", "TaskContext", "TaskDuplicated", "TaskEvent", "TaskFailed",
+    "TaskHandle", "TaskList", "TaskOver", "TaskStatus", "TaskSummary", "TasksEvicted", "TasksFull", "Text",
+    "TimelineEntry", "Timer", "TooFewCopies", "TooManySpaces", "TookTooLong", "TopicMessage", "Trace", "Traced",
+    "Transaction", "TransactionOpen", "TransactionSpansAwait", "TryAgain", "Turn", "TypeClash", "Uncertain",
+    "UnexpectedResult", "UnfitValue", "UnknownBlob", "UnknownDataFormat", "UnknownMember", "UnknownRecord",
     "UnknownTask", "Url", "UsageError", "ValueChange", "ValueRefused", "VersionMismatch", "Voter", "VoterFailed",
     "VoterGroup", "Voters", "VotersChanged", "VotersConflict", "VotersLeaderChanged", "Watch", "WritesLost",
     "WritesRefused", "WritesUndone", "create_backup", "register_archive", "register_broker", "register_registry",

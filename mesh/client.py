@@ -1,4 +1,4 @@
-"""``Client``: submits tasks, calls agents, stores blobs and takes locks without being a member of the mesh."""
+"""``Client``: uses tables, submits tasks, calls agents, and more, without being a member of the mesh."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from os import PathLike
 from pathlib import Path
 from typing import TYPE_CHECKING, Self, cast
 
+from crdt.tables.change import Record
 from mesh.base.durations import positive_seconds
 from mesh.base.errors import Closed
 from mesh.base.extensions import require
@@ -22,6 +23,7 @@ from mesh.control.client import local_node
 from mesh.control.client.background import Background
 from mesh.control.client.connection import Connection
 from mesh.control.client.failover import TIMEOUT_S, Locate, Memory, Source, locate_by_address
+from mesh.control.client.table import ClientTable, TableMemory
 from mesh.core.blocking import Blocking
 from mesh.core.membership import Member
 from mesh.shared_methods import Work
@@ -61,6 +63,8 @@ class Client(Work):
     Raises ``ValueError`` for arguments that contradict each other, and ``OSError`` if ``secret_file`` cannot be read.
     """
 
+    _needs_no_loop = ("table",)  # so the blocking form opens a table at the top of a module, without connecting
+
     def __init__(
         self, join: str | Registry | Iterable[str | Registry] | None = None, *, mesh: str | None = None,
         secret: str | bytes | None = None,
@@ -85,6 +89,7 @@ class Client(Work):
         self._name, self._timeout_s, self._env = name or host_name(), positive_seconds("timeout", timeout), env
         self._connections: dict[tuple[int, asyncio.AbstractEventLoop], Connection] = {}
         self._entered, self._memory = threading.local(), Memory()
+        self._tables = TableMemory()
 
     # -- life ---------------------------------------------------------------------------------------------------------
 
@@ -163,6 +168,21 @@ class Client(Work):
     def members(self) -> list[Member]:
         """All members that this client's member knows, including those that are down or have left."""
         return sorted(self._connection().known("client.members()").members.values(), key=lambda each: each.name)
+
+    def table(
+        self,
+        key: str,
+        model: type[Record],
+        *,
+        index: str | Iterable[str] = (),
+        strict: bool = False,
+        space: str = "main",
+    ) -> ClientTable[Record]:
+        """The table ``key`` in ``space``, with records of the class ``model``. See ``Space.table``.
+
+        The member keeps the records and the ``index``, and does not need the class. This call does no I/O.
+        """
+        return ClientTable(self._connection, self._tables, space, key, model, index, strict)
 
     @property
     def blobs(self) -> Blobs:

@@ -44,7 +44,7 @@ def has_fields(cls: type) -> bool:
 def factories_of(cls: Any) -> dict[str, Any]:
     """The functions that make the defaults of ``cls``, by attribute name, except those of empty collections."""
     if issubclass(cls, msgspec.Struct) or hasattr(cls, "__attrs_attrs__"):
-        found = {name: getattr(each, "factory", None) for name, each in _declared_defaults(cls).items()}
+        found = {name: getattr(each, "factory", None) for name, each in declared_defaults(cls).items()}
     else:
         fields = {it.name: it for it in dataclasses.fields(cls)} if dataclasses.is_dataclass(cls) else model_fields(cls)
         fields = cls.__pydantic_fields__ if is_pydantic_dataclass(cls) else fields
@@ -52,7 +52,7 @@ def factories_of(cls: Any) -> dict[str, Any]:
     return {name: it for name, it in found.items() if callable(it) and it not in (list, dict, set, frozenset, tuple)}
 
 
-def _declared_defaults(cls: Any) -> dict[str, Any]:
+def declared_defaults(cls: Any) -> dict[str, Any]:
     """The default of each field as its library has it, which may be a marker for none, or for a factory."""
     if issubclass(cls, msgspec.Struct):
         return dict(zip(reversed(cls.__struct_fields__), reversed(cls.__struct_defaults__), strict=False))
@@ -64,7 +64,7 @@ def _declared_defaults(cls: Any) -> dict[str, Any]:
 def constant_defaults(cls: Any) -> dict[str, Any]:
     """The defaults of a dataclass, a struct or an attrs class that are texts, numbers, booleans or members of enums."""
     optional = optional_fields(cls)
-    defaults = _declared_defaults(cls).items()
+    defaults = declared_defaults(cls).items()
     return {name: it for name, it in defaults if name in optional and isinstance(it, str | int | float | Enum)}
 
 

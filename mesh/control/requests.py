@@ -19,6 +19,7 @@ CORE = (
     "mesh.control.node_requests",
     "mesh.control.mesh_requests",
     "mesh.control.state_requests",
+    "mesh.control.table_requests",
     "mesh.control.export_requests",
     "mesh.control.message_requests",
     "mesh.control.trust_requests",

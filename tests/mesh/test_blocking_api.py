@@ -91,10 +91,15 @@ def reading(node: Any, opened: ExitStack, reader: Any, topic: str) -> Any:
 @dataclass
 class Card:
     title: str = "tea"
+    rank: int = 0
 
 
-def watching_table(node: Any) -> Any:
-    cards = node.table(fresh(), Card)
+def client_of(node: Any, opened: ExitStack) -> Any:
+    return opened.enter_context(gossamer.Client(node.addresses))
+
+
+def watching_table(holder: Any) -> Any:
+    cards = holder.table(fresh(), Card)
     watch = cards.watch()
     cards.add(Card())
     return watch
@@ -102,7 +107,7 @@ def watching_table(node: Any) -> Any:
 
 OBJECTS: dict[str, Callable[[Any, ExitStack], Any]] = {
     "Node": lambda node, _: node,
-    "Client": lambda node, opened: opened.enter_context(gossamer.Client(node.addresses)),
+    "Client": client_of,
     "Route": lambda node, opened: opened.enter_context(node.bridge(gossamer.MemoryBroker(fresh()), "call:echo")),
     "Space": lambda node, _: node.space(fresh()),
     "Transaction": lambda node, _: node.space().transaction(),
@@ -116,6 +121,8 @@ OBJECTS: dict[str, Callable[[Any, ExitStack], Any]] = {
     "Set": lambda node, _: filled(node.set(fresh()), "add", "a"),
     "Table": lambda node, _: filled(node.table(fresh(), Card), "update", {"a": Card()}),
     "TableWatch": lambda node, _: watching_table(node),
+    "ClientTable": lambda node, opened: filled(client_of(node, opened).table(fresh(), Card), "put", "a", Card()),
+    "ClientTableWatch": lambda node, opened: watching_table(client_of(node, opened)),
     "Map": lambda node, _: filled(node.map(fresh()), "update", {"a": 1}),
     "List": lambda node, _: filled(node.list(fresh()), "extend", "aa"),
     "Text": lambda node, _: filled(node.text(fresh()), "append", "aa"),
@@ -143,6 +150,8 @@ ARGUMENTS: dict[str, Any] = {
     "model": Card,
     "id": "a",
     "record": Card(),
+    "field": "rank",
+    "change": gossamer.RecordChange(id="a", old=Card("milk"), new=Card(), member=None, local=True),
     "records": {"b": Card()},
     **dict.fromkeys(["body", "value", "element", "text", "new", "message", "topic", "pattern", "url", "server"], "a"),
     **dict.fromkeys(["amount", "units", "count"], 1),
@@ -180,6 +189,10 @@ CALLS: dict[str, Callable[[Any, Any], Any]] = {
     "Client.task": lambda it, _: it.task(it.submit("ask").id),
     "Space.defaults": lambda it, _: it.defaults({fresh(): 1}),
     "Table.get": lambda it, _: it.get("a"),
+    "ClientTable.get": lambda it, _: it.get("a"),
+    "ClientTableWatch.__aenter__": lambda it, _: use(it),
+    "Table.save": lambda it, _: it.save("a", Card("milk"), base=Card()),
+    "ClientTable.save": lambda it, _: it.save("a", Card("milk"), base=Card()),
     "Table.pop": lambda it, _: it.pop("a"),
     "Space.restore": lambda it, _: it.restore(it.export()),
     "Space.close": lambda it, _: it.close(),

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Any, Protocol
+from functools import cached_property
+from typing import Any, Protocol, cast
 
 import msgspec
 
 from mesh.base.errors import AccessDenied, MeshError, ValueRefused
 from mesh.control.client.errors import MeshUnreachable
 from mesh.control.client.failover import Failover
+from mesh.control.link_session import LinkSession
 from mesh.control.session import Channel, Lost
+from mesh.transport.identity import NodeId
 
 TRIES_MAX = 8  # of one request, whose members keep failing
 
@@ -33,6 +37,16 @@ class Connection(Failover):
     """Sends each request to the member that is in use at that time."""
 
     consensus: Leases | None = None  # from the first use of a lock or a key
+
+    @cached_property
+    def beginning(self) -> set[asyncio.Future[Any]]:
+        """A future for each watch of a table that its member has not begun yet."""
+        return set()
+
+    async def watches_begun(self) -> None:
+        """Wait for ``beginning``, so that these watches see the next write."""
+        if self.beginning:
+            await asyncio.wait(self.beginning)
 
     async def close(self) -> None:
         """Release its locks first."""
@@ -92,6 +106,11 @@ class Connection(Failover):
                         yield item
                 return
         raise Lost
+
+
+def member_of(channel: Channel) -> NodeId:
+    """The member to which a client has sent this request."""
+    return cast("LinkSession", channel.session).link.peer
 
 
 class Attempt:

@@ -1,0 +1,222 @@
+"""Describes a model to a node that does not have its class, so that the node can write and query for a client.
+
+Code does not travel. So the node checks what the outline can say, and the client has the last word: it gets each record
+that fails these checks. If the model has checks beyond them, it also validates each record that a query counts.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+import operator
+from collections.abc import Callable
+from contextlib import suppress
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from functools import lru_cache
+from types import NoneType
+from typing import Annotated, Any, Literal, get_args, get_origin
+from uuid import UUID
+
+import msgspec
+
+from crdt.core.errors import InvalidValue
+from crdt.core.value import Value
+from crdt.tables.model import Model, stored_form
+from crdt.tables.shape import Shape, is_marker
+from crdt.typed.fields import TYPES_CACHED, declared_defaults, keys_of, model_fields
+from crdt.typed.forms import Form
+
+LEAVES: dict[str, type] = {
+    cls.__name__: cls
+    for cls in (NoneType, bool, int, float, str, bytes, Decimal, datetime, date, time, timedelta, UUID)
+}
+LIMITS: dict[str, Callable[[Any, Any], bool]] = {  # by the names that msgspec and pydantic both use
+    "gt": operator.gt,
+    "ge": operator.ge,
+    "lt": operator.lt,
+    "le": operator.le,
+    "min_length": lambda value, limit: len(value) >= limit,
+    "max_length": lambda value, limit: len(value) <= limit,
+}
+_PYDANTIC_LEAVES = {
+    **dict.fromkeys(("AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime"), "datetime"),
+    **dict.fromkeys(("PastDate", "FutureDate"), "date"),
+}
+_PYDANTIC_OPTIONS = frozenset(
+    {"extra", "frozen", "title", "json_schema_extra", "from_attributes", "validate_assignment"}
+)
+
+
+class ShapeOutline(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A ``Shape``. It refers to other shapes by their index, since a model may contain itself."""
+
+    kind: Literal["register", "map", "list", "set", "text", "counter"]
+    fields: dict[str, int] = {}
+    entries: int | None = None
+    identity: str = "id"
+
+
+class FieldOutline(msgspec.Struct, frozen=True, omit_defaults=True):
+    """``default`` is empty unless the field has a constant one."""
+
+    name: str
+    key: str
+    type: TypeOutline
+    is_required: bool = False
+    default: tuple[Any, ...] = ()
+
+
+class TypeOutline(msgspec.Struct, frozen=True, omit_defaults=True):
+    """``kind`` is "any", "choice", "list", "tuple", "dict", "structure", or the name of a class such as "Decimal"."""
+
+    kind: str
+    is_optional: bool = False
+    parts: tuple[TypeOutline, ...] = ()
+    fields: tuple[FieldOutline, ...] = ()
+    choices: tuple[Any, ...] = ()
+    limits: dict[str, int | float] = {}
+
+    @property
+    def cls(self) -> type | None:
+        """The class of its values, if that is one of ``LEAVES``."""
+        return LEAVES.get(self.kind)
+
+    @property
+    def is_scalar(self) -> bool:
+        """Whether the node makes the same value of it as the model does, and so can compare it."""
+        return self.kind == "choice" or self.kind in LEAVES
+
+
+class Outline(msgspec.Struct, frozen=True):
+    """``shapes`` begins with that of a record. ``is_complete``: a record that fits ``type`` also fits the model."""
+
+    shapes: tuple[ShapeOutline, ...]
+    type: TypeOutline
+    is_complete: bool
+
+    def encode(self) -> bytes:
+        """The form in which it travels. See ``outlined_model``."""
+        return msgspec.msgpack.encode(self)
+
+
+@lru_cache(TYPES_CACHED)
+def outline_of(model: Model) -> Outline:
+    """What a node needs to know of ``model``."""
+    writer = _TypeWriter()
+    described = writer.describe(model.root, (), ())
+    return Outline(_shape_outlines(model.shape), described, writer.is_complete)
+
+
+def _shape_outlines(root: Shape) -> tuple[ShapeOutline, ...]:
+    shapes = [root]
+    for shape in shapes:
+        parts = dict.fromkeys((*shape.fields.values(), shape.entries))
+        shapes += [part for part in parts if part is not None and part not in shapes]
+    return tuple(
+        ShapeOutline(
+            shape.kind,  # type: ignore[arg-type]
+            {key: shapes.index(field) for key, field in shape.fields.items()},
+            None if shape.entries is None else shapes.index(shape.entries),
+            shape.identity,
+        )
+        for shape in shapes
+    )
+
+
+class _TypeWriter:
+    """``is_complete`` becomes false at the first thing that an outline cannot say."""
+
+    def __init__(self) -> None:
+        self.is_complete = True
+
+    def describe(self, form: Form, metadata: tuple[Any, ...], above: tuple[Form, ...]) -> TypeOutline:
+        if get_origin(form.annotation) is Annotated:
+            metadata = (*metadata, *get_args(form.annotation)[1:])
+        options = [option for option in form.parts if option.cls is not NoneType]
+        if form.kind == "union" and len(options) == 1:
+            return msgspec.structs.replace(self.describe(options[0], metadata, above), is_optional=True)
+        return msgspec.structs.replace(self._describe_kind(form, above), limits=self._limits(metadata))
+
+    def _describe_kind(self, form: Form, above: tuple[Form, ...]) -> TypeOutline:
+        if form.kind == "leaf" and form.cls in LEAVES.values():
+            return TypeOutline(form.cls.__name__)
+        if form.kind == "choice" and not _accepts_other_values(form):
+            return TypeOutline("choice", choices=tuple(map(stored_form, form.choices)))
+        if form.kind in ("list", "tuple") or (form.kind == "dict" and form.parts[0].cls is str):
+            return TypeOutline(form.kind, parts=tuple(self.describe(part, (), above) for part in form.parts))
+        if _has_named_fields(form) and form not in above:
+            self.is_complete &= not _has_own_code(form.cls)
+            return TypeOutline("structure", fields=self._describe_fields(form, (*above, form)))
+        self.is_complete &= form.kind == "any"
+        if getattr(form.annotation, "__module__", None) == "pydantic.types":
+            return TypeOutline(_PYDANTIC_LEAVES.get(getattr(form.annotation, "__name__", ""), "any"))
+        return TypeOutline("any")
+
+    def _describe_fields(self, form: Form, above: tuple[Form, ...]) -> tuple[FieldOutline, ...]:
+        declared = model_fields(form.cls)
+        defaults = {name: field.default for name, field in declared.items()} or declared_defaults(form.cls)
+        by_alias = getattr(form.cls, "model_config", {}).get("serialize_by_alias")
+        fields = []
+        for name, key, part, is_required in form.fields:
+            field = declared.get(key)
+            if by_alias and field is not None:
+                key = field.serialization_alias or key
+            described = self.describe(part, tuple(getattr(field, "metadata", ())), above)
+            default = () if is_required or name not in defaults else _constant(defaults[name])
+            fields.append(FieldOutline(name or key, key, described, is_required, default))
+        return tuple(fields)
+
+    def _limits(self, metadata: tuple[Any, ...]) -> dict[str, int | float]:
+        limits = {}
+        for item in metadata:
+            for name, limit in _settings_of(item).items():
+                if name in LIMITS and type(limit) in (int, float):
+                    limits[name] = limit
+                else:
+                    self.is_complete = False
+        return limits
+
+
+def _settings_of(item: Any) -> dict[str, Any]:
+    """What an item of ``Annotated`` demands of a value. A demand that has no name here has the name ""."""
+    if isinstance(item, msgspec.Meta):
+        names = (*LIMITS, "multiple_of", "pattern", "tz")
+    elif type(item).__module__ == "annotated_types" and dataclasses.is_dataclass(item):
+        names = tuple(field.name for field in dataclasses.fields(item))
+    else:
+        return {} if item is None or isinstance(item, str) or is_marker(item) else {"": item}
+    return {name: getattr(item, name) for name in names if getattr(item, name) is not None}
+
+
+def _accepts_other_values(form: Form) -> bool:
+    """Whether it is an enum that makes members of values that it does not list, as flags do."""
+    return form.cls is not None and form.cls._missing_.__func__ is not Enum._missing_.__func__  # type: ignore[attr-defined]
+
+
+def _has_named_fields(form: Form) -> bool:
+    if form.kind == "model":
+        return not getattr(form.cls, "__pydantic_root_model__", False)
+    return form.kind == "structure" and not form.is_positional
+
+
+def _has_own_code(cls: Any) -> bool:
+    """Whether the class can refuse or change a value in other ways than by the annotations of its fields."""
+    if hasattr(cls, "__pydantic_decorators__"):
+        decorators = cls.__pydantic_decorators__
+        has_decorators = any(
+            getattr(decorators, field.name)
+            for field in dataclasses.fields(decorators)
+            if field.name != "computed_fields"
+        )
+        has_hooks = getattr(cls, "__pydantic_post_init__", True) or getattr(cls, "__pydantic_custom_init__", True)
+        has_aliases = any(name not in (key, None) for key, name in keys_of(cls).items())
+        return bool(has_decorators or has_hooks or has_aliases or cls.model_config.keys() - _PYDANTIC_OPTIONS)
+    return hasattr(cls, "__post_init__") or hasattr(cls, "__attrs_attrs__")
+
+
+def _constant(default: Any) -> tuple[Value, ...]:
+    """The plain form of a default. The marker of a factory has none."""
+    with suppress(InvalidValue):
+        return () if hasattr(default, "factory") else (stored_form(default),)
+    return ()

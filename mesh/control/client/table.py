@@ -1,0 +1,279 @@
+"""``ClientTable``: a table that a member holds, as a client uses it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Generic, TypeVar, overload
+
+from crdt.core.errors import InvalidValue
+from crdt.core.value import Value, check_key
+from crdt.tables.change import (
+    FieldChange,
+    Record,
+    RecordChange,
+    field_changes,
+    plain_versions,
+    record_change,
+    watched_change,
+)
+from crdt.tables.model import model_of, stored_form
+from crdt.tables.outline import outline_of
+from crdt.tables.outlined_model import outlined_model
+from crdt.tables.query import Query, Range, total
+from crdt.tables.unfit import UnfitLog
+from mesh.base.errors import AnswerLost, SpaceNotReady
+from mesh.control import table_requests as requests
+from mesh.control.client.connection import Attempt, Connection, member_of
+from mesh.control.client.table_watch import ClientTableWatch, plain_change
+from mesh.control.session import Lost
+
+Other = TypeVar("Other")
+
+
+@dataclass(slots=True)
+class TableMemory:
+    """What a client keeps for its tables, so that a table can be opened for each use."""
+
+    latest_writes: dict[str, tuple[str, int]] = field(default_factory=dict)  # an actor and a sequence number, by space
+    unfit: dict[tuple[str, str], UnfitLog] = field(default_factory=dict)  # by space and key
+
+
+class ClientTable(Generic[Record]):
+    """A table that ``client.table()`` has opened. Its methods are awaited, and mean what they do in a ``Table``.
+
+    A write returns once it is on the disk of the client's member, which counts as its author. If the connection is
+    lost before that, it raises ``AnswerLost``, and may have taken effect. It is not repeated.
+
+    A read sees all earlier writes of this client, and those of other clients of its member. After a change to another
+    member, a call raises ``SpaceNotReady`` once if the latest write has not reached that one within 5 s.
+    """
+
+    def __init__(
+        self,
+        connection: Callable[[], Connection],
+        memory: TableMemory,
+        space: str,
+        key: str,
+        model: type[Record],
+        index: str | Iterable[str],
+        strict: bool,
+    ) -> None:
+        self._connection = connection
+        self._latest_writes = memory.latest_writes
+        self._unfit = memory.unfit.setdefault((space, check_key(key)), UnfitLog(key))
+        self._space = space
+        self._key = key
+        self._model = model_of(model)
+        self._indexed = self._model.indexed(index)
+        self._is_strict = strict
+        outline = outline_of(self._model)
+        self._is_complete = outline.is_complete
+        self._outline = outline.encode()
+        self._outlined = outlined_model(self._outline)
+
+    # -- reading -----------------------------------------------------------------------------------------------------
+
+    @overload
+    async def get(self, id: str, /) -> Record | None: ...
+    @overload
+    async def get(self, id: str, /, default: Record | Other) -> Record | Other: ...
+    async def get(self, id: str, /, default: Any = None) -> Any:
+        """Return the record ``id``, or ``default`` if there is none."""
+        found = await self._read(partial(requests.GetRecord, id=id))
+        try:
+            return self._model.record(found[0]) if found else default
+        except InvalidValue as wrong:
+            raise wrong.detached(self._key, id) from None
+
+    async def where(self, /, **fields: Any) -> dict[str, Record]:
+        """Return the records whose fields have these values, by id."""
+        return await self.select(fields)
+
+    async def select(
+        self,
+        where: Mapping[str, Any] | None = None,
+        *,
+        order: str | None = None,
+        limit: int | None = None,
+        offset: int = 0,
+    ) -> dict[str, Record]:
+        """Return the records that meet all conditions, by id. See ``Table.select``."""
+        return await self._select(self._model.query(where, order, limit, offset))
+
+    async def count(self, where: Mapping[str, Any] | None = None) -> int:
+        """Return the number of records that ``select(where)`` would return.
+
+        If the model has validators, the client fetches these records to run them.
+        """
+        query = self._model.query(where)
+        if not self._member_decides(query):
+            return len(await self._select(query))
+        number, others = await self._ask(query, result="count")
+        return int(number) + len(self._matching(query, others))
+
+    async def sum(self, field: str, where: Mapping[str, Any] | None = None) -> Any:
+        """Return the sum of ``field`` over the records of ``select(where)``. It fetches them when ``count`` does."""
+        subtotal = self._model.zero(field)
+        query = self._model.query(where)
+        if self._member_decides(query) and field in self._outlined.columns:
+            plain, others = await self._ask(query, result="sum", field=field)
+            subtotal = plain if type(subtotal) is int else self._outlined.column_value(field, plain)
+            records = self._matching(query, others)
+        else:
+            records = await self._select(query)
+        return total(field, (getattr(record, field) for record in records.values()), subtotal)
+
+    async def changed(self, id: str) -> dict[str, FieldChange]:
+        """Return who last wrote each field of the record ``id``, and when. Raises ``KeyError``."""
+        authors = await self._read(partial(requests.GetAuthors, id=id))
+        if authors is None:
+            raise KeyError(id)
+        return field_changes(self._model, authors)
+
+    def watch(self) -> ClientTableWatch[Record]:
+        """Return an async iterator of the changes, which include all later writes of this client.
+
+        With ``async with table.watch() as changes``, it has begun when the block does, so it also has all later writes
+        of others. In the blocking form it has begun when this returns.
+        """
+        convert = partial(watched_change, self._model, None if self._is_strict else self._unfit)
+        return ClientTableWatch(self._connection(), requests.WatchTable(table=self._target()), convert)
+
+    def _blocking_watch(self, do: Callable[..., Any], /) -> Any:
+        return do(lambda: self.watch().__aenter__())
+
+    # -- writing -----------------------------------------------------------------------------------------------------
+
+    async def put(self, id: str, record: Record) -> None:
+        """Store ``record`` under ``id``, like an assignment to a ``Table``."""
+        await self.update({id: record})
+
+    async def add(self, record: Record) -> str:
+        """Store ``record`` under a new id, and return that."""
+        return str(await self._write("add", partial(requests.AddRecord, record=self._model.checked(record, {}))))
+
+    async def update(self, records: Mapping[str, Record] | Iterable[tuple[str, Record]]) -> None:
+        """Store these records. The member does nothing else meanwhile, so pass a few thousand in each call."""
+        plains = {id: self._model.checked_as(id, record) for id, record in dict(records).items()}
+        await self._write("put", partial(requests.PutRecords, records=plains))
+
+    async def delete(self, id: str) -> None:
+        """Delete the record ``id``. Raises ``KeyError`` if there is none."""
+        await self._write("delete", partial(requests.DeleteRecord, id=id), id)
+
+    async def save(self, id: str, record: Record, *, base: Record) -> RecordChange[Record]:
+        """Write what differs between ``base`` and ``record``, and return the change. See ``Table.save``."""
+        old = self._model.checked_as(id, base)
+        new = self._model.checked_as(id, record)
+        change = await self._write("save", partial(requests.SaveRecord, id=id, base=old, record=new), id)
+        return self._own_change(change)
+
+    async def revert(self, change: RecordChange[Record]) -> RecordChange[Record]:
+        """Undo a change from ``save`` or ``watch``, and return the change that this makes. See ``Table.revert``."""
+        before, after = plain_versions(self._model, change)
+        request = partial(requests.RevertChange, id=change.id, before=before, after=after)
+        return self._own_change(await self._write("revert", request, change.id))
+
+    def __repr__(self) -> str:
+        return f"ClientTable({self._key!r}, {self._model.name})"
+
+    # -- queries -----------------------------------------------------------------------------------------------------
+
+    async def _select(self, query: Query) -> dict[str, Record]:
+        """The member narrows the records down as far as it can. The result is then computed from those, here."""
+        can_order = query.order is None or query.order in self._outlined.columns
+        order = {"order": query.order, "is_descending": query.is_descending} if can_order else {}
+        limit = query.end if can_order else None
+        while True:
+            plains, others = await self._ask(query, limit=limit, **order)
+            found = self._matching(query, self._records(plains))
+            if limit is None or len(plains) < limit or len(found) >= (query.end or 0):
+                break
+            limit *= 4  # the model has refused some of them, and so the result is not full
+        found |= self._matching(query, others)
+        return {id: found[id] for id in query.arranged(found, lambda id, name: getattr(found[id], name))}
+
+    async def _ask(self, query: Query, **options: Any) -> tuple[Any, dict[str, Record]]:
+        """The member's result, and the records that fit the model but not its outline."""
+        sent = {name: wanted for name, wanted in query.conditions.items() if self._can_send(name, wanted)}
+        equal = {name: stored_form(wanted) for name, wanted in sent.items() if type(wanted) is not Range}
+        ranges = {name: stored_form((it.low, it.high)) for name, it in sent.items() if type(it) is Range}
+        answer = await self._read(partial(requests.Select, equal=equal, ranges=ranges, **options))
+        return answer["result"], self._records(answer["doubtful"])
+
+    def _member_decides(self, query: Query) -> bool:
+        """Whether each record that the member finds belongs to the result."""
+        return self._is_complete and all(self._can_send(name, wanted) for name, wanted in query.conditions.items())
+
+    def _can_send(self, name: str, wanted: Any) -> bool:
+        """Whether the member would read this condition as it is meant."""
+        values = (wanted.low, wanted.high) if type(wanted) is Range else (wanted,)
+        with suppress(InvalidValue):
+            for value in values:
+                self._outlined.column_value(name, stored_form(value))
+            return True
+        return False
+
+    def _records(self, plains: Mapping[str, Value]) -> dict[str, Record]:
+        """The records that fit the model. The others are logged, or raise in a strict table."""
+        records = {}
+        for id, plain in plains.items():
+            try:
+                records[id] = self._model.record(plain)
+            except InvalidValue as wrong:
+                if self._is_strict:
+                    raise wrong.detached(self._key, id) from None
+                self._unfit.note(id, wrong)
+        self._unfit.report()
+        return records
+
+    @staticmethod
+    def _matching(query: Query, records: dict[str, Record]) -> dict[str, Record]:
+        return {id: records[id] for id in records if query.matches(id, lambda id, name: getattr(records[id], name))}
+
+    # -- requests ----------------------------------------------------------------------------------------------------
+
+    def _target(self) -> requests.Target:
+        after = self._latest_writes.get(self._space)
+        return requests.Target(self._space, self._key, self._outline, self._indexed, after)
+
+    async def _read(self, request: Callable[..., requests.TableRead]) -> Any:
+        try:
+            return await self._connection().ask(request(table=self._target()))
+        except SpaceNotReady:
+            self._latest_writes.pop(self._space, None)  # its member may never return
+            raise
+
+    async def _write(self, action: str, request: Callable[..., requests.TableWrite], id: str = "") -> Any:
+        connection = self._connection()
+        await connection.watches_begun()
+        try:
+            answer = await self._send_once(connection, request(table=self._target()), action)
+        except SpaceNotReady:
+            self._latest_writes.pop(self._space, None)
+            raise
+        if answer is None:
+            raise KeyError(id)
+        actor, seq = answer["after"]
+        known_actor, known_seq = self._latest_writes.get(self._space, (actor, 0))
+        self._latest_writes[self._space] = (actor, max(seq, known_seq) if actor == known_actor else seq)
+        return answer["result"]
+
+    async def _send_once(self, connection: Connection, request: requests.TableWrite, action: str) -> Any:
+        """A member that is stopping passes it on unread. Any other has perhaps applied it, with a counter's step."""
+        attempt = Attempt()
+        while True:
+            with attempt:
+                async with connection.open(request) as channel:
+                    try:
+                        return await channel.answer()
+                    except Lost as lost:
+                        if lost.was_sent:
+                            raise AnswerLost(member_of(channel), f"{self._key}.{action}") from None
+                        raise
+
+    def _own_change(self, value: list[Any]) -> RecordChange[Record]:
+        return record_change(self._model, plain_change(value))

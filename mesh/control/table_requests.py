@@ -1,0 +1,268 @@
+"""The control requests with which a client uses a table. Records travel as plain values.
+
+The node does not have the client's model, so each request carries an outline of it (``crdt.tables.outline``).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing, asynccontextmanager
+from typing import Annotated, Any, Literal, TypeAlias
+
+import msgspec
+from msgspec import Meta
+
+from crdt import Document
+from crdt.core.value import Value
+from crdt.tables.change import PlainChange
+from crdt.tables.model import stored_form
+from crdt.tables.outlined_model import OutlinedModel, outlined_model
+from crdt.tables.query import Query, Range, total, zero_of
+from crdt.tables.reading import ABSENT
+from crdt.tables.rows import Rows
+from mesh.base.errors import SpaceNotReady
+from mesh.control.state_requests import Key
+from mesh.core.control_request import ControlRequest, ControlStream, Name
+from mesh.core.node import CoreNode
+from mesh.state.space import Space
+from mesh.transport.identity import Origin
+from mesh.trust.policy import Need, space_need
+
+Plain: TypeAlias = dict[str, Any]
+Count: TypeAlias = Annotated[int, Meta(ge=0)]
+
+CATCH_UP_S = 5.0  # how long a member waits for a write that the client has made at another one; as for `confirm`
+CATCH_UP_POLL_S = 0.02
+
+
+class Target(msgspec.Struct, frozen=True):
+    """A table, as one client sees it. ``after``: the actor and the sequence number of that client's latest write."""
+
+    space: Name
+    key: Key
+    outline: bytes
+    index: tuple[str, ...] = ()
+    after: tuple[str, int] | None = None
+
+    @property
+    def model(self) -> OutlinedModel:
+        return outlined_model(self.outline)
+
+    def rows(self, doc: Document) -> Rows:
+        """Raises ``InvalidValue``, and ``TypeClash`` if the key has no table."""
+        model = self.model
+        return Rows(doc, self.key, model, [name for name in self.index if name in model.columns])
+
+    @asynccontextmanager
+    async def opened(self, node: CoreNode) -> AsyncIterator[Space]:
+        """The space, once this member has fetched it, and has the client's own writes. Raises ``SpaceNotReady``."""
+        async with node._borrow(self.space) as space:
+            await space._ready_once()
+            if self.after is not None:
+                await _catch_up(node, space, *self.after)
+            yield space
+
+
+async def _catch_up(node: CoreNode, space: Space, actor: str, seq: int) -> None:
+    writer = Origin.parse(actor).node
+    if writer == node.id:
+        return
+    try:
+        async with asyncio.timeout(CATCH_UP_S):
+            while space._doc._count(actor) < seq:  # noqa: ASYNC110 - a write that shows nowhere has no event
+                await asyncio.sleep(CATCH_UP_POLL_S)
+    except TimeoutError:
+        raise SpaceNotReady(space.name, [writer], lambda _: space._name_of(actor)) from None
+
+
+# -- reading ---------------------------------------------------------------------------------------------------------
+
+
+class TableRead(ControlRequest, frozen=True, kw_only=True):
+    """The base class of the requests that read a table."""
+
+    for_clients = True
+    repeatable = True
+
+    table: Target
+
+    async def need(self, node: CoreNode) -> Need:
+        return space_need(self.table.space, "read")
+
+    def read(self, rows: Rows, space: Space | None) -> Any:
+        """The answer. An unknown space is None, and has no records."""
+        raise NotImplementedError
+
+    async def answer(self, node: CoreNode) -> Any:
+        if self.table.after is None and not node._has_space(self.table.space):
+            return self.read(self.table.rows(Document("nobody")), None)  # opening it would make a misspelt name exist
+        async with self.table.opened(node) as space:
+            return self.read(self.table.rows(space._doc), space)
+
+
+class GetRecord(TableRead, frozen=True, tag="table-get"):
+    """A list with the record, or an empty one."""
+
+    id: str
+
+    def read(self, rows: Rows, space: Space | None) -> Any:
+        return _optional(rows.get(self.id))
+
+
+class GetAuthors(TableRead, frozen=True, tag="table-changed"):
+    """The name of a member and a time in milliseconds, by the key of a field. None if there is no such record."""
+
+    id: str
+
+    def read(self, rows: Rows, space: Space | None) -> Any:
+        if space is None or rows.get(self.id) is ABSENT:
+            return None
+        return {key: [space._name_of(actor), time_ms] for key, (actor, time_ms) in rows.authors(self.id).items()}
+
+
+class Select(TableRead, frozen=True, tag="table-select"):
+    """Answered with the ``result`` for the records that fit the outline, and with all others as ``doubtful``.
+
+    The result is the records by id, their number, or the sum of ``field``.
+    """
+
+    result: Literal["records", "count", "sum"] = "records"
+    field: str = ""
+    equal: dict[str, Any] = {}  # noqa: RUF012 - msgspec copies it
+    ranges: dict[str, tuple[Any, Any]] = {}  # noqa: RUF012
+    order: str | None = None
+    is_descending: bool = False
+    limit: Count | None = None
+
+    def read(self, rows: Rows, space: Space | None) -> Any:
+        query = self._query()
+        index = rows.index()
+        result: Any
+        match self.result:
+            case "records":
+                result = {id: rows.get(id) for id in index.select(rows.doc, query)}
+            case "count":
+                result = index.count(rows.doc, query)
+            case "sum":
+                zero = zero_of(self.field, self.table.model.column(self.field).type.cls)
+                result = stored_form(total(self.field, index.values(rows.doc, query, self.field), zero))
+        return {"result": result, "doubtful": {id: rows.get(id) for id in sorted(index.invalid)}}
+
+    def _query(self) -> Query:
+        model = self.table.model
+        conditions = {name: model.column_value(name, plain) for name, plain in self.equal.items()}
+        for name, (low, high) in self.ranges.items():
+            conditions[name] = Range(model.column_value(name, low), model.column_value(name, high))
+        order = None if self.order is None else model.column(self.order).name
+        return Query(conditions, order, self.is_descending, limit=self.limit)
+
+
+class WatchTable(TableRead, ControlStream, frozen=True, tag="table-watch"):
+    """A stream: None once the watch has begun, and then each change."""
+
+    repeatable = False  # it would miss the changes in between
+
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+        async with self.table.opened(node) as space:
+            rows = self.table.rows(space._doc)
+            async with aclosing(space._watch_table(rows.key, _change_value)) as changes:
+                yield None
+                async for change in changes:
+                    yield change
+
+
+def _change_value(change: PlainChange) -> list[Any]:
+    return [change.id, _optional(change.old), _optional(change.new), change.member, change.local]
+
+
+def _optional(plain: Value) -> list[Value]:
+    return [] if plain is ABSENT else [plain]
+
+
+# -- writing ---------------------------------------------------------------------------------------------------------
+
+
+class TableWrite(ControlRequest, frozen=True, kw_only=True):
+    """The base class of the requests that write a table, under the key of this member.
+
+    The answer comes once the write is on its disk. It has the ``result``, and the ``after`` for the client's next
+    request. It is None if the record does not exist.
+    """
+
+    for_clients = True
+    delays_stop = True
+
+    table: Target
+
+    async def need(self, node: CoreNode) -> Need:
+        return space_need(self.table.space, "write")
+
+    def write(self, rows: Rows, space: Space) -> Any:
+        """Make the change, and return the result. Raises ``KeyError`` if the record does not exist."""
+        raise NotImplementedError
+
+    async def answer(self, node: CoreNode) -> Any:
+        node._protect(self.table.space)
+        async with self.table.opened(node) as space:
+            doc = space._doc
+            try:
+                result = self.write(self.table.rows(doc), space)
+            except KeyError:
+                return None
+            after = [doc.actor, doc._count(doc.actor)]
+            await space.flush()
+        return {"result": result, "after": after}
+
+
+class PutRecords(TableWrite, frozen=True, tag="table-put"):
+    """Store these records by id."""
+
+    records: dict[str, Plain]
+
+    def write(self, rows: Rows, space: Space) -> None:
+        rows.update(self.records)
+
+
+class AddRecord(TableWrite, frozen=True, tag="table-add"):
+    """Store a record under a new id, which is the result."""
+
+    record: Plain
+
+    def write(self, rows: Rows, space: Space) -> str:
+        return rows.add(self.record)
+
+
+class DeleteRecord(TableWrite, frozen=True, tag="table-delete"):
+    """Delete a record."""
+
+    id: str
+
+    def write(self, rows: Rows, space: Space) -> None:
+        rows.delete(self.id)
+
+
+class SaveRecord(TableWrite, frozen=True, tag="table-save"):
+    """Write the difference between two versions. The result is the change."""
+
+    id: str
+    base: Plain
+    record: Plain
+
+    def write(self, rows: Rows, space: Space) -> Any:
+        return _own_change(space, self.id, *rows.save(self.id, self.base, self.record))
+
+
+class RevertChange(TableWrite, frozen=True, tag="table-revert"):
+    """Undo the change from ``before`` to ``after``. The result is the change that this makes."""
+
+    id: str
+    before: Plain | None
+    after: Plain | None
+
+    def write(self, rows: Rows, space: Space) -> Any:
+        return _own_change(space, self.id, *rows.revert(self.id, self.before, self.after))
+
+
+def _own_change(space: Space, id: str, old: Value, new: Value) -> list[Any]:
+    return _change_value(PlainChange(id, old, new, space._name_of(space._doc.actor), local=True))
