@@ -86,14 +86,6 @@ def watched_change(model: Model, unfit: UnfitLog | None, plain: PlainChange) -> 
     return None if change.old is None and change.new is None else change
 
 
-def plain_versions(model: Model, change: RecordChange[Record]) -> tuple[Value, Value]:
-    """The record before and after ``change``, or None where it is absent. Raises ``InvalidValue``."""
-    if change.invalid is not None or change._was_invalid:
-        raise InvalidValue(f"the change of {change.id!r:.80} cannot be reverted: one version does not fit the model")
-    before, after = (None if record is None else model.checked(record, {}) for record in (change.old, change.new))
-    return before, after
-
-
 def field_changes(model: Model, authors: dict[str, tuple[str, int | None]]) -> dict[str, FieldChange]:
     """By the names of all fields. ``authors`` has a name and milliseconds since 1970, by the keys of some."""
     changes = dict.fromkeys(model.forms, FieldChange())

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Hashable, Iterable
+from collections.abc import Callable, Hashable
 from functools import partial
 from itertools import groupby
 from operator import itemgetter
@@ -55,6 +55,20 @@ def is_same(one: Value, other: Value) -> bool:
     if one != other or type(one) is not type(other):
         return False
     return type(one) not in (list, dict) or canonical(one) == canonical(other)
+
+
+def is_equal(shape: Shape, one: Value, other: Value) -> bool:
+    """Like ``is_same``, where the order of a set does not count."""
+    kind = shape.kind_for(one)
+    if kind == "register" or kind != shape.kind_for(other):
+        return is_same(one, other)
+    if kind == "map":
+        return one.keys() == other.keys() and all(is_equal(shape.at(key), one[key], other[key]) for key in one)
+    if kind == "set":
+        return set(map(canonical, one)) == set(map(canonical, other))
+    if kind == "list":
+        return len(one) == len(other) and all(map(partial(is_equal, shape.entries or REGISTER), one, other))
+    return is_same(one, other)
 
 
 def edit_object(handle: Any, shape: Shape, old: Value, new: Value) -> None:
@@ -110,15 +124,7 @@ def edit_list(handle: List, shape: Shape, old: list[Value], new: list[Value], re
     """The program has made ``new`` of ``old``. The model has made ``old`` of ``read``, or of an earlier version."""
     item = shape.entries or REGISTER
     to_old = match_items(item, new, old, read.sources)
-    if read.current is None:
-        to_read = _match_stored(item, old, read.values)
-        known: Iterable[int] = range(len(read.values))
-    else:
-        to_stored = _match_stored(item, read.current, read.values)
-        to_read = {
-            index: to_stored[at] for index, at in match_items(item, old, read.current).items() if at in to_stored
-        }
-        known = to_read.values()  # others have added the rest
+    to_read = _match_read(item, old, read)
     if read.names is None:
         to_now = match_items(item, read.values, handle.value)
     else:
@@ -129,13 +135,25 @@ def edit_list(handle: List, shape: Shape, old: list[Value], new: list[Value], re
     for index, place in places.items():
         _edit_element(handle, place, item, old[to_old[index]], new[index])
 
+    # The items of an older version are only some of those that were read. Others have added and removed the rest.
+    is_older = read.current is not None
+    known = to_read.values() if is_older else range(len(read.values))
+    added = [index for index in range(len(new)) if index not in (to_old if is_older else kept)]
     removed = {to_now[origin] for origin in known if origin in to_now} - set(places.values())
     shifted = {place: at for at, place in enumerate(place for place in range(len(handle)) if place not in removed)}
     remove_at(handle, removed)
     places = {index: shifted[place] for index, place in places.items()}
-    if list(kept.values()) != sorted(kept.values()):
+    order = [to_old[index] for index in kept] if is_older else list(kept.values())
+    if order != sorted(order):
         places = _move(handle, places)
-    _insert(handle, item, new, [index for index in range(len(new)) if index not in kept], places)
+    _insert(handle, item, new, added, places)
+
+
+def _match_read(item: Shape, old: list[Value], read: Read) -> Matches:
+    if read.current is None:
+        return _match_stored(item, old, read.values)
+    to_stored = _match_stored(item, read.current, read.values)
+    return {index: to_stored[at] for index, at in match_items(item, old, read.current).items() if at in to_stored}
 
 
 def match_items(item: Shape, values: list[Value], others: list[Value], sources: Sources | None = None) -> Matches:

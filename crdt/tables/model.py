@@ -307,7 +307,7 @@ def _steps(path: str) -> tuple[str | int, ...]:
 def _is_equal(back: Any, record: Any) -> bool:
     try:
         return bool(back == record)
-    except ValueError:  # the comparison of two arrays is neither true nor false
+    except (ValueError, ArithmeticError):  # arrays are neither equal nor unequal, and a signalling NaN raises
         return False
 
 

@@ -16,7 +16,7 @@ from crdt.tables.edits import Origin
 from crdt.tables.index import Index, index_of
 from crdt.tables.model import PlainModel
 from crdt.tables.reading import ABSENT, Stored
-from crdt.tables.undo import undone
+from crdt.tables.versions import undone
 from crdt.tables.writing import RecordWriter, delete_record, write_lacking
 from crdt.types.map import MapStore
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from datetime import datetime, time
+from decimal import Decimal
 from enum import Enum, auto
 from functools import cached_property
 from types import NoneType
@@ -26,6 +28,7 @@ class Shape:
         self.fields: dict[str, Shape] = {}
         self.entries: Shape | None = None
         self.identity = "id"  # the field by which an item of a list is recognised
+        self.cls: type | None = None  # of a register whose equal values can be stored differently, as 3.4 and 3.40 are
         self.is_frozen = False  # so a program can change it only by making another object
 
     @cached_property
@@ -73,6 +76,8 @@ class Shapes:
         if (form, inside) in self._known:
             return self._known[form, inside]
         self._known[form, inside] = shape  # before its fields, which may refer to it
+        if form.cls in (Decimal, float, datetime, time):
+            shape.cls = form.cls
         if inside is not _Inside.VALUE:
             shape.kind = _kind_of(form)
         if form.fields:

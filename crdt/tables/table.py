@@ -11,7 +11,7 @@ from crdt.core.errors import InvalidValue
 from crdt.core.value import Value
 from crdt.defaults.declared import declare
 from crdt.engine.writer import Writer
-from crdt.tables.change import FieldChange, PlainChange, RecordChange, field_changes, plain_versions, record_change
+from crdt.tables.change import FieldChange, PlainChange, RecordChange, field_changes, record_change
 from crdt.tables.change import Record as Record
 from crdt.tables.edits import Origin
 from crdt.tables.index import Index
@@ -19,6 +19,7 @@ from crdt.tables.model import Sources, model_of
 from crdt.tables.query import total
 from crdt.tables.reading import ABSENT
 from crdt.tables.rows import Rows
+from crdt.tables.versions import reverted_versions, saved_versions
 from crdt.tables.writing import RecordWriter, delete_record
 
 Other = TypeVar("Other")
@@ -149,7 +150,7 @@ class Table(Mapping[str, Record], Generic[Record]):
 
         Raises ``KeyError`` if the record was deleted, and ``InvalidValue`` if the result would not fit the model.
         """
-        before, after = self._rows.save(id, self._model.checked_as(id, base), self._model.checked_as(id, record))
+        before, after = self._rows.save(id, *saved_versions(self._model, id, base, record))
         return self._own_change(id, before, after)
 
     def revert(self, change: RecordChange[Record]) -> RecordChange[Record]:
@@ -158,7 +159,7 @@ class Table(Mapping[str, Record], Generic[Record]):
         A field that has got another value since then keeps that. A record that the change has created is deleted, and
         one that it has deleted is stored again, unless its id is in use. Otherwise it raises like ``save``.
         """
-        before, after = self._rows.revert(change.id, *plain_versions(self._model, change))
+        before, after = self._rows.revert(change.id, *reverted_versions(self._model, change))
         return self._own_change(change.id, before, after)
 
     def edit(self, id: str) -> AbstractContextManager[Record]:

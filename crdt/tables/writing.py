@@ -8,11 +8,11 @@ from typing import Any
 from crdt.core.errors import InvalidValue
 from crdt.core.hlc import EXPANDED_STAMP
 from crdt.core.marks import RECORDS, TABLE_MARKS, key_for
-from crdt.core.path import Step, as_wire
+from crdt.core.path import Route, Step, as_wire, below
 from crdt.core.value import Value
 from crdt.defaults.marks import Keys, group_of, mark_of, shown_at
 from crdt.engine.writer import Writer
-from crdt.tables.edits import Origin, Read, edit_list, edit_object, is_same
+from crdt.tables.edits import Origin, Read, edit_list, edit_object, is_equal
 from crdt.tables.reading import ABSENT, CHANGED, PARTS, Stored
 from crdt.tables.shape import REGISTER, Shape
 from crdt.types.counter import Counter
@@ -73,10 +73,9 @@ class RecordWriter:
 
     def edit(self, old: dict[str, Value], new: dict[str, Value]) -> None:
         """Write what differs between ``old`` and ``new``. The record may have changed since ``old`` was read."""
-        if old.keys() == new.keys():
-            changed = [field for field, value in new.items() if not is_same(old[field], value)]
-            if not changed or (len(changed) == 1 and self._set_register(changed[0], new[changed[0]])):
-                return
+        changed = [field for field in new if not is_equal(self._shape.at(field), old.get(field, ABSENT), new[field])]
+        if old.keys() == new.keys() and (not changed or self._set_register(changed, new)):
+            return
         key, id = self._stored.path
         with self._doc.together():
             _expand_plain_value(self._stored)
@@ -84,18 +83,21 @@ class RecordWriter:
             self._keep_if_empty(new)
             for path, kind in self._marked.items():
                 assign(self._doc, (TABLE_MARKS + key, PARTS, id, key_for(list(path))), [list(path), kind])
-            for field, value in new.items():
-                if self._shape.at(field).kind_for(value) != "register" and not is_same(old.get(field), value):
+            for field in changed:
+                if self._shape.at(field).kind_for(new[field]) != "register":
                     assign(self._doc, (TABLE_MARKS + key, CHANGED, id, field), None)
 
-    def _set_register(self, field: str, value: Value) -> bool:
+    def _set_register(self, changed: list[str], new: dict[str, Value]) -> bool:
         """The usual edit, which needs no transaction. Returns False, and does nothing, for any other."""
+        if len(changed) > 1:
+            return False
+        (field,) = changed
         store = self._stored.store
         is_register = type(store) is MapStore and type(store.children.get(field)) is RegisterStore
         if not is_register or self._shape.at(field).kind != "register" or (field,) in self._stored.parts:
             return False
         try:
-            assign(self._doc, (*self._stored.path, field), value)
+            assign(self._doc, (*self._stored.path, field), new[field])
         except InvalidValue as wrong:
             wrong.below(field)
             raise
@@ -116,7 +118,7 @@ class RecordWriter:
             if key not in new:
                 self._remove_entry((*path, key))
         for key, value in new.items():
-            if key in old and is_same(old[key], value):
+            if key in old and is_equal(shape.at(key), old[key], value):
                 continue
             try:
                 handle._at(key)  # checks the key and the depth
@@ -229,15 +231,15 @@ def _lacking(
     if kind == "list":
         names = stored.item_names.get(place[2:], ())
         for name, stored_item, item in zip(names, present, value, strict=False):
-            yield from _lacking(stored, (*place, name), shape.entries or REGISTER, stored_item, item)
+            yield from _lacking(stored, below(place, name), shape.entries or REGISTER, stored_item, item)
     elif kind == "map":
-        is_in_item = any(type(step) is not str for step in place)  # there, a field that is lacking is empty
+        is_in_item = type(place) is Route  # there, a field that is lacking is empty
         for key, entry in value.items():
             field = shape.at(key)
             if key in present:
-                yield from _lacking(stored, (*place, key), field, present[key], entry)
+                yield from _lacking(stored, below(place, key), field, present[key], entry)
             elif key in shape.fields and not (is_in_item and field.kind_for(entry) != "register"):
-                yield (*place, key), field, entry
+                yield below(place, key), field, entry
 
 
 def _expand_plain_value(stored: Stored) -> None:

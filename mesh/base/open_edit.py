@@ -55,13 +55,18 @@ class OpenEdit:
 
     def run(self, function: Callable[[], Any]) -> Any:
         """From its thread: call ``function`` on the loop, also while that waits for this edit. Raises ``Closed``."""
+        result = self.submit(function)
+        if (self._thread.has_ended or self._thread.is_left_behind) and result.cancel():
+            raise Closed("this call", "the node stopped")
+        return result_of(result)
+
+    def submit(self, function: Callable[[], Any]) -> Future[Any]:
+        """Like ``run``, without waiting."""
         result: Future[Any] = Future()
         self._calls.put((function, result))
         with suppress(RuntimeError):  # the loop is closed
             self._thread._loop.call_soon_threadsafe(self._serve_queued)
-        if (self._thread.has_ended or self._thread.is_left_behind) and result.cancel():
-            raise Closed("this call", "the node stopped")
-        return result_of(result)
+        return result
 
     def enter(self, block: object, place: Place) -> None:
         """On the loop: a block has begun."""

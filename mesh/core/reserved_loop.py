@@ -7,9 +7,11 @@ from asyncio import AbstractEventLoop
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager
+from functools import partial
 from queue import SimpleQueue
 from typing import Any
 
+from mesh.base.open_edit import own_edit
 from mesh.transport.system import result_of
 from mesh.transport.system_env import LoopThread
 
@@ -34,7 +36,10 @@ def reserve(thread: LoopThread) -> Iterator[None]:
         return
     calls = _reserved.loops[thread._loop] = Calls()
     try:
-        thread._loop.call_soon_threadsafe(_serve, calls)
+        if (edit := own_edit(thread)) is not None:
+            edit.submit(partial(_serve, calls))  # the loop may be waiting for that edit
+        else:
+            thread._loop.call_soon_threadsafe(_serve, calls)
         yield
     finally:
         calls.put(None)

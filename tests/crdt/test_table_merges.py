@@ -14,10 +14,10 @@ some = settings(max_examples=max(5, settings.default.max_examples // 5))  # each
 
 
 class Replica:
-    def __init__(self, actor, library, names):
+    def __init__(self, actor, library, names, clock_ms=None):
         self.names = names
         self.model = model_with(library, names)
-        self.doc = Document(actor)
+        self.doc = Document(actor, clock_ms)
         self.table = self.doc.table("t", self.model, index=names[:1])
         self.table.defaults({"default": self.model()})
 

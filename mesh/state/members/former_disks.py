@@ -26,6 +26,10 @@ class FormerDisks:
         """The name of each that is not retired."""
         return {node: name for node, name in self._names.items() if not self._is_retired(node)}
 
+    def name_of(self, node: NodeId) -> str | None:
+        """Its name, if it is one of them."""
+        return self._names.get(node)
+
     def update(self, former: Mapping[NodeId, str], current: Collection[NodeId]) -> tuple[list[Put], list[Cut]]:
         """Add ``former``, and remove those that are ``current`` again or retired. Returns what to commit."""
         cuts: list[Cut] = []

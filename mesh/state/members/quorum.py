@@ -287,7 +287,7 @@ class Quorum:
     def remembered_name(self, node: NodeId) -> str:
         """The name that a member with a disk had when this node last heard of it, or else its short id."""
         _, _, name = self._kept.get(node, (0, 0, ""))
-        return name or node.short
+        return name or self.former.name_of(node) or node.short
 
     def name_of(self, node: NodeId) -> str:
         """How to show a member to people, also one that is known from disk alone."""

@@ -8,7 +8,7 @@ from typing import Annotated
 
 import pytest
 
-from gossamer import Node, NodeConfig, StateConfig
+from gossamer import InvalidValue, Node, NodeConfig, StateConfig
 from gossamer.crdt import Counter
 from gossamer.sim import World, converged
 
@@ -163,3 +163,98 @@ def test_the_guide_prints_what_it_shows(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path)
     exec(program.replace('Node("desk",', 'Node("desk", discovery=False,'), {"__name__": __name__})
     assert capsys.readouterr().out.splitlines() == re.findall(r"# -> (.*)", program)
+
+
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 200))])
+def test_running_totals_equal_recomputed_ones_through_cuts_and_undo(seed):
+    rng = Random(seed)
+    with World(seed=seed) as world:
+        hosts = list(world.spawn(3, config=NodeConfig(state=StateConfig(fold_frames=8))))
+        world.run_for(3.0)
+        totals = {}  # by watch
+        made = []
+        cut = None
+        for number in range(40):
+            host = rng.choice(hosts)
+            cards = host.node.table("cards", Card, index=("title", "votes"))
+            id = rng.choice("abcd")
+            is_valid = id in cards and id not in cards.invalid()
+            match rng.choice(["put", "put", "save", "revert", "delete", "spoil", "watch", "cut"]):
+                case "put":
+                    cards[id] = Card(rng.choice("xy"), number)
+                case "save" if is_valid:
+                    made.append(cards.save(id, Card("y", number), base=Card("x", 1)))
+                case "revert" if made and made[-1].id in cards:
+                    cards.revert(made.pop())
+                case "delete" if id in cards:
+                    del cards[id]
+                case "spoil" if is_valid:
+                    host.node.map("cards").map(id)["title"] = 0
+                case "watch":
+                    totals[cards.watch()] = [cards, cards.sum("votes")]
+                case "cut":
+                    cut = cut.remove() if cut and cut.fired else cut or world.partition(hosts[:1], hosts[1:])
+            world.run_for(rng.choice([0.01, 8.0]))
+            for watch, total in totals.items():
+                for change in watch.take_all():
+                    total[1] += (change.new.votes if change.new else 0) - (change.old.votes if change.old else 0)
+                    assert change.invalid is None or change.new is None
+                assert total[1] == total[0].sum("votes") == sum(card.votes for card in total[0].values())
+
+
+def test_a_watch_distinguishes_a_record_that_does_not_fit_from_a_deleted_one(caplog):
+    with World(seed=1) as world:
+        (host,) = world.spawn(1)
+        cards_of(host)["a"] = Card("tea")
+        watch = cards_of(host).watch()
+        strict = host.node.table("cards", Card, strict=True).watch()
+        host.node.map("cards").map("a")["title"] = 1
+        host.node.map("cards").map("b")["title"] = None
+        cards_of(host)["a"] = Card("milk")
+        spoilt, repaired = watch.take_all()
+        assert (spoilt.new, spoilt.invalid.path, repaired.old, repaired.invalid) == (None, ("title",), None, None)
+        assert any("'b'" in text for text in caplog.messages)
+        assert [(change.id, bool(change.invalid)) for change in strict.take_all()] == [("a", 1), ("b", 1), ("a", 0)]
+        for change in (spoilt, repaired):  # they look like a delete and a creation
+            with pytest.raises(InvalidValue, match="cannot be reverted"):
+                cards_of(host).revert(change)
+
+
+def test_watches_share_one_copy_and_end_apart(monkeypatch):
+    with World(seed=1) as world:
+        (host,) = world.spawn(1)
+        cards_of(host)["a"] = Card("tea")
+        first = cards_of(host).watch()
+        with monkeypatch.context() as patch:
+            patch.delattr("mesh.state.table.ids_in")
+            second = cards_of(host).watch()
+        world.run(first.aclose())
+        cards_of(host)["a"] = Card("milk")
+        world.run(second.aclose())
+        cards_of(host)["a"] = Card("cake")
+        third = cards_of(host).watch()
+        del cards_of(host)["a"]
+        olds = [[change.old.title for change in watch.take_all()] for watch in (first, second, third)]
+        assert olds == [[], ["tea"], ["cake"]]
+
+
+@pytest.mark.parametrize("has_left", [False, True])
+def test_changed_has_the_name_of_a_member_that_is_offline_after_a_snapshot_and_a_restart(has_left):
+    with World(seed=1) as world:
+        ann, bob = world.spawn(2, config=NodeConfig(state=StateConfig(fold_frames=8)))
+        cards_of(ann)["a"] = Card("tea")
+        world.run_until(converged, within=30.0)
+        for _ in range(20):
+            with cards_of(bob).edit("a") as card:
+                card.votes += 1
+            world.run_for(1.0)
+        if has_left:
+            bob.stop()
+        else:
+            bob.crash()
+        world.run_for(30.0)
+        ann.crash()
+        ann.restart()
+        title, votes = cards_of(ann).changed("a").values()
+        assert (title.member, votes.member) == (ann.name, bob.name)
+        assert 19 <= (votes.time - title.time).total_seconds() < 50

@@ -1,0 +1,81 @@
+"""Prepares the two versions of a record whose difference a save or a revert writes."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import Any
+
+import msgspec
+
+from crdt.core.errors import InvalidValue
+from crdt.core.value import Value
+from crdt.tables.change import RecordChange
+from crdt.tables.edits import is_equal, is_same, match_items
+from crdt.tables.model import Model
+from crdt.tables.reading import ABSENT
+from crdt.tables.shape import REGISTER, Shape
+
+
+def saved_versions(model: Model, id: str, base: Any, record: Any) -> tuple[Value, Value]:
+    """The plain forms of the arguments of ``save``. Raises ``InvalidValue``."""
+    old = model.checked_as(id, base)
+    return old, _with_base_spelling(model.shape, old, model.checked_as(id, record))
+
+
+def reverted_versions(model: Model, change: RecordChange[Any]) -> tuple[Value, Value]:
+    """The record before and after ``change``, or None where it is absent. Raises ``InvalidValue``."""
+    if change.invalid is not None or change._was_invalid:
+        raise InvalidValue(f"the change of {change.id!r:.80} cannot be reverted: one version does not fit the model")
+    before, after = (None if record is None else model.checked(record, {}) for record in (change.old, change.new))
+    return before, after
+
+
+def _with_base_spelling(shape: Shape, base: Value, new: Value) -> Value:
+    """``new``, with the value of ``base`` wherever the two are equal in Python.
+
+    A price that comes back from a browser as 3.4 instead of 3.40 was not edited, and must not overwrite a newer one.
+    """
+    kinds = {shape.kind_for(base), shape.kind_for(new)}
+    if kinds == {"map"}:
+        return {key: _with_base_spelling(shape.at(key), base.get(key), entry) for key, entry in new.items()}
+    if kinds == {"list"} and shape.entries is not None:
+        items = list(new)
+        for index, origin in match_items(shape.entries, new, base).items():
+            items[index] = _with_base_spelling(shape.entries, base[origin], new[index])
+        return items
+    with suppress(msgspec.ValidationError, ArithmeticError):
+        if shape.cls is not None and msgspec.convert(base, shape.cls) == msgspec.convert(new, shape.cls):
+            return base
+    return new
+
+
+def undone(shape: Shape, before: Value, after: Value, now: Value) -> Value:
+    """``after``, with the values of ``before`` wherever ``now`` still has those of ``after``.
+
+    The difference between ``after`` and the result is what a revert writes. Any of the values may be ``ABSENT``.
+
+    It compares values, not timestamps. So after the revert of a later change, an earlier one can be reverted too.
+    """
+    if is_same(before, after):
+        return after
+    kinds = {shape.kind_for(value) for value in (before, after, now)}
+    if kinds == {"map"}:
+        entries = {
+            key: undone(shape.at(key), before.get(key, ABSENT), after.get(key, ABSENT), now.get(key, ABSENT))
+            for key in before | after
+        }
+        return {key: entry for key, entry in entries.items() if entry is not ABSENT}
+    if kinds == {"list"}:
+        return _undone_items(shape.entries or REGISTER, before, after, now)
+    if len(kinds) == 1 and kinds != {"register"}:
+        return before  # the differences of sets, texts and counters merge
+    return before if is_equal(shape, after, now) else after
+
+
+def _undone_items(item: Shape, before: list[Value], after: list[Value], now: list[Value]) -> list[Value]:
+    to_now = match_items(item, after, now)
+    items = list(before)
+    for index, origin in match_items(item, before, after).items():
+        if origin in to_now:
+            items[index] = undone(item, before[index], after[origin], now[to_now[origin]])
+    return items

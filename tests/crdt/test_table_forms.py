@@ -1,0 +1,377 @@
+"""``save``, ``revert`` and ``changed``, with generated models, edits and cuts. The oracles are plain Python."""
+
+from collections import Counter as Bag
+from copy import deepcopy
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime
+from decimal import Decimal
+from itertools import count
+from typing import Annotated, Literal
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from gossamer.crdt import Counter, Document, FieldChange, InvalidValue
+from tests.crdt.models import FIELDS, LIBRARIES, Item, model_with, send, sync
+from tests.crdt.test_table_merges import Replica, replicas_of, some
+
+PLAIN = ("title", "price", "due", "owner", "colour", "place")
+randoms = st.randoms(use_true_random=True)
+
+
+def form_of(rng, replica, fields, number):
+    """``fields`` with some of them changed."""
+    names = rng.sample(replica.names, rng.randint(1, len(replica.names)))
+    return fields | {name: rng.choice(FIELDS[name].edits)(deepcopy(fields[name]), number) for name in names}
+
+
+def others_write(rng, replicas, id, numbers, by_snapshot):
+    for _ in range(rng.randrange(4)):
+        writer = rng.choice(replicas)
+        writer.write(rng, id, [rng.choice(writer.names)], next(numbers))
+        if rng.random() < 0.7:
+            send(writer.doc, rng.choice(replicas).doc, by_snapshot)
+
+
+def assert_merged(name, base, new, before, after):
+    """``after`` is ``before`` with the difference between ``base`` and ``new``."""
+    if new == base:
+        assert after == before
+    elif before == base or name in PLAIN:
+        assert after == new
+    elif name == "votes":
+        assert after == before + new - base
+    elif name == "tags":
+        assert after == (before - (base - new)) | (new - base)
+    elif name == "steps":
+        assert Bag(before) - Bag(base) <= Bag(after) and Bag(new) - Bag(base) <= Bag(after)
+        assert Bag(after) <= Bag(before) + (Bag(new) - Bag(base))
+    elif name == "items":
+        base, new, before, after = ({item.name for item in items} for items in (base, new, before, after))
+        assert after == (before - (base - new)) | (new - base)
+    elif name in ("stock", "groups"):
+        for key in base.keys() | new.keys() | before.keys():
+            if base.get(key) == new.get(key):
+                assert after.get(key) == before.get(key)
+
+
+@some
+@given(randoms, st.booleans())
+def test_save_writes_the_difference_and_nothing_else(rng, by_snapshot):
+    replicas = replicas_of(rng)
+    numbers = count(1)
+    replicas[0].table["x"] = replicas[0].model()
+    sync(*(replica.doc for replica in replicas))
+    for _ in range(8):
+        id = rng.choice(["default", "x"])
+        editor = rng.choice(replicas)
+        base = editor.fields(editor.table[id])
+        new = form_of(rng, editor, base, next(numbers))
+        others_write(rng, replicas, id, numbers, by_snapshot)
+        newest = editor.doc.table("t", replicas[-1].model)
+        before = replicas[-1].fields(newest[id])
+
+        change = editor.table.save(id, editor.model(**new), base=editor.model(**base))
+
+        after = replicas[-1].fields(newest[id])
+        for name in after:
+            assert_merged(name, base.get(name), new.get(name), before[name], after[name])
+        assert editor.fields(change.old) == {name: before[name] for name in editor.names}
+        assert change.new == editor.table[id]
+    sync(*(replica.doc for replica in replicas), by_snapshot=by_snapshot)
+    assert replicas[1].read() == replicas[2].read()
+
+
+@some
+@given(randoms, st.booleans())
+def test_revert_undoes_one_change_and_keeps_newer_values(rng, by_snapshot):
+    replicas = replicas_of(rng)
+    numbers = count(1)
+    for _ in range(8):
+        editor = rng.choice(replicas)
+        base = editor.table["default"]
+        form = form_of(rng, editor, editor.fields(base), next(numbers))
+        change = editor.table.save("default", editor.model(**form), base=base)
+        others_write(rng, replicas, "default", numbers, by_snapshot)
+        before = editor.fields(editor.table["default"])
+
+        editor.table.revert(change)
+
+        after = editor.fields(editor.table["default"])
+        for name, old in editor.fields(change.old).items():
+            new = getattr(change.new, name)
+            if name in PLAIN and before[name] != new:
+                assert after[name] == before[name]
+            else:
+                assert_merged(name, new, old, before[name], after[name])
+
+
+@some
+@given(randoms)
+def test_a_stack_of_reverts_passes_through_all_earlier_versions_and_back(rng):
+    replica = Replica("a", rng.choice(LIBRARIES), tuple(rng.sample(list(FIELDS), 5)))
+    table = replica.table
+    changes = []
+    for number in range(1, 7):
+        base = table["default"]
+        form = form_of(rng, replica, replica.fields(base), number)
+        changes.append(table.save("default", replica.model(**form), base=base))
+    undone = []
+    for change in reversed(changes):
+        undone.append(table.revert(change))
+        assert table["default"] == change.old
+    for change, undo in zip(changes, reversed(undone), strict=True):
+        table.revert(undo)
+        assert table["default"] == change.new
+
+
+@some
+@given(randoms, st.booleans())
+def test_changed_names_the_last_writer_of_each_field_and_the_time(rng, by_snapshot):
+    names = tuple(rng.sample(list(FIELDS), 5))
+    now = [1_800_000_000]
+    replicas = [Replica(actor, rng.choice(LIBRARIES), names, lambda: now[0] * 1000) for actor in "abc"]
+    expected = {"default": dict.fromkeys(names, FieldChange())}
+    for number in range(1, 12):
+        now[0] += 1
+        writer = rng.choice(replicas)
+        id = rng.choice(["default", "x"])
+        old = writer.fields(writer.table[id]) if id in expected else {}
+        writer.write(rng, id, rng.sample(names, 2), number)
+        new = writer.fields(writer.table[id])
+        written = FieldChange(writer.doc.actor, datetime.fromtimestamp(now[0], UTC))
+        expected.setdefault(id, {}).update(
+            {name: written for name in names if name not in old or old[name] != new[name]}
+        )
+        sync(*(replica.doc for replica in replicas), by_snapshot=by_snapshot)
+        loaded = Document.load(writer.doc.snapshot(), "loaded").table("t", writer.model)
+        for table in (loaded, *(replica.table for replica in replicas)):
+            assert {id: table.changed(id) for id in expected} == expected
+
+
+@some
+@given(randoms, st.booleans())
+def test_an_assignment_fixes_added_fields_and_loses_to_a_concurrent_edit(rng, by_snapshot):
+    library = rng.choice(LIBRARIES)
+    names = ("title", *rng.sample(list(FIELDS)[1:], 3))
+    ann, bob = (Replica(actor, library, names, lambda: 1_800_000_000_000) for actor in rng.sample("ab", 2))
+    older = model_with(library, names[:1])
+    ann.doc.table("t", older)["x"] = older()
+    sync(ann.doc, bob.doc)
+
+    expected = bob.fields(bob.model())
+    with bob.table.edit("x") as record:
+        expected[names[1]] = rng.choice(FIELDS[names[1]].edits)(expected[names[1]], 1)
+        setattr(record, names[1], deepcopy(expected[names[1]]))
+    ann.table["x"] = ann.model()
+    assert ann.doc.get("t")["x"].keys() == {*names}
+    clock = dict(ann.doc.clock)
+    ann.table["x"] = ann.model()
+    assert dict(ann.doc.clock) == clock
+
+    sync(ann.doc, bob.doc, by_snapshot=by_snapshot)
+    assert ann.read()["x"] == bob.read()["x"] == expected
+
+
+def test_an_assignment_fixes_the_added_fields_of_nested_models_and_items():
+    def invoice_with(**vat):
+        fields = {"__annotations__": {"cents": int} | dict.fromkeys(vat, int), **vat}
+        line = dataclass(type("Line", (), fields))
+        invoice = {"__annotations__": {"total": line, "lines": list[line], "by_day": dict[str, line]}}
+        return dataclass(type("Invoice", (), invoice)), line
+
+    doc = Document("office")
+    for vat in ({}, {"vat": 19}):
+        invoice, line = invoice_with(**vat)
+        doc.table("t", invoice)["x"] = invoice(line(3), [line(1), line(2)], {"monday": line(3)})
+    read = doc.table("t", invoice_with(vat=21)[0])["x"]
+    assert [line.vat for line in (read.total, *read.lines, read.by_day["monday"])] == [19] * 4
+
+
+@dataclass
+class Order:
+    lines: list[Item]
+
+
+@dataclass(frozen=True)
+class FrozenItem:
+    name: str
+    count: int
+    unit: str
+
+
+@dataclass
+class FrozenOrder:
+    lines: list[FrozenItem]
+
+
+@dataclass
+class Line:
+    dish: str
+    id: int
+    count: int = 1
+    is_served: bool = False
+    extras: list[str] = field(default_factory=list)
+
+
+@dataclass
+class Bill:
+    lines: list[Line]
+
+
+def apart(model, record):
+    ann, bob = Document("ann"), Document("bob")
+    ann.table("t", model)["x"] = record
+    sync(ann, bob)
+    return ann.table("t", model), bob.table("t", model), lambda: sync(ann, bob)
+
+
+def test_in_an_edit_another_object_is_another_item():
+    ann, bob, merge = apart(Order, Order([Item("tea", 1, "cup")]))
+    for table, unit in ((ann, "pot"), (bob, "glass")):
+        with table.edit("x") as order:
+            order.lines[0] = Item("tea", 1, unit)
+    merge()
+    assert sorted(line.unit for line in ann["x"].lines) == ["glass", "pot"]
+
+
+def test_in_an_edit_a_changed_first_field_keeps_the_item():
+    ann, bob, merge = apart(Order, Order([Item("tea", 1, "cup")]))
+    with ann.edit("x") as order:
+        order.lines[0].name = "green tea"
+    with bob.edit("x") as order:
+        order.lines[0].count = 2
+    merge()
+    assert ann["x"].lines == [Item("green tea", 2, "cup")]
+
+
+def test_a_frozen_item_is_matched_by_its_first_field():
+    ann, bob, merge = apart(FrozenOrder, FrozenOrder([FrozenItem("tea", 1, "cup")]))
+    for table, changes in ((ann, {"count": 2}), (bob, {"unit": "pot"})):
+        with table.edit("x") as order:
+            order.lines[0] = replace(order.lines[0], **changes)
+    merge()
+    assert ann["x"].lines == [FrozenItem("tea", 2, "pot")]
+
+
+def test_a_form_and_its_revert_find_items_by_id_after_others_have_moved_and_changed_them():
+    ann, bob, merge = apart(Bill, Bill([Line("soup", 1), Line("soup", 2), Line("tea", 3)]))
+    base = ann["x"]
+    with bob.edit("x") as bill:
+        bill.lines[1].is_served = True
+        bill.lines[:2] = [Line("soup", 4), bill.lines[1], bill.lines[0]]
+    merge()
+    change = ann.save("x", Bill([Line("soup", 1, 5), Line("soup", 2, 7)]), base=base)
+    assert ann["x"].lines == [Line("soup", 4), Line("soup", 2, 7, True), Line("soup", 1, 5)]
+    with ann.edit("x") as bill:
+        bill.lines[2].count = 6
+    ann.revert(change)
+    assert ann["x"].lines == [Line("soup", 4), Line("soup", 2, 1, True), Line("soup", 1, 6), Line("tea", 3)]
+
+
+@dataclass
+class Stay:
+    first: int
+    last: int
+    guests: Annotated[int, Counter] = 1
+    paid: Literal["cash", "card"] = "cash"
+
+    def __post_init__(self):
+        if self.first > self.last:
+            raise ValueError("it ends before it begins")
+
+
+def test_a_save_that_breaks_a_validator_together_with_another_edit_is_refused():
+    doc = Document("desk")
+    stays = doc.table("t", Stay)
+    base = stays["x"] = Stay(1, 9)
+    stays["x"] = Stay(1, 4)
+    clock = dict(doc.clock)
+    with pytest.raises(InvalidValue, match="ends before"):
+        stays.save("x", Stay(5, 9, guests=2), base=base)
+    assert (stays["x"], dict(doc.clock)) == (Stay(1, 4), clock)
+
+
+def test_a_save_keeps_a_value_that_only_a_later_model_knows():
+    doc = Document("desk")
+    stays = doc.table("t", Stay)
+    base = stays["x"] = Stay(1, 9)
+    doc.map("t").map("x")["paid"] = "voucher"
+    change = stays.save("x", Stay(2, 9), base=base)
+    assert doc.get("t")["x"] == {"first": 2, "last": 9, "guests": 1, "paid": "voucher"}
+    assert change.new is None and change.invalid.path == ("paid",)
+    with pytest.raises(InvalidValue, match="cannot be reverted"):
+        stays.revert(change)
+
+
+def test_a_deleted_record_is_not_saved_or_reverted_but_its_delete_is():
+    stays = Document("desk").table("t", Stay)
+    base = stays["x"] = Stay(1, 9)
+    edited = stays.save("x", Stay(2, 9), base=base)
+    deleted = stays.revert(replace(edited, old=None))
+    assert (deleted.old, deleted.new, len(stays)) == (Stay(2, 9), None, 0)
+    with pytest.raises(KeyError):
+        stays.save("x", Stay(3, 9), base=base)
+    with pytest.raises(KeyError):
+        stays.revert(edited)
+    stays.revert(deleted)
+    assert stays["x"] == Stay(2, 9)
+    stays["x"] = Stay(7, 8)
+    stays.revert(deleted)
+    assert stays["x"] == Stay(7, 8)
+
+
+@some
+@given(randoms, st.booleans())
+def test_a_removed_entry_of_a_default_stays_removed_beside_a_first_edit(rng, by_snapshot):
+    @dataclass
+    class Menu:
+        prices: dict[str, int]
+        by_day: dict[str, dict[str, int]]
+
+    def prices_of(menu):
+        return menu.by_day["monday"] if is_nested else menu.prices
+
+    is_nested = rng.random() < 0.5
+    docs = [Document(actor) for actor in rng.sample("ab", 2)]
+    office, till = (doc.table("t", Menu) for doc in docs)
+    expected = {"soup": 4, "tea": 2, "cake": 3}
+    for table in (office, till):
+        table.defaults({"x": Menu(expected, {"monday": expected})})
+    for number in range(10, 15):
+        dish = rng.choice(["soup", "cake"])
+        is_removed = rng.random() < 0.5
+        with office.edit("x") as menu:
+            for prices in (prices_of(menu), expected):
+                prices[dish] = number
+                if is_removed:
+                    del prices[dish]
+    with till.edit("x") as menu:
+        prices_of(menu)["tea"] = expected["tea"] = 99
+    sync(*docs, by_snapshot=by_snapshot)
+    assert prices_of(office["x"]) == prices_of(till["x"]) == expected
+
+
+def test_a_value_that_is_only_spelt_differently_is_no_edit():
+    @dataclass
+    class Price:
+        amount: Decimal
+        weight: float | None
+        since: datetime
+
+    @dataclass
+    class Offer:
+        title: str
+        best: Price
+        others: list[Price]
+
+    def offer(title, amount, weight, since):
+        price = Price(Decimal(amount), weight, datetime.fromisoformat(since))
+        return Offer(title, price, [price])
+
+    offers = Document("desk").table("t", Offer)
+    base = offers["x"] = offer("tea", "3.40", 2.0, "2026-01-01T12:00Z")
+    newer = offers["x"] = offer("tea", "3.90", 2.5, "2026-02-01T12:00Z")
+    offers.save("x", offer("green tea", "3.4", 2, "2026-01-01T13:00+01:00"), base=base)
+    assert offers["x"] == replace(newer, title="green tea")

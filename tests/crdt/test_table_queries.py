@@ -1,0 +1,138 @@
+"""``select``, ``count`` and ``sum`` equal the same query in plain Python, with any index."""
+
+import logging
+from dataclasses import dataclass, replace
+from datetime import UTC, date, datetime, timedelta
+from decimal import Decimal
+from random import Random
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from crdt.tables.unfit import CAUSES_MAX
+from gossamer.crdt import Document, InvalidValue, Range
+from tests.crdt.models import Colour, send
+from tests.crdt.queries import VALUES, Query, Sale, some_fields
+from tests.crdt.test_table_merges import some
+
+
+@some
+@given(st.randoms(use_true_random=True))
+def test_queries_follow_writes_merges_and_rollbacks(rng):
+    docs = [Document(actor) for actor in "ab"]
+    ids = [str(number) for number in range(rng.choice([3, 25]))]
+    docs[0].table("t", Sale).update({id: Sale(**some_fields(rng)) for id in ids})
+    indexes = [rng.sample(list(VALUES), rng.choice([0, 2, len(VALUES)])) for _ in docs]
+    for _ in range(30):
+        at = rng.randrange(2)
+        doc = docs[at]
+        table = doc.table("t", Sale, index=indexes[at])
+        id = rng.choice(ids)
+        match rng.choice(["put", "put", "delete", "spoil", "send", "roll back"]):
+            case "put":
+                table[id] = Sale(**some_fields(rng))
+            case "delete" if id in table:
+                del table[id]
+            case "spoil" if id in table:
+                doc.map("t").map(id)["paid"] = "voucher"
+            case "send":
+                send(docs[1 - at], doc, by_snapshot=rng.random() < 0.3)
+            case "roll back":
+                with pytest.raises(ZeroDivisionError), doc.transaction():
+                    table[id] = Sale(**some_fields(rng))
+                    Query.drawn(rng).answered(table)
+                    raise ZeroDivisionError
+        fitting = [id for id in ids if id in table and doc.get("t")[id]["paid"] != "voucher"]
+        records = {id: table[id] for id in fitting}
+        for _ in range(3):
+            query = Query.drawn(rng)
+            assert query.answered(table) == query.expected(records), query
+
+
+def test_an_indexed_query_decodes_only_its_result():
+    @dataclass
+    class Reading:
+        sensor: str
+        at: int
+
+        def __post_init__(self):
+            decoded.append(self.at)
+
+    decoded = []
+    readings = Document("a").table("t", Reading, index=("sensor", "at"))
+    readings.update({f"r{at}": Reading("ab"[at % 2], at) for at in range(200)})
+    len(readings)
+    decoded.clear()
+    assert list(readings.select({"sensor": "a"}, order="-at", limit=2)) == ["r198", "r196"]
+    assert readings.count({"sensor": "b", "at": Range(10, 20)}) == 5
+    assert readings.sum("at", {"at": Range(None, 4)}) == 6
+    assert decoded == [198, 196]
+
+
+@pytest.mark.parametrize("index", [(), "at"])
+def test_times_with_and_without_a_zone_are_not_compared_in_silence(index):
+    sales = Document("a").table("t", Sale, index=index)
+    sale = sales["aware"] = Sale(**some_fields(Random(1)))
+    naive = datetime(2026, 1, 1)
+    with pytest.raises(
+        InvalidValue, match="'aware' has a datetime with a time zone and the range has a datetime without"
+    ):
+        sales.count({"at": Range(naive, None)})
+    sales["naive"] = replace(sale, at=naive)
+    with pytest.raises(InvalidValue, match="'naive' has a datetime without a time zone"):
+        sales.select(order="at", limit=1)
+    assert list(sales.where(at=naive)) == ["naive"]
+
+
+@pytest.mark.parametrize(
+    ("query", "text"),
+    [
+        (lambda sales: sales.select({"price": 1, "cents": 1}), "has no field 'cents'"),
+        (lambda sales: sales.select(order="-cents"), "has no field 'cents'"),
+        (lambda sales: sales.select(order=["at"]), "the name of a field"),
+        (lambda sales: sales.select(order="tags"), "without an order"),
+        (lambda sales: sales.select(limit=-1), "limit is a whole number"),
+        (lambda sales: sales.select(offset=None), "offset is a whole number"),
+        (lambda sales: sales.select("till"), "a dict by field"),
+        (lambda sales: sales.count({"at": Range(date(2026, 1, 1), None)}), "at: "),
+        (lambda sales: sales.count({"day": Range(datetime.now(UTC), None)}), "day: "),
+        (lambda sales: sales.count({"till": Range(1, 2)}), "till: "),
+        (lambda sales: sales.count({"paid": Range(Colour.RED, None)}), "without an order"),
+        (lambda sales: sales.sum("till"), "needs numbers or durations"),
+    ],
+)
+def test_a_wrong_query_is_refused(query, text):
+    sales = Document("a").table("t", Sale)
+    sales["x"] = Sale(**some_fields(Random(1)))
+    with pytest.raises(InvalidValue, match=text):
+        query(sales)
+
+
+def test_limits_are_read_as_their_field_and_an_empty_sum_has_its_type():
+    sales = Document("a").table("t", Sale)
+    assert [repr(sales.sum(name)) for name in ("price", "took", "units")] == [*map(repr, (Decimal(0), timedelta(), 0))]
+    sales["x"] = Sale(**some_fields(Random(1)) | {"price": Decimal("0.1"), "day": date(2026, 5, 1), "units": 2})
+    assert sales.count({"price": Range(0.1, 1), "day": Range("2026-05-01", None), "units": Range(1.5, 2.5)}) == 1
+
+
+def test_a_record_that_does_not_fit_is_logged_once_for_each_cause_or_raises(caplog):
+    doc = Document("a")
+    sales = doc.table("sales", Sale)
+    sales.update({id: Sale(**some_fields(Random(1))) for id in "abcd"})
+    for id, field, value in (("a", "paid", "voucher"), ("b", "paid", "voucher"), ("c", "day", "31.12.")):
+        doc.map("sales").map(id)[field] = value
+    with caplog.at_level(logging.WARNING, "gossamer"):
+        assert [sales.count(), len(doc.table("sales", Sale)), len(sales.select())] == [1, 1, 1]
+    assert ["voucher" in text for text in caplog.messages] == [True, False]
+
+    strict = doc.table("sales", Sale, strict=True)
+    for query in (len, list, lambda it: it.select(limit=1), lambda it: it.count(), lambda it: it.sum("units")):
+        with pytest.raises(InvalidValue, match=r"sales\.a\.paid: "):
+            query(strict)
+    assert (list(strict.invalid()), strict["d"]) == (["a", "b", "c"], sales["d"])
+
+    for number in range(2 * CAUSES_MAX):
+        doc.map("sales").map("a")["paid"] = str(number)
+        sales.count()
+    assert len(caplog.messages) == CAUSES_MAX

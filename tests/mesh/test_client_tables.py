@@ -1,0 +1,280 @@
+"""A client's table means what a node's table does, although its member does not have the model."""
+
+import asyncio
+import dataclasses
+import gc
+import logging
+from copy import deepcopy
+from datetime import datetime
+from pathlib import PurePosixPath
+from random import Random
+from typing import Annotated, Literal
+
+import msgspec
+import pytest
+
+from crdt.tables.model import model_of
+from crdt.tables.outline import outline_of
+from gossamer import AnswerLost, Client, Counter, InvalidValue, Node, SpaceNotReady, TypeClash
+from gossamer.crdt import Document
+from gossamer.sim import World
+from mesh.control.session import Channel
+from tests.crdt.models import FIELDS, LIBRARIES, model_with
+from tests.crdt.queries import VALUES, Query, Sale, some_fields
+from tests.mesh.extensions.tasks.support import start
+from tests.mesh.test_client import connect
+
+SEEDS = [*range(4), *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(4, 200))]
+
+
+@dataclasses.dataclass
+class Product:
+    title: str
+    stock: Annotated[int, Counter] = 0
+    size: Literal["small", "large"] = "small"
+
+
+class Shop:
+    """Members, and a client of the first one."""
+
+    def __init__(self, world, members=1):
+        self.world = world
+        self.members = start(world, members, lambda agent: None)
+        self.host = connect(world, self.members[0])
+        self.products = self.host.node.table("products", Product)
+
+    def run(self, work):
+        return self.world.run_in(self.host, work)
+
+
+def checked_sale():
+    @dataclasses.dataclass
+    class CheckedSale(Sale):
+        def __post_init__(self):
+            if self.units == 2:
+                raise ValueError("pairs are not sold")
+
+    return CheckedSale
+
+
+def pydantic_sale():
+    pydantic = pytest.importorskip("pydantic")
+    fields = {field.name: (field.type, ...) for field in dataclasses.fields(Sale)}
+    fields["units"] = (Annotated[int, Counter], pydantic.Field(ge=0))
+    fields["paid"] = (Literal["cash", "card"], "cash")
+    return pydantic.create_model("Sale", **fields)
+
+
+def sale_with_a_factory():
+    @dataclasses.dataclass
+    class LateSale(Sale):
+        paid: Literal["cash", "card"] = dataclasses.field(default_factory=lambda: "card")
+
+    return LateSale
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_queries_equal_those_in_plain_python_also_beside_records_that_do_not_fit(seed):
+    rng = Random(seed)
+    model = [lambda: Sale, checked_sale, pydantic_sale, sale_with_a_factory][seed % 4]()
+    with World(seed=seed) as world:
+        shop = Shop(world)
+        node = shop.members[0].node
+        remote = shop.host.node.table("sales", model, index=rng.sample(list(VALUES), rng.choice([0, 3, 11])))
+        ids = [str(number) for number in range(30)]
+        for _ in range(4):
+            for id in rng.sample(ids, 12):
+                node.table("sales", Sale)[id] = Sale(**some_fields(rng))
+                stored = node.map("sales").map(id)
+                match rng.choice(["fits"] * 5 + ["unknown", "lacking", "text"]):
+                    case "unknown":
+                        stored["paid"] = "voucher"
+                    case "lacking":
+                        del stored["paid"]
+                    case "text":
+                        stored["weight"] = "2.0"  # which pydantic accepts
+            local = node.table("sales", model)
+            records = {id: local[id] for id in ids if id in local and id not in local.invalid()}
+            for _ in range(15):
+                query = Query.drawn(rng)
+                assert query.answered(remote, shop.run) == query.expected(records), query
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_writes_equal_those_of_a_table_that_has_the_model(seed):
+    rng = Random(seed)
+    names = tuple(rng.sample(list(FIELDS), 5))
+    library = rng.choice(LIBRARIES)
+    models = [model_with(library, names[:3]), model_with(library, names)]
+    with World(seed=seed) as world:
+        shop = Shop(world)
+        twin = Document("twin")
+        for holder in (twin, shop.members[0].node):
+            holder.table("t", models[0]).defaults({"default": models[0]()})
+        shown = {}
+        changes = []
+        for number in range(1, 30):
+            model = rng.choice(models)
+            local = twin.table("t", model)
+            remote = shop.host.node.table("t", model)
+            id = rng.choice(["default", "x"])
+            base = shown.get((model, id)) or model()
+            new = deepcopy(base)
+            for name in rng.sample(names[:3] if model is models[0] else names, 2):
+                setattr(new, name, rng.choice(FIELDS[name].edits)(getattr(base, name), number))
+            match rng.choice(["put", "save", "save", "revert", "revert", "delete"]) if id in local else "put":
+                case "put":
+                    local[id] = new
+                    shop.run(remote.put(id, new))
+                case "save":
+                    change = local.save(id, new, base=base)
+                    same = shop.run(remote.save(id, new, base=base))
+                    assert (same.old, same.new, same.member) == (change.old, change.new, shop.members[0].name)
+                    changes.append((local, remote, change))
+                case "revert" if changes and changes[-1][2].id in local:
+                    local, remote, change = changes.pop()
+                    assert shop.run(remote.revert(change)).new == local.revert(change).new
+                case "delete":
+                    del local[id]
+                    shop.run(remote.delete(id))
+            assert shop.run(remote.get(id)) == local.get(id)
+            assert shop.members[0].node.table("t", models[1]) == twin.table("t", models[1])
+            if rng.random() < 0.6:
+                shown[model, id] = twin.table("t", model).get(id)
+
+
+def test_only_a_model_without_code_of_its_own_is_left_to_the_member():
+    pydantic = pytest.importorskip("pydantic")
+
+    class Limited(pydantic.BaseModel):
+        cents: int = pydantic.Field(gt=0, description="the price")
+        notes: list[str] = pydantic.Field(default_factory=list)
+
+    class Validated(Limited):
+        _check = pydantic.field_validator("cents")(lambda cents: cents)
+
+    class Stripped(Limited, str_strip_whitespace=True): ...
+
+    def with_field(annotation):
+        return msgspec.defstruct("Record", [("value", annotation)])
+
+    complete = [
+        Sale,
+        Product,
+        Limited,
+        with_field(Annotated[int, msgspec.Meta(ge=0)]),
+        with_field(list[Product] | None),
+    ]
+    others = [Annotated[str, msgspec.Meta(pattern="a")], PurePosixPath, int | str, list[checked_sale()], dict[int, int]]
+    incomplete = [checked_sale(), Validated, Stripped, *map(with_field, others)]
+    assert [model for model in complete + incomplete if outline_of(model_of(model)).is_complete] == complete
+
+
+def test_errors_are_those_of_a_table(world, caplog):
+    shop = Shop(world)
+    products = shop.products
+    node = shop.members[0].node
+    for call in (products.delete("x"), products.changed("x"), products.save("x", Product("a"), base=Product("b"))):
+        with pytest.raises(KeyError, match="'x'"):
+            shop.run(call)
+    with pytest.raises(InvalidValue, match=r"x\.stock"):
+        shop.run(products.put("x", Product("tea", "many")))
+    node.counter("visits").increment()
+    with pytest.raises(TypeClash):
+        shop.run(shop.host.node.table("visits", Product).count())
+    assert shop.run(shop.host.node.table("products", Product, space="misspelt").select()) == {}
+    assert "misspelt" not in node.spaces()
+
+    id = shop.run(products.add(Product("tea")))
+    written = shop.run(products.changed(id))["stock"]
+    assert written.member == shop.members[0].name and isinstance(written.time, datetime)
+    node.map("products").map(id)["size"] = "huge"
+    with caplog.at_level(logging.WARNING, "gossamer"):
+        assert [shop.run(shop.host.node.table("products", Product).count()) for _ in range(2)] == [0, 0]
+    assert len([text for text in caplog.messages if "huge" in text]) == 1
+    for call in (products.get(id), shop.host.node.table("products", Product, strict=True).count()):
+        with pytest.raises(InvalidValue, match=f"products.{id}.size"):
+            shop.run(call)
+
+
+def test_an_acknowledged_write_survives_a_crash_of_its_member(world):
+    shop = Shop(world)
+    for number in range(5):
+        shop.run(shop.products.put(str(number), Product("tea", number)))
+        shop.members[0].crash()
+        shop.members[0].restart()
+        world.run_for(10.0)
+    assert shop.run(shop.products.sum("stock")) == 10
+
+
+def test_a_write_whose_answer_is_lost_is_not_repeated(world, monkeypatch):
+    shop = Shop(world, 2)
+    shop.run(shop.products.put("x", Product("tea", 5)))
+    with monkeypatch.context() as patch:
+        patch.setattr(Channel, "end", lambda channel, *answer: channel.session.close())
+        with pytest.raises(AnswerLost):
+            shop.run(shop.products.save("x", Product("tea", 4), base=Product("tea", 5)))
+    world.run_for(10.0)
+    assert shop.run(shop.products.get("x")).stock == 4
+
+
+def test_another_member_does_not_answer_without_the_latest_write(world):
+    shop = Shop(world, 2)
+    first, second = shop.members
+    shop.run(shop.products.count())
+    world.partition([first], [second])
+    shop.run(shop.products.put("x", Product("tea")))
+    first.crash()
+    with pytest.raises(SpaceNotReady, match=first.name):
+        shop.run(shop.products.get("x"))
+    assert shop.run(shop.products.get("x")) is None
+
+
+def test_a_watch_has_the_later_writes_survives_a_timeout_and_reports_a_gap(world):
+    shop = Shop(world)
+
+    async def follow():
+        changes = shop.products.watch()
+        await shop.products.put("x", Product("tea"))
+        created = await anext(changes)
+        assert (created.old, created.new) == (None, Product("tea"))
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(anext(changes), 1.0)
+        await shop.products.revert(created)
+        assert (await anext(changes)).old == Product("tea")
+        return changes
+
+    changes = shop.run(follow())
+    shop.members[0].crash()
+    with pytest.raises(AnswerLost):
+        shop.run(changes.__anext__())
+
+
+@pytest.mark.parametrize("end", ["closed", "dropped", "client stopped"])
+def test_a_watch_that_has_ended_is_freed_in_its_member(world, end):
+    shop = Shop(world)
+
+    async def watch_and_end():
+        changes = await shop.products.watch().__aenter__()
+        assert watches
+        if end != "dropped":
+            await (changes.aclose() if end == "closed" else shop.host.node.stop())
+            assert [change async for change in changes] == []
+
+    watches = shop.members[0].node.space()._replica.watches
+    shop.run(watch_and_end())
+    world.run_for(1.0)
+    gc.collect()
+    assert not watches
+
+
+def test_the_blocking_form_opens_a_table_without_connecting(tmp_path):
+    products = Client(data=tmp_path / "absent").blocking().table("products", Product)
+    assert type(products).__name__ == "BlockingClientTable"
+
+
+def test_a_blocking_watch_has_begun_when_it_is_returned():
+    with Node("desk", listen="127.0.0.1:0", discovery=False) as node, Client(node.addresses) as client:
+        changes = client.table("products", Product).watch()
+        node.table("products", Product)["x"] = Product("tea")
+        assert next(changes).new == Product("tea")

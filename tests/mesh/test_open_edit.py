@@ -1,0 +1,157 @@
+"""An ``edit`` that a thread has open stops neither the node nor readers, and still loses no update of this program."""
+
+import asyncio
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+
+import pytest
+
+from gossamer import Agent, Closed, Node
+from mesh.base import open_edit
+
+
+@dataclass
+class Card:
+    votes: int = 0
+    title: str = "tea"
+
+
+@pytest.fixture
+def node():
+    with Node("desk", listen="127.0.0.1:0", discovery=False) as node:
+        node.table("cards", Card).update({"a": Card(), "b": Card()})
+        yield node
+
+
+@pytest.fixture
+def cards(node):
+    return node.table("cards", Card)
+
+
+@pytest.fixture
+def pool():
+    with ThreadPoolExecutor(4) as pool:
+        yield pool
+
+
+@pytest.fixture
+def waiting(monkeypatch):
+    """Set once a thread waits for an edit."""
+    event = threading.Event()
+    wait = open_edit.EditIsOpen.wait
+    monkeypatch.setattr(open_edit.EditIsOpen, "wait", lambda error: (event.set(), wait(error)))
+    return event
+
+
+def vote(cards, id="a"):
+    with cards.edit(id) as card:
+        card.votes += 1
+
+
+def test_the_node_serves_peers_and_readers_during_an_edit(node, cards, pool):
+    with Node("other", seeds=node.addresses, listen="127.0.0.1:0", discovery=False) as other:
+        other.space().ready()
+        changes = cards.watch()
+        with cards.edit("a") as card:
+            card.votes = 1
+            other.table("cards", Card).save("a", Card(title="milk"), base=Card())
+            assert pool.submit(next, changes).result().new == Card(0, "milk")
+            assert pool.submit(lambda: (cards["b"], cards.count(), node.counter("n").value)).result() == (Card(), 2, 0)
+            node.space().flush()
+    assert cards["a"] == Card(1, "milk")
+
+
+def in_transaction(node, cards):
+    with node.space().transaction():
+        cards["a"] = Card(cards["a"].votes + 1)
+
+
+@pytest.mark.parametrize(
+    "write",
+    [
+        lambda node, cards: vote(cards),
+        lambda node, cards: cards.__setitem__("a", Card(11)),
+        lambda node, cards: cards.update((id, Card(11)) for id in "ab"),
+        lambda node, cards: node.map("cards").map("a").update({"votes": 11}),
+        lambda node, cards: node.run(lambda live: vote(live.table("cards", Card))),
+        in_transaction,
+    ],
+)
+def test_a_write_of_another_thread_waits(node, cards, pool, waiting, write):
+    with cards.edit("a") as card:
+        card.votes = 10
+        writing = pool.submit(write, node, cards)
+        waiting.wait()
+        assert cards["a"] == Card()
+    writing.result()
+    assert cards["a"] == Card(11)
+
+
+def test_threads_and_handlers_lose_no_update(node, cards, pool, monkeypatch):
+    monkeypatch.setattr(open_edit, "LOOP_WAIT_S", 600.0)
+    agent = Agent("voter")
+
+    @agent.capability("on-loop")
+    async def on_loop() -> None:
+        vote(agent.node.table("cards", Card))
+        await asyncio.sleep(0)
+        in_transaction(agent.node, agent.node.table("cards", Card))
+
+    @agent.capability("in-thread")
+    def in_thread() -> None:
+        vote(agent.node.table("cards", Card))
+
+    def nested():
+        with cards.edit("a") as card:
+            vote(cards, "b")
+            with node.space().transaction():
+                vote(cards, "b")
+            card.votes += len(cards) - 1
+
+    node.add(agent)
+    works = [lambda: vote(cards), nested, lambda: node.call("on-loop"), lambda: node.call("in-thread")]
+    list(pool.map(lambda work: work(), works * 50))
+    assert (cards["a"].votes, cards["b"].votes) == (250, 100)
+
+
+def test_a_handler_waits_only_once_for_a_dialog(node, cards, monkeypatch):
+    monkeypatch.setattr(open_edit, "LOOP_WAIT_S", 0.01)
+    node.on("vote")(voting(node))
+    with cards.edit("a") as card:
+        card.title = "milk"
+        node.request("desk", "vote")
+        monkeypatch.setattr(open_edit, "LOOP_WAIT_S", 600.0)
+        node.request("desk", "vote")
+    assert cards["a"] == Card(2, "milk")
+
+
+def voting(node):
+    async def handler(message):
+        vote(node.table("cards", Card))
+
+    return handler
+
+
+def test_an_edit_that_fails_lets_others_write(cards, pool):
+    with pytest.raises(KeyError), cards.edit("absent"):
+        pass
+    with pytest.raises(ZeroDivisionError), cards.edit("a") as card:
+        card.votes = 5
+        raise ZeroDivisionError
+    pool.submit(vote, cards).result()
+    assert cards["a"] == Card(1)
+
+
+def test_an_edit_that_outlives_its_node_raises_and_frees_those_that_wait(pool, waiting):
+    with Node("desk", listen="127.0.0.1:0", discovery=False) as node:
+        cards = node.table("cards", Card)
+        cards["a"] = Card()
+        edit = cards.edit("a")
+        edit.__enter__().votes = 1
+        writing = pool.submit(vote, cards)
+        waiting.wait()
+    with pytest.raises(Closed):
+        edit.__exit__(None, None, None)
+    with pytest.raises(Closed):
+        writing.result()
