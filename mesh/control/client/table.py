@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Generic, TypeVar, overload
@@ -27,8 +27,9 @@ from crdt.tables.unfit import UnfitLog
 from mesh.base.errors import AnswerLost, SpaceNotReady
 from mesh.control import table_requests as requests
 from mesh.control.client.connection import Attempt, Connection, member_of
-from mesh.control.client.table_watch import ClientTableWatch, plain_change
+from mesh.control.client.table_watch import ClientTableWatch, needs_upgrade, plain_change
 from mesh.control.session import Lost
+from mesh.core.control_request import NoSuchRequest
 
 Other = TypeVar("Other")
 
@@ -240,21 +241,25 @@ class ClientTable(Generic[Record]):
         after = self._latest_writes.get(self._space)
         return requests.Target(self._space, self._key, self._outline, self._indexed, after)
 
-    async def _read(self, request: Callable[..., requests.TableRead]) -> Any:
+    @contextmanager
+    def _handling_refusals(self) -> Iterator[None]:
         try:
-            return await self._connection().ask(request(table=self._target()))
+            yield
         except SpaceNotReady:
             self._latest_writes.pop(self._space, None)  # its member may never return
             raise
+        except NoSuchRequest as unknown:
+            raise needs_upgrade(unknown) from None
+
+    async def _read(self, request: Callable[..., requests.TableRead]) -> Any:
+        with self._handling_refusals():
+            return await self._connection().ask(request(table=self._target()))
 
     async def _write(self, action: str, request: Callable[..., requests.TableWrite], id: str = "") -> Any:
         connection = self._connection()
         await connection.watches_begun()
-        try:
+        with self._handling_refusals():
             answer = await self._send_once(connection, request(table=self._target()), action)
-        except SpaceNotReady:
-            self._latest_writes.pop(self._space, None)
-            raise
         if answer is None:
             raise KeyError(id)
         actor, seq = answer["after"]
