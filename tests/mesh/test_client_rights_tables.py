@@ -1,0 +1,254 @@
+"""The rights of a client that uses tables in a mesh by invitation, and a member that does not know its requests."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator
+from dataclasses import dataclass
+from typing import Any
+
+import pytest
+
+from gossamer import AccessDenied, Client, ClientTable, MeshError, RecordChange
+from mesh.base import own_names
+from mesh.control import requests, table_requests
+from mesh.trust.statements import Role
+from sim import World
+from sim.extensions.namespaces.scenarios.private import withdraw
+from sim.node import SimNode
+
+
+@dataclass
+class Note:
+    title: str
+    pages: int = 1
+
+
+Use = Callable[[ClientTable[Note]], Awaitable[Any]]
+
+TEA, COFFEE = Note("Tea", 2), Note("Coffee", 3)
+
+
+async def begin_watch(notes: ClientTable[Note]) -> None:
+    async with notes.watch():
+        pass
+
+
+async def authors(notes: ClientTable[Note]) -> set[str]:
+    return {change.member for change in (await notes.changed("tea")).values()}
+
+
+READS: dict[str, tuple[Use, Any]] = {  # each with its result
+    "get": (lambda notes: notes.get("tea"), TEA),
+    "where": (lambda notes: notes.where(title="Tea"), {"tea": TEA}),
+    "select": (lambda notes: notes.select(order="-pages", limit=1), {"tea": TEA}),
+    "count": (lambda notes: notes.count(), 1),
+    "sum": (lambda notes: notes.sum("pages"), 2),
+    "changed": (authors, {"hall"}),
+    "watch": (begin_watch, None),
+}
+WRITES: dict[str, Use] = {  # in an order in which each one changes the table
+    "add": lambda notes: notes.add(COFFEE),
+    "put": lambda notes: notes.put("put", COFFEE),
+    "update": lambda notes: notes.update({"updated": COFFEE}),
+    "save": lambda notes: notes.save("tea", COFFEE, base=TEA),
+    "revert": lambda notes: notes.revert(RecordChange(id="tea", old=TEA, new=COFFEE, member="hall", local=True)),
+    "delete": lambda notes: notes.delete("tea"),
+}
+
+
+class Office:
+    """The member hall, which has a note in each of three spaces. The namespace hr is private, and hall is inside."""
+
+    def __init__(self, world: World) -> None:
+        self.world = world
+        self.hall, self.kitchen = world.spawn(names=["hall", "kitchen"])
+        world.run_for(2.0)
+        self.grant("hall", "namespace", "hr")
+        world.make_private("hr", at=self.hall)
+        world.run_for(1.0)
+        for space in ("main", "orders", "hr/staff"):
+            self.put(space, "tea", TEA)
+
+    def grant(self, name: str, kind: Any, pattern: str, *, read_only: bool = False) -> None:
+        self.world.grant(name, kind, pattern, at=self.hall, read_only=read_only)
+        self.world.run_for(1.0)
+
+    def put(self, space: str, id: str, note: Note) -> None:
+        async def write() -> None:
+            self.hall.node.space(space).table("notes", Note)[id] = note
+
+        self.world.run_in(self.hall, write())
+        self.world.run_for(1.0)
+
+    def stored(self, space: str, member: SimNode | None = None) -> dict[str, Note]:
+        async def read() -> dict[str, Note]:
+            return dict(member.node.space(space).table("notes", Note))
+
+        member = member or self.hall
+        return self.world.run_in(member, read())
+
+    def client(self, role: Role, member: SimNode | None = None) -> SimNode:
+        def program(name: str, env: Any, data: Any, invite: str) -> Client:
+            return Client((member or self.hall).node.addresses, invite=invite, env=env)
+
+        return self.world.spawn(names=["guest"], program=program, role=role)[0]
+
+    def use(self, client: SimNode, space: str, use: Use) -> Any:
+        async def run() -> Any:
+            return await use(client.node.table("notes", Note, space=space))
+
+        return self.world.run_in(client, run(), within=60.0)
+
+    def watch(self, client: SimNode, space: str) -> tuple[list[str], asyncio.Future[MeshError | None]]:
+        """The ids of the changes so far, and the task that reads them. Its result is the error that ended them."""
+        seen: list[str] = []
+
+        async def read() -> MeshError | None:
+            try:
+                async for change in client.node.table("notes", Note, space=space).watch():
+                    seen.append(change.id)
+            except MeshError as error:
+                return error
+            return None
+
+        reading = self.world.start_in(client, read())
+        self.world.run_for(1.0)
+        return seen, reading
+
+    def check_reads(self, client: SimNode, space: str) -> None:
+        for name, (read, result) in READS.items():
+            assert self.use(client, space, read) == result, name
+
+    def check_writes(self, client: SimNode, space: str) -> None:
+        for name, write in WRITES.items():
+            before = self.stored(space)
+            self.use(client, space, write)
+            assert self.stored(space) != before, name
+
+    def check_no_writes(self, client: SimNode, space: str, match: str) -> None:
+        before = self.stored(space)
+        for name, write in WRITES.items():
+            with pytest.raises(AccessDenied, match=match):
+                self.use(client, space, write)
+            assert self.stored(space) == before, name
+
+    def check_no_reads(self, client: SimNode, space: str) -> None:
+        for read, _ in READS.values():
+            with pytest.raises(AccessDenied, match="--namespace hr --read-only"):
+                self.use(client, space, read)
+
+
+@pytest.fixture
+def office() -> Iterator[Office]:
+    with World(seed=1, invited=True) as world:
+        yield Office(world)
+
+
+def test_these_tests_use_each_method_of_a_table() -> None:
+    assert {name for name in vars(ClientTable) if not name.startswith("_")} == {*READS, *WRITES}
+
+
+def test_a_reader_reads_queries_and_watches(office: Office) -> None:
+    guest = office.client("reader")
+    office.check_reads(guest, "main")
+    seen, _ = office.watch(guest, "main")
+    office.put("main", "coffee", COFFEE)
+    assert seen == ["coffee"]
+
+
+def test_a_reader_writes_nothing_and_learns_which_grant_it_needs(office: Office) -> None:
+    office.check_no_writes(office.client("reader"), "main", "gossamer grant give guest --space main")
+
+
+def test_neither_a_query_nor_a_refused_write_creates_a_space(office: Office) -> None:
+    guest, before = office.client("reader"), office.hall.node.spaces()
+    assert office.use(guest, "misspelt", lambda notes: notes.select()) == {}
+    with pytest.raises(AccessDenied):
+        office.use(guest, "misspelt", WRITES["add"])
+    assert office.hall.node.spaces() == before
+
+
+def test_a_grant_opens_one_space_until_it_is_withdrawn(office: Office) -> None:
+    guest = office.client("reader")
+    office.grant("guest", "space", "orders")
+    office.check_writes(guest, "orders")
+    office.check_no_writes(guest, "main", "--space main")
+    withdraw(office.world, office.hall, "guest")
+    office.check_no_writes(guest, "orders", "--space orders")
+
+
+def test_the_member_is_the_author_so_writes_outlast_the_revocation_of_their_client(office: Office) -> None:
+    guest = office.client("writer")
+    office.use(guest, "main", lambda notes: notes.put("tea", COFFEE))
+    assert office.use(guest, "main", authors) == {"hall"}
+    office.world.revoke("guest", at=office.kitchen)
+    office.world.run_for(10.0)
+    with pytest.raises(MeshError, match="revoked"):
+        office.use(guest, "main", WRITES["delete"])
+    assert office.stored("main") == office.stored("main", office.kitchen) == {"tea": COFFEE}
+
+
+@pytest.mark.parametrize("role", ["reader", "writer"])
+def test_a_private_table_is_closed_to_an_outsider(office: Office, role: Role) -> None:
+    guest = office.client(role)
+    office.grant("guest", "space", "*")
+    office.grant("guest", "space", "hr/staff")
+    office.check_no_reads(guest, "hr/staff")
+    office.check_no_reads(guest, "hr/unknown")  # so the answer does not show which spaces exist
+    office.check_no_writes(guest, "hr/staff", "--namespace hr")
+
+
+def test_a_grant_for_the_namespace_opens_a_private_table(office: Office) -> None:
+    guest = office.client("reader")
+    office.grant("guest", "namespace", "hr", read_only=True)
+    office.check_reads(guest, "hr/staff")
+    office.check_no_writes(guest, "hr/staff", "--space hr/staff")
+    office.grant("guest", "namespace", "hr")
+    office.check_writes(guest, "hr/staff")
+
+
+def test_a_member_outside_does_not_show_a_private_table_as_empty(office: Office) -> None:
+    guest = office.client("admin", office.kitchen)
+    for use in (*(read for read, _ in READS.values()), *WRITES.values()):
+        with pytest.raises(AccessDenied, match="kitchen may not"):
+            office.use(guest, "hr/staff", use)
+
+
+def test_an_open_watch_of_a_private_table_ends_with_the_grant(office: Office) -> None:
+    guest = office.client("reader")
+    office.grant("guest", "namespace", "hr", read_only=True)
+    seen, reading = office.watch(guest, "hr/staff")
+    office.put("hr/staff", "before", COFFEE)
+    withdraw(office.world, office.hall, "guest")
+    office.put("hr/staff", "after", COFFEE)
+    assert seen == ["before"]
+    assert "has lost its right to the private namespace 'hr'" in str(reading.result())
+    office.check_no_reads(guest, "hr/staff")
+
+
+def test_not_even_an_admin_writes_a_space_of_the_mesh(office: Office) -> None:
+    guest = office.client("admin")
+    for space in sorted({*own_names.CORE_SPACES, *own_names.SPACES, *(f"hr/{name}" for name in own_names.SPACES)}):
+        for write in WRITES.values():
+            with pytest.raises(ValueError, match="belongs to the mesh itself"):
+                office.use(guest, space, write)
+
+
+def test_a_grant_for_all_spaces_leaves_out_the_tables_of_the_mesh(office: Office) -> None:
+    guest = office.client("reader")
+    office.grant("guest", "space", "*")
+    for space in sorted(own_names.CORE_SPACES | own_names.SPACES):
+        with pytest.raises(AccessDenied):
+            office.use(guest, space, WRITES["add"])
+
+
+def test_a_member_without_these_requests_causes_a_clear_error(office: Office, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Release 0.4 answers like this."""
+    monkeypatch.setattr(requests, "CORE", tuple(name for name in requests.CORE if name != table_requests.__name__))
+    monkeypatch.setattr(requests, "own_version", lambda: "0.4.0")
+    guest = office.client("writer")
+    for use in (*(read for read, _ in READS.values()), *WRITES.values()):
+        with pytest.raises(MeshError, match=r"0\.4\.0\) does not know the request 'table-.*upgrade that node"):
+            office.use(guest, "main", use)
+    assert office.stored("main") == {"tea": TEA}
