@@ -88,6 +88,7 @@ nav:
           - Private records: store.md
           - Clients: clients.md
           - Web apps: web-apps.md
+          - Tables in a web app: web-tables.md
           - Events and hooks: observing.md
           - Extensions: extensions.md
           - From Celery and Temporal: from-celery-and-temporal.md
