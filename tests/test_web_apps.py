@@ -15,7 +15,7 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
+from typing import IO, Any
 
 import pytest
 
@@ -57,15 +57,16 @@ class Site:
 
     def __init__(self, folder: Path, cleanup: contextlib.ExitStack) -> None:
         self.cleanup, self.port = cleanup, 0
+        self.cwd = ROOT
         self.variables = {name: value for name, value in os.environ.items() if not name.startswith("GOSSAMER_")}
         self.variables |= {"PYTHONPATH": str(ROOT), "XDG_STATE_HOME": str(folder), "XDG_RUNTIME_DIR": str(folder)}
 
-    def start(self, command: str, *fds: int) -> subprocess.Popen[str]:
+    def start(self, command: str, *fds: int, output: IO[str] | int = subprocess.PIPE) -> subprocess.Popen[str]:
         process = subprocess.Popen(
             [sys.executable, "-m", *command.split()],
-            cwd=ROOT,
+            cwd=self.cwd,
             env=self.variables,
-            stdout=subprocess.PIPE,
+            stdout=output,
             stderr=subprocess.STDOUT,
             text=True,
             pass_fds=fds,
@@ -143,7 +144,7 @@ def kill(process: subprocess.Popen[str]) -> None:
     """End it with its workers, and print the rest of its output for the report of a failed test."""
     if process.returncode is None:
         os.killpg(process.pid, signal.SIGKILL)
-        print(process.communicate()[0])
+        print(process.communicate()[0] or "")
 
 
 @contextlib.contextmanager
@@ -209,8 +210,8 @@ def test_a_document_is_uploaded_followed_and_approved(site: Site, server: str) -
     assert site.events(rejected)[-1]["value"]["is_published"] is False
 
 
-def save_code_of_the_page(folder: Path) -> None:
-    for kind, text in blocks("docs/web-apps.md"):
+def save_code_of_the_page(folder: Path, page: str = "docs/web-apps.md") -> None:
+    for kind, text in blocks(page):
         if kind == "python":
             (folder / text.split("\n")[0].removeprefix("# ")).write_text(text, encoding="utf-8")
 
