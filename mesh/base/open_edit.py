@@ -106,6 +106,15 @@ def _serve(function: Callable[[], Any], result: Future[Any]) -> None:
             result.set_exception(error)
 
 
+def in_turn(call: Callable[[], Any]) -> Any:
+    """In a thread: the result of ``call``, which is repeated after each edit that keeps it out."""
+    while True:
+        try:
+            return call()
+        except EditIsOpen as edit_is_open:
+            edit_is_open.wait()
+
+
 def own_edit(thread: LoopThread) -> OpenEdit | None:
     """The edit that the current thread has open on that loop."""
     edit = _OPEN.get(thread._loop)

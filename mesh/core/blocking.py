@@ -28,7 +28,7 @@ from crdt import Event, Set, Table
 from crdt.types.handle import Handle
 from mesh.base.blocks import enter_block
 from mesh.base.errors import Closed
-from mesh.base.open_edit import EditIsOpen, OpenEdit, own_edit, require_no_edit, without_writes
+from mesh.base.open_edit import OpenEdit, in_turn, own_edit, require_no_edit, without_writes
 from mesh.core.interruptions import give_back, take
 from mesh.core.reserved_loop import is_reserved, reserve, run_reserved
 from mesh.state.space import Space
@@ -117,16 +117,16 @@ class Blocking:
         """Call ``work(node)`` on the node's thread, await it if it is async, and return its result. This is faster
         than many single calls."""
 
+        is_here = self._thread.is_here()
+        own = own_edit(self._thread)
+
         def call() -> Any:
+            if not is_here:
+                require_no_edit(own)  # it may write, and cannot be repeated once it has begun
             result = work(self._live)
             return _awaited(result) if _is_awaitable_object(result) and not self._thread.is_here() else result
 
-        def call_in_turn() -> Any:
-            require_no_edit(own)  # it may write, and cannot be repeated once it has begun
-            return call()
-
-        own = own_edit(self._thread)
-        return self._do(call if self._thread.is_here() else call_in_turn)
+        return self._do(call)
 
     def stop(self, *args: Any, **kwargs: Any) -> Awaitable[None] | None:
         """Stop the node, if it still runs. A handler may await the result, but does not have to."""
@@ -152,11 +152,7 @@ class Blocking:
             return self._wrap(self._run(lambda: result) if _is_pending(result) else result)
         if isinstance(self._live, Handle | Table | Space):
             call = partial(_after_edit, self._live, call)
-        while True:
-            try:
-                return self._wrap(self._run(call))
-            except EditIsOpen as edit_is_open:
-                edit_is_open.wait()
+        return self._wrap(in_turn(partial(self._run, call)))
 
     def _run(self, call: Callable[[], Any]) -> Any:
         try:
@@ -336,23 +332,22 @@ def _exit(self: Blocking, *error: Any) -> Any:
 
 
 def _enter_atomic(self: Blocking) -> Any:
+    is_edit = isinstance(self._live, NodeEdit) and not (self._thread.is_here() or is_reserved(self._thread))
+    return in_turn(partial(_enter_edit if is_edit else _enter_reserved, self))
+
+
+def _enter_reserved(self: Blocking) -> Any:
     """A synchronous block, such as a transaction, relies on no other code running on the loop until it ends."""
-    if isinstance(self._live, NodeEdit) and not (self._thread.is_here() or is_reserved(self._thread)):
-        return _enter_edit(self)
     own = own_edit(self._thread)
-    while True:
-        try:
-            with ExitStack() as here:
-                here.enter_context(reserve(self._thread))
-                if not self._thread.is_here():
-                    self._do(require_no_edit, own)
-                there = ExitStack()
-                here.push(partial(self._do, there.__exit__))
-                result = self._do(there.enter_context, self._live)
-                self._entered.append(here.pop_all())
-            return result
-        except EditIsOpen as edit_is_open:
-            edit_is_open.wait()
+    with ExitStack() as here:
+        here.enter_context(reserve(self._thread))
+        if not self._thread.is_here():
+            self._do(require_no_edit, own)
+        there = ExitStack()
+        here.push(partial(self._do, there.__exit__))
+        result = self._do(there.enter_context, self._live)
+        self._entered.append(here.pop_all())
+    return result
 
 
 def _enter_edit(self: Blocking) -> Any:
@@ -368,7 +363,7 @@ def _enter_edit(self: Blocking) -> Any:
 
     with ExitStack() as here:
         here.callback(edit.leave, block)
-        record = self._do(enter)
+        record = edit.run(enter)
         here.push(lambda *error: edit.run(partial(self._live.__exit__, *error)))
         self._entered.append(here.pop_all())
     return record

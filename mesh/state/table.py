@@ -153,7 +153,10 @@ class _View(Reader[None]):
 
 
 class PlainWatch(Reader[T]):
-    """The unread changes of a table. ``convert`` makes an item of each, or None of one that is to be skipped."""
+    """The unread changes of a table. ``convert`` makes an item of each, or None of one that is to be skipped.
+
+    Internal: ``feed``, ``queued``, ``key``.
+    """
 
     def __init__(self, replica: Replica, key: str, convert: Callable[[PlainChange], T | None]) -> None:
         super().__init__(replica.watches)
@@ -218,9 +221,9 @@ class TableWatch(PlainWatch[RecordChange[Record]], Generic[Record]):
 
     Writers never wait for it. Once ``watch_events_max`` changes are unread, a further change of a record is merged with
     its latest unread one. So are writes of another node that arrive together. ``coalesced`` counts the skipped values.
-
-    Internal: ``feed``, ``queued``, ``key``.
     """
+
+    coalesced: int
 
     def __init__(self, replica: Replica, key: str, model: Model, strict: bool = False) -> None:
         unfit = None if strict else index_of(replica.doc, key, model).unfit

@@ -15,7 +15,6 @@ from crdt.tables.change import (
     Record,
     RecordChange,
     field_changes,
-    plain_versions,
     record_change,
     watched_change,
 )
@@ -24,6 +23,7 @@ from crdt.tables.outline import outline_of
 from crdt.tables.outlined_model import outlined_model
 from crdt.tables.query import Query, Range, total
 from crdt.tables.unfit import UnfitLog
+from crdt.tables.versions import reverted_versions, saved_versions
 from mesh.base.errors import AnswerLost, SpaceNotReady
 from mesh.control import table_requests as requests
 from mesh.control.client.connection import Attempt, Connection, member_of
@@ -167,14 +167,13 @@ class ClientTable(Generic[Record]):
 
     async def save(self, id: str, record: Record, *, base: Record) -> RecordChange[Record]:
         """Write what differs between ``base`` and ``record``, and return the change. See ``Table.save``."""
-        old = self._model.checked_as(id, base)
-        new = self._model.checked_as(id, record)
+        old, new = saved_versions(self._model, id, base, record)
         change = await self._write("save", partial(requests.SaveRecord, id=id, base=old, record=new), id)
         return self._own_change(change)
 
     async def revert(self, change: RecordChange[Record]) -> RecordChange[Record]:
         """Undo a change from ``save`` or ``watch``, and return the change that this makes. See ``Table.revert``."""
-        before, after = plain_versions(self._model, change)
+        before, after = reverted_versions(self._model, change)
         request = partial(requests.RevertChange, id=change.id, before=before, after=after)
         return self._own_change(await self._write("revert", request, change.id))
 
