@@ -239,7 +239,9 @@ class Runtime:
         services.network = Network(
             table=self.stack.swim.table, post=self.tunnel.post, push=self.tunnel.push, arriving=self._arriving,
             withhold=self.stack.withhold, lacks=self._lacks, joining=self.joining,
+            announcers=self.stack.logs.announcers, has_fetched=self.stack.logs.first_fetches.is_over,
         )  # fmt: skip
+        self.stack.logs.first_fetches.is_informed = self.joining.is_informed
         self.stack.logs.finished = self.spaces.finished
         self.stack.logs.pruned_end = self.spaces.pruned_end
         self.groups = Groups(env, identity.id, self.spaces, is_present=self.stack.is_present)
@@ -601,8 +603,8 @@ class Runtime:
 
     def _on_vector(self, peer: NodeId, message: Vector) -> None:
         self.spaces.peer_holds(peer, message.entries)  # a peer that knows more of our own log than we do
-        self._on_compared(peer)
         self._receive(peer, message)
+        self._on_compared(peer)  # only now, or the node would count as informed before it has noted the entries
 
     def _on_digest(self, peer: NodeId, message: Digest) -> None:
         if message.hash == self.stack.logs.digest():

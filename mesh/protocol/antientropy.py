@@ -175,7 +175,10 @@ class AntiEntropy:
                     return [Send(peer, Digest(digest, ask=False))] if ask else []
                 return self._answer(peer)
             case Vector(entries):
-                return self._on_vector(peer, entries, now)
+                out = self._on_vector(peer, entries, now)
+                if message.whole:
+                    self._logs.listed(peer)
+                return out
             case _:
                 assert_never(message)
 

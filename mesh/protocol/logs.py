@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from mesh.base.messages import Have
 from mesh.protocol.effects import TRANSIENT, Head, Slot, slot_of
+from mesh.protocol.first_fetches import FirstFetches
 from mesh.protocol.generations import Generations
 from mesh.transport.identity import NodeId, Origin, fingerprint, framed
 
@@ -47,6 +48,7 @@ class Logs:
         "_touched",
         "asked",
         "finished",
+        "first_fetches",
         "forked",
         "heads",
         "is_withheld",
@@ -58,7 +60,7 @@ class Logs:
         "version",
     )  # fmt: skip
 
-    def __init__(self, claims_max: int) -> None:
+    def __init__(self, claims_max: int, me: NodeId | None = None) -> None:
         self._claims_max = claims_max
         self.heads: dict[Slot, Head] = {}
         self.forked: dict[Origin, None] = {}
@@ -77,6 +79,7 @@ class Logs:
         self._repaired: dict[Slot, int] = {}  # of held logs: how far the last ask brought it, unless it was a graft
         self.loads: dict[NodeId, int] = {}  # by neighbour: logs it is asked for
         self.overflowed = 0  # claims that did not fit
+        self.first_fetches = FirstFetches(me, claims_max)
 
     def head(self, slot: Slot) -> Head:
         """How far ``slot`` is held; sequence 0 if not at all."""
@@ -101,6 +104,10 @@ class Logs:
         if before is NOTHING and (self._generations.is_over(slot.stream) or self.is_withheld(slot.stream)):
             return  # it was on its way here when the space was dropped
         self.heads[slot] = head
+        if seq and not before.seq:
+            self.first_fetches.on_new_log(slot)
+        if self.first_fetches.awaited:
+            self.first_fetches.on_held(slot, seq)
         known = None if source is None else self.known.get(source)
         if known is not None and known.get(slot, 0) < seq:
             known[slot] = seq
@@ -122,6 +129,7 @@ class Logs:
         over = [slot for slot in {**self.heads, **self.lacking} if self._generations.is_over(slot.stream)]
         for slot in over:
             self.forget(slot)
+        self.first_fetches.forget(self._generations.is_over)
         return over
 
     def forget(self, slot: Slot) -> None:
@@ -131,6 +139,7 @@ class Logs:
         if self._touched.pop(slot, None) is not None:
             self._digest, self._order = None, {}
         self._settled(slot)
+        self.first_fetches.forget_log(slot)
         self.forked.pop(slot.origin, None)
         self.unask(slot)
         for known in self.known.values():
@@ -178,6 +187,7 @@ class Logs:
 
     def met(self, peer: NodeId) -> None:
         self.known[peer], self._claims[peer] = {}, 0
+        self.first_fetches.has_met = True
 
     def given(self, peer: NodeId, slot: Slot, seq: int) -> None:
         """``peer`` was sent ``slot`` up to ``seq``: it has that, or its link ends."""
@@ -251,6 +261,7 @@ class Logs:
             self._claims[peer] += 1
             self.lacking[slot] = claims
         claims[peer] = max(seq, claims.get(peer, 0))
+        self.first_fetches.on_claim(peer, slot, seq)
         return True
 
     def agreed(self, peer: NodeId) -> None:
@@ -261,6 +272,29 @@ class Logs:
                 self._disclaim(peer, slot)
                 if slot not in self.lacking:
                     self.unask(slot)
+        self.listed(peer)
+
+    def listed(self, peer: NodeId) -> None:
+        """``peer`` has listed all its logs. What it announced over an earlier link beyond that, it has lost."""
+        first = self.first_fetches
+        for slot in [slot for logs in first.awaited.values() for slot, claims in logs.items() if peer in claims]:
+            if offered := self.lacking.get(slot, {}).get(peer):
+                first.awaited[slot.stream][slot][peer] = offered
+            else:
+                first.retain(slot, lambda node, upto: node != peer)
+
+    def announcers(self, stream: str, may_deliver: Callable[[NodeId], bool]) -> list[NodeId]:
+        """The nodes for whose announcements the first fetch of ``stream`` waits, whether they are linked or not.
+
+        It stops waiting for good for those that fail ``may_deliver``.
+        """
+        first = self.first_fetches
+        for slot in [*first.awaited.get(stream, ())]:
+            first.on_held(slot, self.head(slot).seq)  # a snapshot may have brought it as a pruned log
+            if slot.origin in self.forked:
+                first.forget_log(slot)
+            first.retain(slot, lambda node, upto: may_deliver(node))
+        return sorted({node for claims in first.awaited.get(stream, {}).values() for node in claims})
 
     def _disclaim(self, peer: NodeId, slot: Slot) -> None:
         del self.lacking[slot][peer]

@@ -96,7 +96,7 @@ class Stack:
             boot=boot,
         )
         self.overlay = HyParView(self.me, config.hyparview, rng)
-        self.logs = Logs(config.antientropy.claims_max)
+        self.logs = Logs(config.antientropy.claims_max, self.me)
         self.tree = Plumtree(self.me, config.plumtree, self.logs, self.overlay, rtt_ns=self.swim.rtt_ns)
         self._left = False
         self.members_version = 0  # counts changes of the member table, also those that are no news to observers
@@ -140,6 +140,7 @@ class Stack:
         """``stream`` is no longer for all members: forget its logs."""
         for slot in [slot for slot in (*self.logs.heads, *self.logs.lacking) if slot.stream == stream]:
             self.forget(slot)
+        self.logs.first_fetches.forget(stream.__eq__)
 
     def is_present(self, node: NodeId) -> bool:
         """Whether ``node`` is a member that is alive or suspect."""

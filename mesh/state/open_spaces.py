@@ -140,7 +140,8 @@ class OpenSpaces:
         def knows_drops() -> bool:
             self._decisions.look()
             space._replica.writer.check_open()
-            return network.joining.is_informed() and not network.lacks(DECISIONS)
+            is_coming = network.lacks(DECISIONS) or network.announcers(DECISIONS, self._quorum.may_deliver)
+            return network.joining.is_informed() and not is_coming
 
         if not network.joining.is_informed() and not space._replica.doc.clock:
             self._awaited.append(space)

@@ -339,8 +339,13 @@ class Space(Objects):
         before it heard of the space. Further calls return at once until the space is closed. Any other space has all
         that this node's neighbours have announced.
 
-        Raises ``SpaceNotReady`` after ``timeout`` seconds; None means no limit. While the mesh is unreached, an
-        ordinary space on a node with a disk is ready with what it has instead, unless the node has ``alone=False``.
+        The first fetch of a space waits through a cut for all that was announced to this node. Any member may deliver
+        that. If none does, the wait ends when the member that announced it is retired or has left without a disk, or
+        when its lease ends while the mesh is not unreached.
+
+        Raises ``SpaceNotReady`` after ``timeout`` seconds; None means no limit. While the mesh is unreached and no
+        first fetch waits, an ordinary space on a node with a disk is ready with what it has instead, unless the node
+        has ``alone=False``.
         """
         self._replica.writer.check_home()
         await self._replication.ready(self, to_seconds(timeout))

@@ -36,6 +36,8 @@ class Network:
     arriving: Callable[[], list[NodeId]]  # members whose frames or snapshot are being taken in
     withhold: Callable[[str], None]  # the overlay forgets this stream
     lacks: Callable[[str], bool]  # whether a neighbour has more of this ordinary space
+    announcers: Callable[[str, Callable[[NodeId], bool]], list[NodeId]]  # see ``Logs.announcers``
+    has_fetched: Callable[[str], bool]  # whether the first fetch of this ordinary space is over
     joining: Joining
 
 

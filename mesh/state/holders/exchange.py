@@ -135,7 +135,7 @@ class Exchange:
     def has_fetched(self, partner: Partner) -> bool:
         """Whether all that it had at its first answer, and still has, is here."""
         return partner.first is not None and not any(
-            self._lacks(origin, min(each.seq, partner.logs[origin].seq))
+            self.lacks(origin, min(each.seq, partner.logs[origin].seq))
             for origin, each in partner.first.items()
             if origin in partner.logs
         )
@@ -167,7 +167,8 @@ class Exchange:
             self._moved_at[peer], self._patience_ns = self._env.mono(), PATIENCE_NS
         return 0 < upto <= held.head.seq
 
-    def _lacks(self, origin: Origin, seq: int) -> bool:
+    def lacks(self, origin: Origin, seq: int) -> bool:
+        """Whether that position of a log has yet to arrive."""
         if (log := self._replica.logs.get(origin)) is None:
             return seq > self._replica.state.pruned_end(origin)
         return log.head.seq < (min(seq, log.fork - 1) if log.fork else seq)
@@ -175,7 +176,7 @@ class Exchange:
     def _fetch(self) -> None:
         """Request each missing log from one partner. One that does not deliver is compared again."""
         now = self._env.mono()
-        asked = {log: ask for log, ask in self._asked.items() if ask[0] in self.partners and self._lacks(log, ask[1])}
+        asked = {log: ask for log, ask in self._asked.items() if ask[0] in self.partners and self.lacks(log, ask[1])}
         moved = {peer: self._moved_at[peer] for peer, _ in asked.values()}
         if late := [peer for peer, at in moved.items() if now - at > self._patience_ns]:
             moved.update(dict.fromkeys(late, now))
@@ -186,7 +187,7 @@ class Exchange:
         self._asked, self._moved_at = asked, moved
         for node in self._rng.sample([*self.partners], len(self.partners)):
             for origin, theirs in self.partners[node].logs.items():
-                if origin not in asked and len(asked) < ASKS_MAX and self._lacks(origin, theirs.seq):
+                if origin not in asked and len(asked) < ASKS_MAX and self.lacks(origin, theirs.seq):
                     asked[origin] = node, theirs.seq
                     moved.setdefault(node, now)
                     log = self._replica.logs.get(origin)

@@ -23,6 +23,7 @@ from mesh.state.holders.directory import SPACE as DIRECTORY
 from mesh.state.holders.directory import Directory, may_be_partial
 from mesh.state.holders.exchange import Exchange
 from mesh.state.holders.holding import GATHER_NS, Holding
+from mesh.state.members.decisions import SPACE as DECISIONS
 from mesh.state.members.quorum import Quorum
 from mesh.state.replica.replica import Replica
 from mesh.transport.base import MILLISECOND, SECOND, StorageFault
@@ -283,6 +284,8 @@ class Holders:
             replica.writer.check_open()
             if network.joining.insists() or (not network.joining.may_be_alone and self.misses_insiders(replica.name)):
                 return False
+            if self._announcers(replica.name):
+                return False
             if (holding := self.holdings.get(replica.name)) is not None:
                 return holding.is_ready
             return network.joining.is_informed() and not network.lacks(replica.name)
@@ -290,10 +293,22 @@ class Holders:
         if not await self.until(is_ready, deadline_ns):
             holding = self.holdings.get(replica.name)
             works_offline = holding is None and self._services.has_disk and network.joining.may_be_alone
-            if works_offline and network.joining.state == "unreached":
+            announcers = self._announcers(replica.name)
+            if works_offline and network.joining.state == "unreached" and not announcers:
                 return
-            missing = [] if holding is None else holding.awaited()
+            missing = announcers if holding is None else holding.awaited() or announcers
             raise network.joining.explained(SpaceNotReady(replica.title, missing, network.table.name_of))
+
+    def _announcers(self, stream: str) -> list[NodeId]:
+        """The members whose announcements the first fetch of ``stream`` still waits for."""
+        if (holding := self.holdings.get(stream)) is not None:
+            return holding.announcers()
+        network, may_deliver = self._services.network, self._quorum.may_deliver
+        announcers = network.announcers(stream, may_deliver)
+        if announcers or network.has_fetched(stream):
+            return announcers
+        # The space may be partial, or have been dropped and begun again.
+        return network.announcers(DIRECTORY, may_deliver) or network.announcers(DECISIONS, may_deliver)
 
     def misses_insiders(self, stream: str) -> bool:
         """Whether ``stream`` is private, this node has no disk, and only absent members that may hold it have one."""

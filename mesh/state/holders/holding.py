@@ -11,11 +11,13 @@ two never rely on each other: the one that answered as a keeper began to leave l
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from itertools import starmap
 from typing import NamedTuple
 
-from mesh.base.messages import Compare, Holds
+from mesh.base.messages import Compare, Holds, Position
 from mesh.protocol.effects import Held
 from mesh.state.holders.audience import Audience
+from mesh.state.holders.directory import SPACE as DIRECTORY
 from mesh.state.holders.directory import Directory, Entry, may_be_partial
 from mesh.state.holders.exchange import PATIENCE_MAX_NS, Exchange, Partner
 from mesh.state.holders.placement import choose_keepers, keeper_of
@@ -67,6 +69,7 @@ class Holding:
         self._leaving: _Leaving | None = None
         self._online: dict[NodeId, int] = {}  # the other holders, and their incarnations
         self._stored: dict[Origin, int] = {}  # up to where another holder has said that a log is on its disk
+        self._announced: dict[NodeId, dict[Origin, int]] = {}  # the logs of each holder during the first fetch
         self._passed_over: dict[NodeId, int] = {}  # until when
         self._timer: Timer | None = None
         self._step_at = self._polled_at = self._round_at = 0
@@ -206,6 +209,7 @@ class Holding:
         self.is_placed = self._network.joining.is_informed() or self._audience.fixed(self.stream) is not None
         if not self.is_ready and self._network.joining.is_informed() and not self.awaited():
             self.is_ready = self._is_complete = True
+            self.announcers()  # forgets those whose logs have arrived
             self.place()
         self._stay_for_rights(now)
         is_full = self._is_full(self._me)  # it can neither delete its copy nor change its entry, so it does not try
@@ -256,7 +260,9 @@ class Holding:
         self.replica.writer.seal()
 
     def awaited(self) -> list[NodeId]:
-        """The holders that ``ready`` waits for."""
+        """The members without which the copy is not complete."""
+        if not self._is_complete and (announcers := self._network.announcers(DIRECTORY, self._quorum.may_deliver)):
+            return announcers  # the missing part of the directory may list holders
         partners = self.exchange.partners
         if behind := [node for node, each in partners.items() if not self.exchange.has_fetched(each)]:
             return behind
@@ -264,6 +270,25 @@ class Holding:
             return []
         sources = [node for node, each in self.entries.items() if each.is_complete and node != self._me]
         return [node for node in sources if not self._quorum.why_gone(node)]
+
+    def announcers(self) -> list[NodeId]:
+        """The holders that had more during the first fetch than has arrived, also those that are offline now.
+
+        Only the program waits for them. A new keeper must not, or the loss of one holder would stop all hand-overs.
+        """
+        self._announced = {
+            node: seqs
+            for node, seqs in self._announced.items()
+            if self._quorum.may_deliver(node) and any(starmap(self.exchange.lacks, seqs.items()))
+        }
+        return sorted(self._announced)
+
+    def _note_announced(self, peer: NodeId, logs: Mapping[Origin, Position]) -> None:
+        """Later writes do not count, so the wait ends also in a busy space. Nor does what the holder has lost."""
+        if (first := self._announced.get(peer)) is not None:
+            self._announced[peer] = {it: min(seq, logs[it].seq) for it, seq in first.items() if it in logs}
+        elif not self._is_complete:
+            self._announced[peer] = {origin: position.seq for origin, position in logs.items()}
 
     def confirmed(self) -> list[NodeId]:
         """The other keepers that have all that this node has to hand over."""
@@ -343,7 +368,10 @@ class Holding:
 
     def on_answer(self, peer: NodeId, answer: Holds) -> None:
         self.exchange.on_answer(peer, answer)
-        if not self.has_disk and self._quorum.has_disk(peer) and (partner := self.exchange.partners.get(peer)):
+        partner = self.exchange.partners.get(peer)
+        if partner is not None and partner.answer is answer:
+            self._note_announced(peer, partner.logs)
+        if partner is not None and not self.has_disk and self._quorum.has_disk(peer):
             for origin, position in partner.logs.items():
                 self._stored[origin] = max(self._stored.get(origin, 0), position.saved)
         self.wake()

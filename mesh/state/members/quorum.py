@@ -265,6 +265,17 @@ class Quorum:
         member = self._members[node]
         return self._away_ns(member) <= self._lease_ns(member)
 
+    def may_deliver(self, node: NodeId) -> bool:
+        """Whether to wait for data that ``node`` has announced.
+
+        While the mesh is unreached, the end of a lease does not count: this node may be the one that is cut off.
+        """
+        if self.may_return(node):
+            return True
+        member = self._members.get(node)
+        is_silent = member is not None and member.state == "down" and not self._is_retired(node)
+        return is_silent and self._services.network.joining.misses_mesh()
+
     def missed_disks(self) -> list[NodeId]:
         """The other members with a disk that ``may_return``, unless one of them is present."""
         disks = [member.node for member in self._members.values() if member.durable]

@@ -1,0 +1,80 @@
+"""Remembers what neighbours announced of a space that this node fetches for the first time.
+
+``Logs`` forgets the claims of a neighbour when its link ends, since it can ask no other node for them. A cut would
+then look like the end of the fetch.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from mesh.protocol.effects import TRANSIENT, Slot
+from mesh.transport.identity import NodeId
+
+
+class FirstFetches:
+    """The first fetch of a space is over once the node is informed, has writes of others, and lacks nothing that was
+    announced. A space that had writes of others on this node's disk at the start has none.
+
+    It remembers at most ``logs_max`` logs. Further ones are awaited only while their neighbour is linked.
+    """
+
+    def __init__(self, me: NodeId | None, logs_max: int) -> None:
+        self._me = me
+        self._logs_max = logs_max
+        self.is_informed: Callable[[], bool] = lambda: False  # see ``Joining``
+        self.has_met = False  # a neighbour; all logs before that are from the disk
+        self._stored: set[str] = set()  # streams with writes of others from the disk …
+        self._received: set[str] = set()  # … and from neighbours
+        self.awaited: dict[str, dict[Slot, dict[NodeId, int]]] = {}  # by stream: who announced a log, and how much
+        self._count = 0  # of the logs in there
+
+    def is_over(self, stream: str) -> bool:
+        """Whether this node has fetched ``stream`` before."""
+        if stream in self.awaited:
+            return False
+        # The neighbour that answers first may be new itself, and have only its own writes.
+        return stream in self._stored or (stream in self._received and self.is_informed())
+
+    def on_new_log(self, slot: Slot) -> None:
+        """This node holds the beginning of a log."""
+        if slot.origin.node != self._me and not slot.stream.startswith(TRANSIENT):
+            (self._received if self.has_met else self._stored).add(slot.stream)
+
+    def on_claim(self, peer: NodeId, slot: Slot, seq: int) -> None:
+        """``peer`` holds ``slot`` up to ``seq``, which is more than this node has."""
+        if slot.stream.startswith(TRANSIENT) or self.is_over(slot.stream):
+            return
+        if slot not in self.awaited.get(slot.stream, ()):
+            if self._count >= self._logs_max:
+                return
+            self._count += 1
+        claims = self.awaited.setdefault(slot.stream, {}).setdefault(slot, {})
+        claims[peer] = max(seq, claims.get(peer, 0))
+
+    def on_held(self, slot: Slot, seq: int) -> None:
+        """This node holds ``slot`` up to ``seq``."""
+        self.retain(slot, lambda peer, upto: upto > seq)
+
+    def retain(self, slot: Slot, is_awaited: Callable[[NodeId, int], bool]) -> None:
+        """Forget the other claims to ``slot``."""
+        logs = self.awaited.get(slot.stream)
+        if logs is None or slot not in logs:
+            return
+        logs[slot] = {peer: upto for peer, upto in logs[slot].items() if is_awaited(peer, upto)}
+        if not logs[slot]:
+            del logs[slot]
+            self._count -= 1
+        if not logs:
+            del self.awaited[slot.stream]
+
+    def forget_log(self, slot: Slot) -> None:
+        """No more of ``slot`` will be fetched."""
+        self.retain(slot, lambda peer, upto: False)
+
+    def forget(self, is_ended: Callable[[str], bool]) -> None:
+        """Forget the streams that were dropped, or are no longer for all members."""
+        for stream in [*filter(is_ended, self.awaited)]:
+            self._count -= len(self.awaited.pop(stream))
+        self._stored = {stream for stream in self._stored if not is_ended(stream)}
+        self._received = {stream for stream in self._received if not is_ended(stream)}
