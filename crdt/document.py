@@ -11,7 +11,8 @@ from crdt.compat import Renamed
 from crdt.core.causal import Store
 from crdt.core.clock import VectorClock
 from crdt.core.errors import ActorReused, HistoryCut, InvalidValue, LogClosed
-from crdt.core.path import Step
+from crdt.core.marks import DEFAULT_MARKS
+from crdt.core.path import Route, Step
 from crdt.core.root_errors import MeshError
 from crdt.core.value import Value
 from crdt.defaults import copies, declared, reconciliation
@@ -116,7 +117,10 @@ class Document(Intake, Objects):
         return Table(self, key, model, index, strict)
 
     def defaults(self, values: Mapping[str, Any]) -> None:
-        """Declare initial values. Dicts and records become maps, lists become lists, and the rest become registers.
+        """Declare initial values. Dicts and records become maps, and the rest become registers.
+
+        Until its first write, a list or set can also be opened as a list or a set, a string as a text, an integer as a
+        counter, and a bool as a flag.
 
         A default is identified by its path. It is there once however many replicas declare it, loses to every write,
         and stays deleted once it is deleted. For that, ``apply`` and ``join`` may write a change. Raises
@@ -130,6 +134,10 @@ class Document(Intake, Objects):
 
     def expand(self, path: tuple[Step, ...], kind: str, value: Value) -> None:
         copies.expand(self, path, kind, value)
+
+    def excess(self, path: tuple[Step, ...]) -> int:
+        may_have_copies = DEFAULT_MARKS in self._root.children and not isinstance(path, Route)
+        return copies.excess(self, path) if may_have_copies else 0
 
     def reconcile(self, *, is_local: bool = False) -> None:
         if not self.stale.defaults or self._is_reconciling or self._transaction is not None:

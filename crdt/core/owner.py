@@ -69,6 +69,9 @@ class Owner(Protocol):
     def has_emptied(self, path: tuple[Step, ...], store: type[Store]) -> bool:
         """Whether the open transaction has emptied that object, so that only a default is left which it had hidden."""
 
+    def excess(self, path: tuple[Step, ...]) -> int:
+        """What the counter at ``path`` has too much, since several replicas have expanded its default."""
+
     def weakly(self, stamp: int) -> AbstractContextManager[None]:
         """Like ``together``. The registers that are written inside get ``stamp``."""
 

@@ -12,13 +12,15 @@ from typing import Any, Literal
 
 import msgspec
 
-from crdt.core.clock import INDEX_MASK
+from crdt.core.clock import INDEX_BITS, INDEX_MASK
 from crdt.core.hlc import DEFAULT_STAMP, EXPANDED_STAMP
 from crdt.core.path import Name
 from crdt.core.value import DEPTH_MAX, Value, pack
 from crdt.defaults.marks import Keys, mark_of
 from crdt.engine.writer import Writer
+from crdt.types.counter import CounterStore
 from crdt.types.elements import names_in
+from crdt.types.flag import Flag
 from crdt.types.handle import HANDLES
 from crdt.types.list import List
 from crdt.types.map import delete
@@ -32,10 +34,11 @@ class Copy(msgspec.Struct, array_like=True):
     """``runs`` has the sequence number of each operation that wrote ``value``, and how many elements it wrote."""
 
     path: tuple[str, ...]
-    kind: Literal["list", "set", "text", "counter"]
+    kind: Literal["list", "set", "set-remove-wins", "text", "counter"]
     value: list[Any] | str | int
     runs: list[tuple[int, int]]
     actor: str = ""  # not stored: the author of the mark
+    seq: int = 0  # nor is this: the operation that wrote the mark
 
     @property
     def elements(self) -> list[Any] | str:
@@ -63,6 +66,10 @@ def expand(doc: Writer, path: Keys, kind: str, value: Value) -> None:
                 for key, entry in value.items():
                     Map(doc, path)[key] = entry
             return
+        if isinstance(handle := HANDLES[kind](doc, path), Flag):
+            # The caller's write replaces this one, so the flag's own rule decides, and there is no copy to merge.
+            handle.enable()
+            return
         add_copy(doc, path, kind, value)
 
 
@@ -80,7 +87,7 @@ def _fill(doc: Writer, handle: Any, value: Value) -> list[list[int]]:
         case "counter":
             handle += value
             return []
-        case "set":
+        case "set" | "set-remove-wins":
             for element in value:
                 handle.add(element)
             return [[seq, 1] for seq in range(first, doc.upcoming)]
@@ -121,6 +128,7 @@ def copies_in(doc: Writer, mark: RegisterStore) -> list[Copy]:
         with suppress(msgspec.DecodeError):
             copy = _decode(raw)
             copy.actor = doc.actors.names[dot & INDEX_MASK]
+            copy.seq = dot >> INDEX_BITS
             if copy.is_sound:
                 copies.append(copy)
     return [copy for copy in copies if (copy.path, copy.kind) == (copies[0].path, copies[0].kind)]
@@ -131,12 +139,26 @@ def is_void(mark: RegisterStore) -> bool:
 
 
 def excess(doc: Writer, path: Keys) -> int:
-    """What later copies have added to the counter at ``path``. Only their authors can subtract it."""
+    """What surplus copies have added to the counter at ``path``. Only their authors can subtract it."""
     mark = doc.find(mark_of(path, "copies"), RegisterStore)
     if mark is None or not mark.more:
         return 0
-    counted = 0 if is_void(mark) else 1
-    return sum(copy.value for copy in copies_in(doc, mark)[counted:] if isinstance(copy.value, int))
+    return sum(copy.value for copy in surplus(doc, mark) if isinstance(copy.value, int))
+
+
+def surplus(doc: Writer, mark: RegisterStore) -> list[Copy]:
+    """The copies of a counter that count, and should not: all but the oldest, or all if the default was deleted."""
+    copies = [copy for copy in copies_in(doc, mark) if copy.kind == "counter"]
+    counting = [copy for copy in copies if _counts(doc, copy)]
+    was_deleted = is_void(mark) or len(counting) < len(copies)
+    return counting if was_deleted else counting[1:]
+
+
+def _counts(doc: Writer, copy: Copy) -> bool:
+    """Whether no delete has removed the amount of ``copy``, which is the first step in its author's row."""
+    store = doc.find(copy.path, CounterStore)
+    row = None if store is None else store.table.get(doc.actors.indices[copy.actor])
+    return row is not None and row.first <= copy.seq and not row.base[0]
 
 
 _decode = msgspec.msgpack.Decoder(Copy).decode

@@ -4,21 +4,26 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterator
 from contextlib import suppress
+from typing import Any
 
 import msgspec
 
+from crdt.core.causal import dots_of
 from crdt.core.clock import INDEX_MASK
 from crdt.core.errors import InvalidValue, TypeClash
 from crdt.core.hlc import DEFAULT_STAMP, RESTORED_STAMP
 from crdt.core.marks import RECORDS, TABLE_MARKS
 from crdt.core.path import as_wire
-from crdt.core.value import DEPTH_MAX, Value, check_key, pack
+from crdt.core.value import DEPTH_MAX, Value, check_key, pack, unpack
 from crdt.defaults.copies import VOID, add_copy
 from crdt.defaults.marks import Keys, mark_of, shown_at, withdraw
 from crdt.engine.writer import Writer
-from crdt.types.map import MapStore, delete
+from crdt.types.flag import Flag
+from crdt.types.handle import HANDLES
+from crdt.types.map import Delete, MapStore, delete
 from crdt.types.placeholders import EMPTY, stands_for
 from crdt.types.register import RegisterStore, assign
+from crdt.types.remove_wins_set import StrictSetStore
 
 
 class Declared(msgspec.Struct, array_like=True):
@@ -99,7 +104,7 @@ def reconcile(doc: Writer, mark: Declared, is_local: bool) -> None:
     shows_default = shown is not None and shown.is_default()
     is_replaced = mark.is_replaced or not shows_default or _is_overwritten(doc, path)
     if is_replaced and shows_default and not _is_restored(doc, path):
-        delete(doc, path)
+        _delete_default(doc, path)
     if is_replaced and not mark.is_replaced:
         assign(doc, mark_of(path, "declared"), [list(path), True])
     if is_replaced and shown_at(doc, mark_of(path, "copies")) is None:
@@ -107,6 +112,31 @@ def reconcile(doc: Writer, mark: Declared, is_local: bool) -> None:
     # Else a register would keep one write for each run of a script. Only the few runs that win leave theirs.
     _withdraw_if_lost(doc, path)
     _withdraw_if_lost(doc, mark_of(path, "declared"))
+
+
+def _delete_default(doc: Writer, path: Keys) -> None:
+    """Delete the default that shows at ``path``, but not the removals of a remove-wins set or flag beside it.
+
+    They have yet to win over concurrent additions. A delete takes all of this actor's, so those are written again.
+    """
+    stores = [store for store in doc.find(path[:-1], MapStore).at(path[-1]) if isinstance(store, StrictSetStore)]
+    if not stores:
+        delete(doc, path)
+        return
+    own = [
+        (store.kind, raw)
+        for store in stores
+        for raw, cell in sorted(store.removed.items())
+        if any(dot & INDEX_MASK == doc.index for dot in dots_of(cell))
+    ]
+    with doc.together():
+        doc.write(Delete(as_wire(path), doc.seen(shown_at(doc, path).dots()), []))
+        for kind, raw in own:
+            handle: Any = HANDLES[kind](doc, path)
+            if isinstance(handle, Flag):
+                handle.disable()
+            else:
+                handle.discard(unpack(raw))
 
 
 def _settle_without_copy(doc: Writer, path: Keys, is_local: bool) -> None:

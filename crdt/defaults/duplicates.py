@@ -18,32 +18,29 @@ import msgspec
 from crdt.core.clock import INDEX_BITS
 from crdt.core.errors import TypeClash
 from crdt.core.marks import key_for
-from crdt.core.path import Name
+from crdt.core.path import Name, as_wire
 from crdt.core.value import Value, canonical
 from crdt.defaults.copies import Copy
 from crdt.defaults.marks import mark_of, withdraw
 from crdt.engine.writer import Writer
 from crdt.sequence.difference import difference
-from crdt.types.add_wins_set import Set, SetStore
 from crdt.types.counter import Counter, CounterStore
 from crdt.types.elements import names_in, remove_at
 from crdt.types.handle import HANDLES
+from crdt.types.map import Delete
 from crdt.types.objects import Map
 from crdt.types.register import RegisterStore, assign
 from crdt.types.text import Text
 
+SETS = ("set", "set-remove-wins")
 Token = Hashable  # equal for the same element in two copies
 
 
 def merge(doc: Writer, copies: list[Copy]) -> None:
-    """Make the object show each element of its copies once. ``copies`` has the oldest first."""
+    """Make the list, set or text show each element of its copies once. ``copies`` has the oldest first."""
     oldest = copies[0]
     own = next((copy for copy in copies[1:] if copy.actor == doc.actor), None)
-    if oldest.kind == "counter":
-        if own is not None:
-            _withdraw(doc, own)
-        return
-    if oldest.kind == "set":
+    if oldest.kind in SETS:
         _merge_sets(doc, copies)
         return
     _Sequence(doc, copies).merge()
@@ -54,21 +51,31 @@ def merge(doc: Writer, copies: list[Copy]) -> None:
 def discard(doc: Writer, copies: list[Copy]) -> None:
     """Remove the elements of all copies, and leave what was added to them."""
     kind = copies[0].kind
-    if kind == "set":
+    if kind in SETS:
         _discard_elements(doc, copies, [element for copy in copies for element in copy.elements])
-    elif kind != "counter":
+    else:
         _Sequence(doc, copies).erase([name for copy in copies for name in copy.names()])
     for copy in copies:
         if copy.actor == doc.actor:
             _withdraw(doc, copy)
 
 
+def subtract(doc: Writer, surplus: list[Copy]) -> None:
+    """Take this actor's own copy out of a counter, if it is one of these."""
+    for copy in surplus:
+        if copy.actor != doc.actor or not isinstance(copy.value, int):
+            continue
+        counter = Counter(doc, copy.path)
+        edits = doc.find(copy.path, CounterStore).table[doc.index].total - copy.value
+        # A decrement would survive a concurrent delete of the counter, and leave the negative of the default.
+        # So this actor removes its own steps, and repeats those of the program.
+        doc.write(Delete(as_wire(copy.path), (), []))
+        counter += edits
+        _withdraw(doc, copy)
+
+
 def _withdraw(doc: Writer, copy: Copy) -> None:
-    """Remove the mark of this actor's own copy, and what that has added to a counter."""
-    store = doc.find(copy.path, CounterStore) if copy.kind == "counter" else None
-    if store is not None and doc.index in store.table and not store.is_spent(doc.index):
-        counter: Any = Counter(doc, copy.path)
-        counter -= copy.value
+    """Remove the mark of this actor's own copy."""
     withdraw(doc, mark_of(copy.path, "copies"))
 
 
@@ -113,24 +120,26 @@ def _mask(tokens: list[Token], removed: set[Token]) -> bytes:
 
 
 def _merge_sets(doc: Writer, copies: list[Copy]) -> None:
-    handle = Set(doc, copies[0].path)
+    store = doc.find(copies[0].path, HANDLES[copies[0].kind]._store)  # a handle would show a default that came late
     elements = {
         token: element
         for copy in copies
         for token, element in zip(_tokens(copy, copies[0]), copy.elements, strict=True)
     }
-    removed = _removed(doc, copies, [token for token, element in elements.items() if element not in handle])
+    missing = [token for token, element in elements.items() if store is None or not store.has(canonical(element))]
+    removed = _removed(doc, copies, missing)
     _discard_elements(doc, copies, [element for token, element in elements.items() if token in removed])
 
 
 def _discard_elements(doc: Writer, copies: list[Copy], elements: list[Value]) -> None:
-    handle = Set(doc, copies[0].path)
+    handle: Any = HANDLES[copies[0].kind](doc, copies[0].path)
     copied = {seq << INDEX_BITS | doc.actors.indices[actor] for copy in copies for actor, seq, _ in copy.names()}
     for element in elements:
-        if element in handle:
-            additions = doc.find(handle._path, SetStore).at(canonical(element))
-            if copied.issuperset(additions):  # else the program has added it again
-                handle.discard(element)
+        store = doc.find(handle._path, handle._store)
+        raw = canonical(element)
+        # An addition that is no copy is the program's, and stays.
+        if store is not None and store.has(raw) and copied.issuperset(store.at(raw)):
+            handle.discard(element)
 
 
 class _Sequence:

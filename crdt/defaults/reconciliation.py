@@ -11,7 +11,7 @@ from crdt.core.errors import CrdtError
 from crdt.core.marks import DEFAULT_MARKS
 from crdt.core.value import DEPTH_MAX, sorted_keys
 from crdt.defaults import declared, duplicates
-from crdt.defaults.copies import copies_in, is_void
+from crdt.defaults.copies import copies_in, is_void, surplus
 from crdt.defaults.marks import Keys, Section, mark_of
 from crdt.engine.writer import Writer
 from crdt.types.map import MapStore
@@ -27,9 +27,14 @@ def reconcile(doc: Writer, is_local: bool) -> None:
             for place, mark in _marks(doc, group, "copies"):
                 with suppress(msgspec.DecodeError, CrdtError), doc.together():
                     copies = copies_in(doc, mark)
-                    if copies and _belongs_at(place, copies[0].path):
-                        settle = duplicates.discard if is_void(mark) else duplicates.merge
-                        settle(doc, copies)
+                    if not copies or not _belongs_at(place, copies[0].path):
+                        continue
+                    if copies[0].kind == "counter":
+                        duplicates.subtract(doc, surplus(doc, mark))
+                    elif is_void(mark):
+                        duplicates.discard(doc, copies)
+                    else:
+                        duplicates.merge(doc, copies)
             for place, mark in _marks(doc, group, "declared"):
                 with suppress(msgspec.DecodeError, CrdtError):
                     default = _decode(mark.mark(doc.actors))

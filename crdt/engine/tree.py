@@ -22,7 +22,7 @@ class Tree:
     """Typed objects in maps and lists, which are made on the way to what is written. See ``Document``.
 
     Internal: ``actors``, ``on_access``, ``shown_path``, ``value_at``, ``find``, ``target``, ``expand``,
-    ``has_emptied``, ``holders``, ``settle``.
+    ``excess``, ``has_emptied``, ``holders``, ``settle``.
     """
 
     def __init__(self) -> None:
@@ -116,6 +116,10 @@ class Tree:
 
     def expand(self, path: tuple[Step, ...], kind: str, value: Value) -> None:
         """Replace what is at ``path`` with an object of that kind which shows ``value``."""
+        raise NotImplementedError
+
+    def excess(self, path: tuple[Step, ...]) -> int:
+        """What the counter at ``path`` has too much, since several replicas have expanded its default."""
         raise NotImplementedError
 
     def has_emptied(self, path: tuple[Step, ...], store: type[Store]) -> bool:

@@ -26,6 +26,7 @@ from crdt.core.path import SHORT_KEY, check_path
 from crdt.core.value import Value, check_packed, pack, unpack
 from crdt.types import set_elements
 from crdt.types.map import empty
+from crdt.types.placeholders import default_of
 from crdt.types.set_algebra import Algebra
 from crdt.types.set_elements import Cells, put_back
 
@@ -163,7 +164,7 @@ class Set(Algebra):
 
     def pop(self) -> Value:
         """Remove and return one element. Raises ``KeyError`` if the set is empty."""
-        store = self._doc.find(self._path, self._store)
+        store = self._readable()
         if store is None or not store.is_live():
             raise KeyError("pop from an empty set")
         element = unpack(next(iter(store.members())))
@@ -176,15 +177,23 @@ class Set(Algebra):
             super().clear()
 
     def __contains__(self, element: Value) -> bool:
-        store = self._doc.find(self._path, self._store)
+        store = self._readable()
         return store is not None and store.has(pack(element))
 
     def __len__(self) -> int:
-        store = self._doc.find(self._path, self._store)
+        store = self._readable()
         return 0 if store is None else len(store.members())
 
     @property
     def value(self) -> list[Value]:
         """The elements as a list, in the same order on every replica. Empty if the set does not exist."""
-        store = self._doc.find(self._path, self._store)
+        store = self._readable()
         return [] if store is None else store.value(self._doc.actors)
+
+    def _readable(self) -> Any:
+        """The store of this set, or a temporary one with the elements of its default. None if there is neither."""
+        store = self._doc.find(self._path, self._store)
+        if (store is None or not store.is_live()) and (elements := default_of(self._doc, self._path, self._store)):
+            store = self._store()
+            store.added = dict.fromkeys(map(pack, elements), 0)
+        return store

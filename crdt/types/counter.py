@@ -15,6 +15,7 @@ from crdt.core.errors import InvalidBytes, InvalidValue
 from crdt.core.path import SHORT_KEY, check_path
 from crdt.types.counter_rows import NOTHING, ForgetRows, Row, RowStore, narrow, wide
 from crdt.types.number import Number
+from crdt.types.placeholders import default_of
 
 AMOUNT_MAX = (1 << 63) - 1
 
@@ -138,7 +139,9 @@ class Counter(Number):
     def value(self) -> int:
         """The current value. 0 if the counter does not exist."""
         store = self._doc.find(self._path, CounterStore)
-        return 0 if store is None else store.number
+        if store is None or not (store.number or store.is_live()):
+            return default_of(self._doc, self._path, CounterStore) or 0
+        return store.number - self._doc.excess(self._path)  # type: ignore[no-any-return]
 
 
 def whole(amount: object) -> int:

@@ -35,10 +35,12 @@ class SequenceHandle(Container):
 
     def cursor(self, index: int) -> Cursor:
         """Return a cursor that follows the element now at ``index``. A cursor at the end stays at the end."""
-        store = self._doc.find(self._path, self._store)
         size, index = len(self), operator.index(index)
         if not 0 <= index <= size:
             raise IndexError(f"index {index} of {size}")
+        store = self._doc.find(self._path, self._store)
+        if size and (store is None or not store.spans.live):
+            store = self._doc.target(self._path, self._store)  # the elements of a default have no names yet
         return self._cursor_of([] if index == size else list(runs_from(store, index)))
 
     def cursor_from(self, anchor: str) -> Cursor:

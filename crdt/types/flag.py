@@ -12,6 +12,7 @@ from crdt.core.path import check_path
 from crdt.core.value import pack
 from crdt.types.add_wins_set import Put, SetStore
 from crdt.types.handle import Handle
+from crdt.types.placeholders import default_of
 from crdt.types.remove_wins_set import Concede, PutStrict, Settle, StrictSetStore
 
 ON = pack(True)
@@ -87,17 +88,18 @@ class Flag(Handle):
 
     def disable(self) -> None:
         """Set the flag to ``False``."""
-        if self._doc.target(self._path, self._store) is not None and self.value:
+        self._doc.target(self._path, self._store, False)  # raises for another type
+        if self.value:
             self._write(False)
 
     @property
     def value(self) -> bool:
         """Whether the flag is enabled. ``False`` if it does not exist."""
         store = self._doc.find(self._path, self._store)
-        return store is not None and store.has(ON)
+        return (store is not None and store.has(ON)) or bool(default_of(self._doc, self._path, self._store))
 
     def _write(self, on: bool) -> None:
-        store = self._doc.find(self._path, self._store)
+        store = self._doc.target(self._path, self._store)
         seen = () if store is None else self._doc.seen(store.at(ON))
         self._doc.write(self._turn(self._wire, on, seen))
 

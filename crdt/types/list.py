@@ -19,11 +19,11 @@ from crdt.sequence.entries import OBJECT, EraseObjects, EraseValues, InsertObjec
 from crdt.sequence.fugue import ROOT
 from crdt.sequence.moves import Move
 from crdt.sequence.nested import ListStore
-from crdt.types.cursor import Cursor, SequenceHandle
+from crdt.types.cursor import SequenceHandle
 from crdt.types.handle import HANDLES, Handle, shown
 from crdt.types.map import MapStore
 from crdt.types.objects import Places
-from crdt.types.placeholders import stands_for
+from crdt.types.placeholders import default_of
 
 H = TypeVar("H", bound=Handle)
 
@@ -180,23 +180,15 @@ class List(SequenceHandle, Places[int]):
         store = self._readable()
         return 0 if store is None else store.spans.live
 
-    def cursor(self, index: int) -> Cursor:
-        """Return a cursor that follows the element now at ``index``. A cursor at the end stays at the end."""
-        if self:
-            self._doc.target(self._path, ListStore)  # the elements of a default have no names yet
-        return super().cursor(index)
-
     def _readable(self) -> Any:
         """The store of this list, or a temporary one with the elements of its default. None if there is neither."""
         doc = self._doc
         store = doc.find(self._path, ListStore)
-        if store is not None and (store.spans.live or doc.has_emptied(self._path, ListStore)):
+        if store is not None and store.spans.live:
             return store
-        parent = doc.find(self._path[:-1], MapStore)
-        default = None if parent is None else parent.shown(self._path[-1])
-        if default is not None and stands_for(default, "list", self._path, doc.actors):
-            store = parent.made(ListStore)
-            if values := default.value(doc.actors):
+        if (values := default_of(doc, self._path, ListStore)) is not None:
+            store = doc.find(self._path[:-1], MapStore).made(ListStore)
+            if values:
                 store.insert(1 << INDEX_BITS, [pack(value) for value in values], ROOT)
         return store
 

@@ -1,24 +1,51 @@
-"""Registers that stand for another object until its first write: a default list, and any empty default."""
+"""Registers that stand for another object until its first write: defaults, and the empty values of ``from_value``."""
 
 from __future__ import annotations
 
 from crdt.core.actors import ActorTable, is_genesis
 from crdt.core.causal import Store
+from crdt.core.owner import Owner
 from crdt.core.path import Step
 from crdt.core.value import Value, pack
+from crdt.types.map import MapStore
 from crdt.types.register import RegisterStore
 
 EMPTY: dict[str, Value] = {"map": {}, "list": [], "set": [], "text": "", "counter": 0}  # by kind
+# The type of the defaults that can become an object of each kind. A set is declared as a list.
+DEFAULT_TYPES: dict[str, type] = {
+    "list": list,
+    "set": list,
+    "set-remove-wins": list,
+    "text": str,
+    "counter": int,
+    "flag": bool,
+    "flag-disable-wins": bool,
+}
+AMOUNT_BITS = 63  # of one step of a counter
 
 
 def stands_for(store: Store | None, kind: str, path: tuple[Step, ...], names: ActorTable) -> bool:
     """Whether ``store``, which shows at ``path``, can become an object of that kind."""
-    if type(store) is not RegisterStore or kind not in EMPTY:
+    if type(store) is not RegisterStore:
         return False
-    is_empty = store.mark(names) == pack(EMPTY[kind])
+    is_empty = kind in EMPTY and store.mark(names) == pack(EMPTY[kind])
     if is_genesis(store.author(names)):
         return is_empty and kind in ("map", "list")
     if not store.is_default():
         return False
+    if is_empty:
+        return True
+    value = store.value(names)
+    if type(value) is int and value.bit_length() > AMOUNT_BITS:
+        return False
     is_under_keys = all(type(step) is str for step in path)
-    return is_empty or (kind == "list" and is_under_keys and type(store.value(names)) is list)
+    return is_under_keys and type(value) is DEFAULT_TYPES.get(kind)
+
+
+def default_of(doc: Owner, path: tuple[Step, ...], store: type[Store]) -> Value:
+    """The value of the default that stands for an object of that type at ``path``, or None."""
+    parent = doc.find(path[:-1], MapStore)
+    shown = None if parent is None else parent.shown(path[-1])
+    if shown is None or not stands_for(shown, store.kind, path, doc.actors) or doc.has_emptied(path, store):
+        return None
+    return shown.value(doc.actors)

@@ -209,6 +209,6 @@ class StrictSet(Set):
 
     def _write(self, element: Value, present: bool) -> None:
         raw = pack(element)
-        store = self._doc.find(self._path, self._store)
+        store = self._doc.target(self._path, self._store)
         seen = () if store is None else self._doc.seen(store.at(raw))
         self._doc.write(self._put(self._wire, raw, present, seen))

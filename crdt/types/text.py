@@ -18,6 +18,7 @@ from crdt.sequence.edits import Erase, Insert
 from crdt.sequence.fugue import ROOT
 from crdt.sequence.purge import Purge
 from crdt.sequence.sequence import SequenceStore
+from crdt.types.placeholders import default_of
 from crdt.types.reading import Readable
 
 CHUNK = VALUE_BYTES_MAX // 4  # as many code points surely fit
@@ -91,12 +92,15 @@ class Text(Readable):
         if type(text) is not str or not text.isascii():
             _require_text(text)
         doc = self._doc
-        store = doc.target(self._wire, TextStore)
-        size, index = 0 if store is None else store.spans.live, operator.index(index)
+        store = doc.target(self._wire, TextStore, False)
+        is_empty = store is None or not store.spans.live
+        size, index = len(self) if is_empty else store.spans.live, operator.index(index)
         if index < 0:
             index += size
         if not 0 <= index <= size:
             raise IndexError(f"index {index} of a text of {size}")
+        if is_empty:
+            store = doc.target(self._wire, TextStore)  # a default is expanded only for a valid index
         if len(text) <= CHUNK:
             if text:
                 doc.write(InsertText(self._wire, self._place(store, index), text), True)
@@ -161,7 +165,10 @@ class Text(Readable):
         if not places:
             return ""
         low, high = sorted((places[0], places[-1]))
-        return self._doc.find(self._path, TextStore).part(low, high + 1 - low)[:: places.step]  # type: ignore[no-any-return]
+        store = self._doc.find(self._path, TextStore)
+        if store is None or not store.spans.live:
+            return self.value[index]
+        return store.part(low, high + 1 - low)[:: places.step]  # type: ignore[no-any-return]
 
     def __delitem__(self, index: int | slice) -> None:
         self._drop(index)
@@ -174,7 +181,13 @@ class Text(Readable):
     def value(self) -> str:
         """The content as a ``str``. Empty if the text does not exist."""
         store = self._doc.find(self._path, TextStore)
-        return "" if store is None else store.content()
+        if store is None or not store.spans.live:
+            return default_of(self._doc, self._path, TextStore) or ""
+        return store.content()  # type: ignore[no-any-return]
+
+    def __len__(self) -> int:
+        store = self._doc.find(self._path, TextStore)
+        return len(self.value) if store is None or not store.spans.live else store.spans.live
 
     def _there(self, index: int, count: int) -> tuple[int, int]:
         """``count`` code points from ``index`` on, counted from the beginning. Raises ``IndexError``."""

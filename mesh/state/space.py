@@ -201,7 +201,10 @@ class Space(Objects):
         return Table(self._doc, key, model, index, self._watchable, self._name_of, strict)
 
     def defaults(self, values: Mapping[str, Any]) -> None:
-        """Declare initial values. Dicts and records become maps, lists become lists, and the rest become registers.
+        """Declare initial values. Dicts and records become maps, and the rest become registers.
+
+        Until its first write, a list or set can also be opened as a list or a set, a string as a text, an integer as a
+        counter, and a bool as a flag.
 
         Call it at each start, also offline. A default is identified by its path. It is there once however many nodes
         declare it, loses to every write, and stays deleted once it is deleted. Raises ``InvalidValue``, and
