@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Iterable
-from contextlib import aclosing, closing
+from contextlib import aclosing, closing, nullcontext, suppress
 from copy import copy
 from dataclasses import dataclass
 from datetime import timedelta
@@ -16,23 +16,26 @@ from typing import TypeAlias
 from mesh.base.callbacks import log
 from mesh.base.dangers import Danger
 from mesh.base.durations import to_seconds
+from mesh.base.errors import MeshError
 from mesh.core.extension import UNREACHED
 from mesh.core.node import CoreNode
 from mesh.core.stale_handles import require_current
 from mesh.extensions.blobs.cache import BlobCache
 from mesh.extensions.blobs.chunks import Fingerprint, is_name
 from mesh.extensions.blobs.download import Download
-from mesh.extensions.blobs.extension import LIST
+from mesh.extensions.blobs.extension import DELETED, LIST
 from mesh.extensions.blobs.listing import list_all
 from mesh.extensions.blobs.log import BLOB, FIRST, FOREVER_MS, TOMBSTONE_MS, is_tombstone, tombstone
 from mesh.extensions.blobs.lookup import Lookup, locate
+from mesh.extensions.blobs.questions import PATIENCE_S
 from mesh.extensions.blobs.rights import WRITE_BLOBS
 from mesh.extensions.blobs.shard import Shard
 from mesh.extensions.blobs.sources import Bytes, File, Readable, Source, Staged, Work, as_stream, evenly
 from mesh.extensions.blobs.temporary import OutputFile
 from mesh.extensions.blobs.upload import Upload
 from mesh.extensions.blobs.wire import COPIES, DONE, UNOWNED, Extend, Header
-from mesh.extensions.storage.errors import BlobDamaged, BlobNotDeleted, KeepersUnreachable
+from mesh.extensions.storage.errors import BlobDamaged, BlobNotDeleted, KeepersUnreachable, UnknownBlob
+from mesh.transport.identity import NodeId
 
 Data: TypeAlias = (
     "bytes | bytearray | memoryview | str | os.PathLike[str] | Readable | Iterable[bytes] | AsyncIterable[bytes]"
@@ -63,12 +66,15 @@ class Blobs:
 
     Store one with ``ref = await node.blobs.put(data)``, and read it on any node with ``await node.blobs.get(ref)``.
     ``async for ref in node.blobs`` lists all blobs.
+
+    A node caches the blobs that it has stored or read, also on its disk, up to ``blob_cache_bytes_max``. It reads them
+    from there while their keepers are unreachable, unless they have expired or it has heard of their deletion.
     """
 
-    def __init__(self, node: CoreNode, shard: Shard) -> None:
+    def __init__(self, node: CoreNode, shard: Shard, cache: BlobCache) -> None:
         self._node, self._shard, self._context = node, shard, shard.context
         self._offload: Work = shard.context.offload
-        self._cache = BlobCache(shard.context.config.state.blob_cache_bytes_max)
+        self._cache = cache
         self._staged = count(1)
         self._taken_for: str | None = None  # a namespace
 
@@ -125,7 +131,28 @@ class Blobs:
 
     async def _send(self, source: Source, name: Fingerprint, copies: int, keep_ms: int) -> BlobRef:
         await self._wait_for_mesh()
-        return BlobRef(str(name), name.size, await Upload(self._shard, source, name, copies, keep_ms).run())
+        upload = Upload(self._shard, source, name, copies, keep_ms)
+        ref = BlobRef(str(name), name.size, await upload.run())
+        with suppress(OSError, MeshError):  # the blob is stored, even if its source can no longer be read
+            await self._cache_source(source, ref, upload.until_ms)
+        return ref
+
+    async def _cache_source(self, source: Source, ref: BlobRef, until_ms: int) -> None:
+        if await self._cache.get(ref.name, until_ms) is not None:
+            return
+        with self._cache.reserve(ref.name, ref.size, until_ms) as entry:
+            if entry is None:
+                return
+            name = Fingerprint()
+            kept = []
+            async with aclosing(source.parts()) as parts:
+                async for part in parts:
+                    name.add(part)
+                    kept.append(part)
+                    if name.size > ref.size:
+                        break
+            if str(name) == ref.name:  # a file may have changed since it was sent
+                await self._cache.add(entry, kept)
 
     # -- deleting ----------------------------------------------------------------------------------------------------
 
@@ -135,8 +162,9 @@ class Blobs:
         A keeper that is offline removes its copy when it returns. The same data can be put again. Raises
         ``KeepersUnreachable`` and ``BlobNotDeleted``.
 
-        Until an offline keeper learns of the delete, the nodes that reach it can still read the blob. A put on the
-        other side of a network partition wins over the delete.
+        Until an offline keeper learns of the delete, the nodes that reach it can still read the blob. So can a node
+        that has missed the delete and has the blob in its cache, while it reaches no keeper. A put on the other side of
+        a network partition wins over the delete.
         """
         id = name_of(ref)
         self._context.require(WRITE_BLOBS)
@@ -153,6 +181,7 @@ class Blobs:
         if not holders:
             if unreached and not found.headers:
                 raise KeepersUnreachable(id, unreached)
+            await self._cache.discard(id)
             return False
         self._context.dangers.begin(self._danger_of_delete(ref))
         # The epoch comes from the copies and not from a clock, so it is below that of every later put.
@@ -169,7 +198,14 @@ class Blobs:
                 raise KeepersUnreachable(id, first or placement.away)
             raise BlobNotDeleted(id, first, "cannot write to their disks. Free some space there")
         await shard.questions.ask_all([each for each in members if each not in first], question)
+        others = [peer.id for peer in self._context.peers.values() if peer.is_present and peer.id != self._context.id]
+        await asyncio.gather(self._cache.discard(id), *(self._report_delete(member, id) for member in others))
         return True
+
+    async def _report_delete(self, member: NodeId, id: str) -> None:
+        """Otherwise ``member`` would read the blob from its cache as soon as the keepers are unreachable."""
+        with suppress(MeshError):  # it learns of the delete at its next read that reaches a keeper
+            await self._context.request(member, DELETED, id, timeout=PATIENCE_S)
 
     def _danger_of_delete(self, ref: BlobRef | str) -> Danger:
         loss = "all copies of the blob are removed, also for other programs that have put the same data"
@@ -202,32 +238,48 @@ class Blobs:
         """Yield the parts of a blob in order. A part that is damaged on one keeper is read from another."""
         id = name_of(ref)
         await self._wait_for_mesh()
+        count = 0
+        try:
+            async with aclosing(self._read_online(id)) as parts:
+                async for data in parts:
+                    count += 1
+                    yield data
+        except UnknownBlob:
+            await self._cache.discard(id)
+            raise
+        except KeepersUnreachable:
+            require_current(self._context, self._taken_for)
+            cached = await self._cache.get(id)
+            if cached is None:
+                raise
+            for data in cached[count:]:  # all copies of a blob have the same parts
+                yield data
+
+    async def _read_online(self, id: str) -> AsyncGenerator[bytes, None]:
         # The keepers are asked also for a cached blob, which may have been deleted.
         header = await locate(self._shard, id)
-        cached = self._cache.get(id)
-        if cached is not None:
+        cached = await self._cache.get(id, header.until_ms)
+        # The first read downloads it even so, or its author would never learn that the keepers' copies are damaged.
+        if cached is not None and self._cache.was_downloaded(id):
             for data in cached:
                 yield data
             return
         name = Fingerprint()
-        size = header.head["size"]
-        is_kept = self._cache.reserve(size)
         kept: list[bytes] = []
-        try:
+        space = self._cache.reserve(id, header.head["size"], header.until_ms) if cached is None else nullcontext()
+        with space as entry:
             async with aclosing(Download(self._shard, header).parts()) as parts:
                 async for data in parts:
                     name.add(data)
                     if data:
-                        if is_kept:
+                        if entry is not None:
                             kept.append(data)
                         yield data
-        finally:
-            if is_kept:
-                self._cache.release(size)
-        if str(name) != id:
-            raise BlobDamaged(id, [])
-        if is_kept:
-            self._cache.add(id, kept)
+            if str(name) != id:
+                raise BlobDamaged(id, [])
+            if entry is not None:
+                await self._cache.add(entry, kept)
+        self._cache.note_download(id)
 
     async def __aiter__(self) -> AsyncIterator[BlobRef]:
         await self._wait_for_mesh()

@@ -1,46 +1,213 @@
-"""The blobs that a node has read lately, in memory. A name is the hash of the content, so no entry is ever stale."""
+"""The blobs that a node has stored or read lately, in memory and on its disk, so that it can read them offline.
+
+A name is the hash of the content, so the data of an entry is never stale. But the blob may have been deleted. So a
+reader asks the keepers first, and relies on the cache alone only if none of them answers.
+
+    b/ID        the size of a blob, when it expires, and its place in the order of writing
+    p/ID/INDEX  a part
+
+The first is written first and removed last, so a crash leaves no part that nothing refers to.
+"""
 
 from __future__ import annotations
 
+import asyncio
 from collections import OrderedDict
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 
+from mesh.base.errors import Closed, StorageFault
+from mesh.core.extension import Context
+from mesh.extensions.blobs.chunks import CHUNK_BYTES, Fingerprint
+from mesh.extensions.blobs.log import SLACK_MS
+
+STORE = "mesh.blob-cache"
 ENTRY_BYTES = 512  # what a blob counts beside its data
+WRITES_MAX = 6  # parts in one commit, which has at most 1 MiB
+REMOVALS_MAX = 4096  # keys in one commit
+
+
+@dataclass(eq=False, slots=True)
+class Entry:
+    """One blob. ``until_ms`` is by this node's clock. ``parts`` is None while they are only on disk."""
+
+    id: str
+    size: int
+    until_ms: int
+    parts: list[bytes] | None = None
+    number: int = 0  # its place in the order of writing; 0 if it is not on disk
+    was_downloaded: bool = False  # since the start
+
+    @property
+    def weight(self) -> int:
+        return self.size + ENTRY_BYTES
+
+    @property
+    def keys(self) -> list[str]:
+        """Those of its parts."""
+        return [f"p/{self.id}/{index}" for index in range(-(-self.size // CHUNK_BYTES))]
 
 
 class BlobCache:
-    """Holds at most ``bytes_max``. The blob that was not read for longest is dropped first."""
+    """Holds at most ``blob_cache_bytes_max``. The blob that was not used for longest is dropped first.
 
-    def __init__(self, bytes_max: int) -> None:
-        self._bytes_max = bytes_max
-        self._parts: OrderedDict[str, list[bytes]] = OrderedDict()
+    After a restart, the order is that in which they were written. While the disk is almost full or fails, new blobs
+    stay only in memory. No call raises because of the disk.
+    """
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._store = context.store(STORE)
+        self._bytes_max = context.config.state.blob_cache_bytes_max
+        self._entries: OrderedDict[str, Entry] = OrderedDict()
         self._size = 0
-        self._reserved = 0  # for downloads under way
+        self._coming: list[Entry] = []  # they are being read, and have their space
+        self._reserved = 0
+        self._dropped: list[Entry] = []  # they are still on disk
+        self._number = 0
+        self._is_loaded = False
+        self._turn = asyncio.Lock()  # for the disk, so that a removal and a write of one blob do not mix
 
-    def get(self, id: str) -> list[bytes] | None:
-        """Return the parts of a blob, or None."""
-        if id in self._parts:
-            self._parts.move_to_end(id)
-        return self._parts.get(id)
+    async def get(self, id: str, until_ms: int | None = None) -> list[bytes] | None:
+        """Return the parts of a blob, or None.
 
-    def reserve(self, size: int) -> bool:
-        """Make space for a download of ``size`` bytes, if that is possible. ``release`` has to follow then."""
-        if self._reserved + size + ENTRY_BYTES > self._bytes_max:
+        ``until_ms`` is the expiry that its keepers have just reported. Without it, the last known one counts.
+        """
+        await self._load()
+        entry = self._entries.get(id)
+        if entry is None:
+            return None
+        self._entries.move_to_end(id)
+        if entry.parts is None:
+            entry.parts = await self._read(entry)
+        if entry.parts is None or (until_ms is None and entry.until_ms <= self._context.now_ms()):
+            await self.discard(id)
+            return None
+        if until_ms is not None and abs(until_ms - entry.until_ms) > SLACK_MS:
+            entry.until_ms = until_ms
+            await self._save(entry)
+        return entry.parts
+
+    def was_downloaded(self, id: str) -> bool:
+        """Whether ``note_download`` was called for the blob, since it came into the cache and since the start."""
+        return id in self._entries and self._entries[id].was_downloaded
+
+    def note_download(self, id: str) -> None:
+        if id in self._entries:
+            self._entries[id].was_downloaded = True
+
+    @contextmanager
+    def reserve(self, id: str, size: int, until_ms: int) -> Iterator[Entry | None]:
+        """Make space for a blob that ``get`` has not found. The block gets None if it does not fit.
+
+        Otherwise it reads the parts, and passes them to ``add`` with the entry.
+        """
+        entry = Entry(id, size, until_ms)
+        if self._reserved + entry.weight > self._bytes_max:
+            yield None
+            return
+        self._coming.append(entry)
+        self._reserved += entry.weight
+        self._make_space()
+        try:
+            yield entry
+        finally:
+            self._release(entry)
+
+    async def add(self, entry: Entry, parts: list[bytes]) -> None:
+        """Keep a blob, unless it was discarded while it was read."""
+        if self._release(entry) and entry.id not in self._entries:
+            entry.parts = parts
+            self._entries[entry.id] = entry
+            self._size += entry.weight
+            await self._save(entry)
+
+    async def discard(self, id: str) -> None:
+        """Remove a blob that no longer exists."""
+        await self._load()
+        for entry in [entry for entry in self._coming if entry.id == id]:
+            self._release(entry)
+        if id in self._entries:
+            self._drop(id)
+        if self._dropped:
+            await self._save()
+
+    def _release(self, entry: Entry) -> bool:
+        """Whether it still had its space."""
+        if entry not in self._coming:
             return False
-        self._reserved += size + ENTRY_BYTES
-        while self._size + self._reserved > self._bytes_max:
-            _, parts = self._parts.popitem(last=False)
-            self._size -= _size_of(parts)
+        self._coming.remove(entry)
+        self._reserved -= entry.weight
         return True
 
-    def release(self, size: int) -> None:
-        self._reserved -= size + ENTRY_BYTES
+    def _make_space(self) -> None:
+        while self._size + self._reserved > self._bytes_max:
+            self._drop(next(iter(self._entries)))
 
-    def add(self, id: str, parts: list[bytes]) -> None:
-        """Keep a blob for which space was reserved."""
-        if id not in self._parts:
-            self._parts[id] = parts
-            self._size += _size_of(parts)
+    def _drop(self, id: str) -> None:
+        entry = self._entries.pop(id)
+        self._size -= entry.weight
+        if entry.number:
+            self._dropped.append(Entry(id, entry.size, entry.until_ms))
 
+    # -- on disk -----------------------------------------------------------------------------------------------------
 
-def _size_of(parts: list[bytes]) -> int:
-    return ENTRY_BYTES + sum(map(len, parts))
+    async def _load(self) -> None:
+        if self._is_loaded:
+            return
+        async with self._turn:
+            if self._is_loaded:
+                return
+            found = []
+            scan = self._store.scan("b/")
+            with suppress(StorageFault):
+                async for key, (size, until_ms, number) in scan:
+                    found.append(Entry(key.removeprefix("b/"), size, until_ms, None, number))
+            for key in scan.damaged:  # its size is unknown, so this removes as many parts as it can have
+                self._dropped.append(Entry(key.removeprefix("b/"), self._bytes_max, 0))
+            for entry in sorted(found, key=lambda entry: entry.number):
+                self._entries[entry.id] = entry
+                self._size += entry.weight
+                self._number = entry.number
+            self._make_space()  # the limit may have been lowered
+            self._is_loaded = True
+        if self._dropped:
+            await self._save()
+
+    async def _read(self, entry: Entry) -> list[bytes] | None:
+        """Return the parts, or None if one is damaged or was never written."""
+        parts, name = [], Fingerprint()
+        with suppress(StorageFault):
+            for key in entry.keys:
+                parts.append(await self._store.get(key, b""))
+                name.add(parts[-1])
+                await asyncio.sleep(0)
+        return parts if str(name) == entry.id else None
+
+    async def _save(self, entry: Entry | None = None) -> None:
+        """Remove the dropped blobs from the disk, and then write ``entry``. A failed removal is tried again here."""
+        async with self._turn:
+            with suppress(StorageFault, Closed):
+                while self._dropped:
+                    keys = [*self._dropped[0].keys, f"b/{self._dropped[0].id}"]
+                    for at in range(0, len(keys), REMOVALS_MAX):
+                        await self._store.update({}, keys[at : at + REMOVALS_MAX])
+                    del self._dropped[0]
+                if entry is not None and self._entries.get(entry.id) is entry:
+                    await self._write(entry)
+
+    async def _write(self, entry: Entry) -> None:
+        context = self._context
+        parts: list[tuple[str, bytes]] = []
+        if not entry.number:
+            # A cache must not take the space that the node's own data needs.
+            if not context.peers[context.id].has_disk or not context.can_write or context.is_disk_low():
+                return
+            self._number += 1
+            entry.number = self._number
+            parts = list(zip(entry.keys, entry.parts or (), strict=False))
+        head = {f"b/{entry.id}": [entry.size, entry.until_ms, entry.number]}
+        await self._store.update({**head, **dict(parts[:WRITES_MAX])})
+        for at in range(WRITES_MAX, len(parts), WRITES_MAX):
+            await self._store.update(dict(parts[at : at + WRITES_MAX]))

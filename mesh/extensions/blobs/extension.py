@@ -8,14 +8,17 @@ from typing import TYPE_CHECKING
 from mesh.base.errors import Closed
 from mesh.core.extension import Context, Extension
 from mesh.core.metrics import EMPTY
+from mesh.extensions.blobs.rights import WRITE_BLOBS
 from mesh.messaging.content.received import Request
 
 if TYPE_CHECKING:
     from mesh.extensions.blobs.blobs import Blobs
+    from mesh.extensions.blobs.cache import BlobCache
     from mesh.extensions.blobs.shard import Shard
 
 ASK = "mesh/blobs"
 LIST = "mesh/blobs/list"
+DELETED = "mesh/blobs/deleted"  # to all members, for their caches
 STORE = "mesh.blobs"
 
 
@@ -27,10 +30,12 @@ class BlobsExtension(Extension):
     def __init__(self) -> None:
         self._shard: Shard | None = None
         self._blobs: Blobs | None = None
+        self._cache: BlobCache | None = None
 
     def open(self, context: Context) -> None:
         super().open(context)
         context.serve(ASK, self._answer)
+        context.serve(DELETED, self._on_deleted)
         context.metrics.queue(
             "blob_requests",
             "bytes",
@@ -59,8 +64,22 @@ class BlobsExtension(Extension):
         if self._blobs is None:
             from mesh.extensions.blobs.blobs import Blobs
 
-            self._blobs = Blobs(self.context.node, self.shard)
+            self._blobs = Blobs(self.context.node, self.shard, self.cache)
         return self._blobs
+
+    @property
+    def cache(self) -> BlobCache:
+        """Raises ``Closed``."""
+        if self._cache is None:
+            from mesh.extensions.blobs.cache import BlobCache
+
+            self._cache = BlobCache(self.context)
+        return self._cache
+
+    async def _on_deleted(self, request: Request[str]) -> None:
+        with suppress(Closed):
+            self.context.require(WRITE_BLOBS, request.sender)
+            await self.cache.discard(request.body)
 
     async def _answer(self, request: Request[bytes]) -> bytes:
         with suppress(Closed):
@@ -85,4 +104,5 @@ class BlobsExtension(Extension):
             self._scrubber.close()
         self._shard = None
         self._blobs = None
+        self._cache = None
         super().close()

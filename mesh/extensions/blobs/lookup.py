@@ -6,8 +6,10 @@ import asyncio
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from msgspec.structs import replace
+
 from mesh.core.extension import UNREACHED
-from mesh.extensions.blobs.log import is_complete, is_tombstone, supersedes
+from mesh.extensions.blobs.log import is_complete, is_deleted, is_tombstone, local_until, supersedes
 from mesh.extensions.blobs.shard import Shard
 from mesh.extensions.blobs.wire import COPIES, Answer, Header, Read
 from mesh.extensions.storage.errors import BlobDamaged, KeepersUnreachable, UnknownBlob
@@ -53,9 +55,21 @@ class Lookup:
                 best = each
         return best
 
+    def until_ms(self, now_ms: int) -> int:
+        """When the last copy that no delete has ended expires, by this node's clock. 0 if there is none."""
+        times = [
+            local_until(header, self.answers[member].now_ms, now_ms)
+            for member, header in self.complete.items()
+            if not any(is_deleted(header, other) for other in self.headers.values())
+        ]
+        return max(times, default=0)
+
 
 async def locate(shard: Shard, id: str) -> Header:
-    """The header of a complete copy. Raises ``UnknownBlob``, ``BlobDamaged`` and ``KeepersUnreachable``."""
+    """The header of a complete copy, with the blob's expiry by this node's clock.
+
+    Raises ``UnknownBlob``, ``BlobDamaged`` and ``KeepersUnreachable``.
+    """
     placement = shard.placement
     for pause in (*PAUSES_S, 0.0):
         found = await Lookup.ask(shard, id, placement.holders(id, COPIES))
@@ -63,7 +77,7 @@ async def locate(shard: Shard, id: str) -> Header:
             await shard.context.catch_up()  # a new node may not know the keepers yet
             found = await Lookup.ask(shard, id, placement.here)
         if (best := found.best) is not None and is_complete(best):
-            return best
+            return replace(best, until_ms=found.until_ms(shard.context.now_ms()))
         if is_tombstone(best) and not found.damaged:  # a damaged copy may be of a later put
             raise UnknownBlob(id, "it was deleted")
         unasked = [member for member in placement.here if member not in found.answers]  # silent, or just returned

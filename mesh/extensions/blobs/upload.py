@@ -38,6 +38,7 @@ class Upload:
         self._stored: set[NodeId] = set()  # in this attempt, like the next two
         self._failed: list[NodeId] = []  # members that did not answer, or did not take a part
         self._is_fenced = False
+        self.until_ms = self._times()[1]  # when the blob expires at the earliest, by this node's clock
 
     async def run(self) -> int:
         """Return the number of copies. Raises ``BlobsFull``, ``KeepersUnreachable``, and what the source raises."""
@@ -65,6 +66,7 @@ class Upload:
     async def _attempt(self) -> None:
         found = await self._look_up()
         self._stored, self._failed, self._is_fenced = set(), [*found.silent], False
+        self.until_ms = max(self._times()[1], found.until_ms(self._context.now_ms()))
         newest = max((each.epoch for each in found.headers.values()), default=UNOWNED)
         if newest > self._epoch:
             self._epoch = newest[0] + 1, self._epoch[1]

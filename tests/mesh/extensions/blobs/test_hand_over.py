@@ -63,7 +63,7 @@ def test_eight_of_ten_nodes_stop_and_nothing_is_lost(seed: int, delays: list[flo
 def test_a_member_with_a_disk_hands_nothing_to_one_without(world: World, caplog) -> None:
     (server,), (script,) = world.spawn(1), world.spawn(1, data=None)
     world.run_for(1.0)
-    ref = world.run(script.node.blobs.put(DATA[0]))
+    ref = world.run(server.node.blobs.put(DATA[0]))
     server.stop()
     assert not warnings(caplog)
     for call in (script.node.blobs.get(ref), script.node.blobs.delete(ref)):
