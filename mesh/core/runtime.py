@@ -64,6 +64,7 @@ from mesh.state.disk.restore_mark import RestoreMark
 from mesh.state.holders.directory import SPACE as DIRECTORY
 from mesh.state.replica.fork_proof import hear
 from mesh.state.spaces import Spaces
+from mesh.state.unfinished_fetches import load_unfinished, store_unfinished
 from mesh.transport.address import for_others
 from mesh.transport.base import MILLISECOND, SECOND, Env, Hint, Lane, Storage, Thread, Timer
 from mesh.transport.dialer import Dialer
@@ -241,7 +242,11 @@ class Runtime:
             withhold=self.stack.withhold, lacks=self._lacks, joining=self.joining,
             announcers=self.stack.logs.announcers, has_fetched=self.stack.logs.first_fetches.is_over,
         )  # fmt: skip
-        self.stack.logs.first_fetches.is_informed = self.joining.is_informed
+        first_fetches = self.stack.logs.first_fetches
+        first_fetches.is_informed = self.joining.is_informed
+        if services.has_disk:
+            first_fetches.unfinished = load_unfinished(services.storage)
+            first_fetches.on_unfinished = partial(store_unfinished, services.journal)
         self.stack.logs.finished = self.spaces.finished
         self.stack.logs.pruned_end = self.spaces.pruned_end
         self.groups = Groups(env, identity.id, self.spaces, is_present=self.stack.is_present)

@@ -14,7 +14,7 @@ from mesh.transport.identity import NodeId
 
 class FirstFetches:
     """The first fetch of a space is over once the node is informed, has writes of others, and lacks nothing that was
-    announced. A space that had writes of others on this node's disk at the start has none.
+    announced. A space that had writes of others on this node's disk at the start has none, unless it is ``unfinished``.
 
     It remembers at most ``logs_max`` logs. Further ones are awaited only while their neighbour is linked.
     """
@@ -28,10 +28,12 @@ class FirstFetches:
         self._received: set[str] = set()  # … and from neighbours
         self.awaited: dict[str, dict[Slot, dict[NodeId, int]]] = {}  # by stream: who announced a log, and how much
         self._count = 0  # of the logs in there
+        self.unfinished: set[str] = set()  # streams of which only a part has arrived, also in an earlier run
+        self.on_unfinished: Callable[[str, bool], None] = lambda stream, is_unfinished: None  # that has changed
 
     def is_over(self, stream: str) -> bool:
         """Whether this node has fetched ``stream`` before."""
-        if stream in self.awaited:
+        if stream in self.awaited or stream in self.unfinished:
             return False
         # The neighbour that answers first may be new itself, and have only its own writes.
         return stream in self._stored or (stream in self._received and self.is_informed())
@@ -55,6 +57,13 @@ class FirstFetches:
     def on_held(self, slot: Slot, seq: int) -> None:
         """This node holds ``slot`` up to ``seq``."""
         self.retain(slot, lambda peer, upto: upto > seq)
+        if slot.stream in self.awaited and slot.stream in self._received:
+            self._set_unfinished(slot.stream, True)
+
+    def _set_unfinished(self, stream: str, is_unfinished: bool) -> None:
+        if is_unfinished != (stream in self.unfinished):
+            self.unfinished ^= {stream}
+            self.on_unfinished(stream, is_unfinished)
 
     def retain(self, slot: Slot, is_awaited: Callable[[NodeId, int], bool]) -> None:
         """Forget the other claims to ``slot``."""
@@ -67,6 +76,7 @@ class FirstFetches:
             self._count -= 1
         if not logs:
             del self.awaited[slot.stream]
+            self._set_unfinished(slot.stream, False)
 
     def forget_log(self, slot: Slot) -> None:
         """No more of ``slot`` will be fetched."""
@@ -76,5 +86,7 @@ class FirstFetches:
         """Forget the streams that were dropped, or are no longer for all members."""
         for stream in [*filter(is_ended, self.awaited)]:
             self._count -= len(self.awaited.pop(stream))
+        for stream in sorted(filter(is_ended, self.unfinished)):
+            self._set_unfinished(stream, False)
         self._stored = {stream for stream in self._stored if not is_ended(stream)}
         self._received = {stream for stream in self._received if not is_ended(stream)}

@@ -156,3 +156,33 @@ def test_own_writes_do_not_end_the_first_fetch() -> None:
         world.run_until(lambda: len(space.live_keys()) > 1, within=90)
         with world.partition([office], [device]), pytest.raises(SpaceNotReady):
             world.run_in(device, space.ready(20))
+
+
+def test_a_first_fetch_continues_after_a_restart_and_ends_once() -> None:
+    def is_ready_when_cut_at(count: int) -> bool:
+        space = device.node.space("shop")
+        world.run_until(lambda: len(space.live_keys()) >= count, within=120)
+        with world.partition([office], [device]):
+            try:
+                world.run_in(device, space.ready(20))
+            except SpaceNotReady:
+                return False
+        return True
+
+    with World(1) as world:
+        [office] = world.spawn(1)
+        fill(world, office, None)
+        device, _ = begin_fetch(world, None)
+        with world.partition([office], [device]):
+            world.run_for(1)
+            device.kill()
+            device.restart()
+            world.run_in(device, device.node.space("shop").ready())  # nothing was announced in this run
+        assert not is_ready_when_cut_at(len(device.node.space("shop").live_keys()) + 1)
+        world.run_in(device, device.node.space("shop").ready(120))
+        world.run_for(1)
+        device.kill()
+        fill(world, office, None, prefix="later")
+        device.restart()
+        assert is_ready_when_cut_at(BATCHES + 1)
+        assert len(device.node.space("shop").live_keys()) < 2 * BATCHES
