@@ -12,7 +12,7 @@ from typing import Any, TypeAlias
 from crdt.core.errors import InvalidValue
 from crdt.engine.writer import Writer
 from crdt.tables.model import PlainModel
-from crdt.tables.query import NO_VALUE, Getter, Query, Range, require_one_kind, sort_key
+from crdt.tables.query import NO_VALUE, UNORDERED, Getter, Query, Range, require_one_kind, sort_key
 from crdt.tables.reading import ABSENT, Stored, ids_in
 from crdt.tables.unfit import UnfitLog
 
@@ -53,7 +53,13 @@ class _Column:
         self._ids: dict[Hashable, set[str]] | None = None  # by value
         self._entries: list[Entry] | None = None  # sorted
 
-    def add(self, id: str, value: Any) -> None:
+    def put(self, id: str, value: Any) -> None:
+        if id in self.values:
+            key = sort_key(value)
+            if key[0] != UNORDERED and key == sort_key(self.values[id]):
+                self.values[id] = value  # most edits change other fields, and need not move it
+                return
+            self.remove(id)
         self.values[id] = value
         if self._ids is not None:
             self._ids.setdefault(_hashable(value), set()).add(id)
@@ -127,27 +133,26 @@ class Index:
             self.invalid.clear()
             self._stale = ids_in(doc, self._key)
         for id in sorted(self._stale):
-            self._remove(id)
-            if (plain := Stored(doc, self._key, id).value) is not ABSENT:
-                self._add(id, plain)
+            record = self._read(doc, id)
+            if record is not None:
+                self._ids.put(id, id)
+                for field, column in self._columns.items():
+                    column.put(id, getattr(record, field))
+            elif id in self._ids.values:
+                for column in (self._ids, *self._columns.values()):
+                    column.remove(id)
         self._stale = set()
 
-    def _add(self, id: str, plain: Any) -> None:
+    def _read(self, doc: Writer, id: str) -> Any:
+        """The record, or None if it is absent or does not fit. Keeps ``invalid`` current."""
+        self.invalid.pop(id, None)
+        plain = Stored(doc, self._key, id).value
         try:
-            record = self._model.record(plain)
+            return None if plain is ABSENT else self._model.record(plain)
         except InvalidValue as wrong:
             self.invalid[id] = wrong.detached()
             self.unfit.note(id, wrong)
-            return
-        self._ids.add(id, id)
-        for field, column in self._columns.items():
-            column.add(id, getattr(record, field))
-
-    def _remove(self, id: str) -> None:
-        self.invalid.pop(id, None)
-        if id in self._ids.values:
-            for column in (self._ids, *self._columns.values()):
-                column.remove(id)
+            return None
 
     # -- queries -------------------------------------------------------------------------------------------------------
 

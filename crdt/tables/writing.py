@@ -12,7 +12,7 @@ from crdt.core.path import Route, Step, as_wire, below
 from crdt.core.value import Value
 from crdt.defaults.marks import Keys, group_of, mark_of, shown_at
 from crdt.engine.writer import Writer
-from crdt.tables.edits import Origin, Read, edit_list, edit_object, is_equal
+from crdt.tables.edits import Origin, Read, edit_list, edit_object, is_equal, is_same
 from crdt.tables.reading import ABSENT, CHANGED, PARTS, Stored
 from crdt.tables.shape import REGISTER, Shape
 from crdt.types.counter import Counter
@@ -51,11 +51,7 @@ class RecordWriter:
         """``origin`` is what the program has based its edit on, if that may be an earlier state."""
         self._origin = origin or Origin(stored)
         self._read = self._origin.stored
-        earlier = self._read.parts
-        self._removed_since = {path for path, kind in stored.parts.items() if kind is None and earlier.get(path, True)}
-        self._removed_since |= {path for path, kind in earlier.items() if kind and path not in stored.parts}
-        if self._origin.base is not None:
-            self._removed_since = set(_removed_parts(shape, self._origin.base, self._origin.current))
+        self._removed_since = _removed_since(shape, self._origin, stored)
         self._doc = stored.doc
         self._stored = stored
         self._shape = shape
@@ -73,9 +69,12 @@ class RecordWriter:
 
     def edit(self, old: dict[str, Value], new: dict[str, Value]) -> None:
         """Write what differs between ``old`` and ``new``. The record may have changed since ``old`` was read."""
-        changed = [field for field in new if not is_equal(self._shape.at(field), old.get(field, ABSENT), new[field])]
-        if old.keys() == new.keys() and (not changed or self._set_register(changed, new)):
+        differing = [field for field, value in new.items() if not is_same(old.get(field, ABSENT), value)]
+        if old.keys() == new.keys() and (not differing or self._set_register(differing, new)):
             return
+        changed = [
+            field for field in differing if not is_equal(self._shape.at(field), old.get(field, ABSENT), new[field])
+        ]
         key, id = self._stored.path
         with self._doc.together():
             _expand_plain_value(self._stored)
@@ -248,6 +247,17 @@ def _expand_plain_value(stored: Stored) -> None:
     if stored.store is not None and type(stored.store) is not MapStore:
         delete(stored.doc, (TABLE_MARKS + key, RECORDS, id))
         stored.doc.expand((key, id), "map", stored.value)
+
+
+def _removed_since(shape: Shape, origin: Origin, stored: Stored) -> set[Keys]:
+    """The parts that others have removed since the program has read the record."""
+    if origin.base is not None:
+        return set(_removed_parts(shape, origin.base, origin.current))
+    if origin.stored is stored:
+        return set()
+    earlier = origin.stored.parts
+    marked = {path for path, kind in stored.parts.items() if kind is None and earlier.get(path, True)}
+    return marked | {path for path, kind in earlier.items() if kind and path not in stored.parts}
 
 
 def _removed_parts(shape: Shape, base: Value, current: Value, above: Keys = ()) -> Iterator[Keys]:

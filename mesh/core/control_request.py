@@ -34,7 +34,7 @@ class ControlRequest(msgspec.Struct, frozen=True, tag_field="do", kw_only=True):
     Each request declares what is allowed. By default nothing is:
 
     - ``for_clients``: a client on another machine may ask it. It must not use this machine's files, or write under
-      this node's key.
+      this node's key, except to a table that the client may write.
     - ``right``: what a client or a caller of the page needs. Override ``need`` if that depends on the fields.
     - ``repeatable``: if its member fails, a client may send it unchanged to another one. A stream starts again.
     - ``delays_stop``: a node that stops lets it finish.

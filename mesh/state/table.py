@@ -81,8 +81,9 @@ class NodeEdit(Edit[Record]):
         return self._table._doc, self._table._key, self._id
 
     def __enter__(self) -> Record:
-        if self._table._doc._transaction is None:  # else it is part of a transaction, which has waited
-            wait_for_edit(self._place[0], self._place[1:])
+        doc = self._table._doc
+        if doc._transaction is None:  # else it is part of a transaction, which has waited
+            wait_for_edit(doc, (self._table._key, self._id))
         return super().__enter__()
 
 

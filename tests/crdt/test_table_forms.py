@@ -133,7 +133,7 @@ def test_changed_names_the_last_writer_of_each_field_and_the_time(rng, by_snapsh
     now = [1_800_000_000]
     replicas = [Replica(actor, rng.choice(LIBRARIES), names, lambda: now[0] * 1000) for actor in "abc"]
     expected = {"default": dict.fromkeys(names, FieldChange())}
-    for number in range(1, 12):
+    for number in range(11, 22):
         now[0] += 1
         writer = rng.choice(replicas)
         id = rng.choice(["default", "x"])
@@ -356,6 +356,7 @@ def test_a_removed_entry_of_a_default_stays_removed_beside_a_first_edit(rng, by_
 def test_a_value_that_is_only_spelt_differently_is_no_edit():
     @dataclass
     class Price:
+        id: int
         amount: Decimal
         weight: float | None
         since: datetime
@@ -367,7 +368,7 @@ def test_a_value_that_is_only_spelt_differently_is_no_edit():
         others: list[Price]
 
     def offer(title, amount, weight, since):
-        price = Price(Decimal(amount), weight, datetime.fromisoformat(since))
+        price = Price(1, Decimal(amount), weight, datetime.fromisoformat(since))
         return Offer(title, price, [price])
 
     offers = Document("desk").table("t", Offer)

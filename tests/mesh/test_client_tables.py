@@ -19,6 +19,7 @@ from gossamer import AnswerLost, Client, Counter, InvalidValue, Node, SpaceNotRe
 from gossamer.crdt import Document
 from gossamer.sim import World
 from mesh.control.session import Channel
+from tests import inside
 from tests.crdt.models import FIELDS, LIBRARIES, model_with
 from tests.crdt.queries import VALUES, Query, Sale, some_fields
 from tests.mesh.extensions.tasks.support import start
@@ -261,7 +262,7 @@ def test_a_watch_that_has_ended_is_freed_in_its_member(world, end):
             await (changes.aclose() if end == "closed" else shop.host.node.stop())
             assert [change async for change in changes] == []
 
-    watches = shop.members[0].node.space()._replica.watches
+    watches = inside.replica(shop.members[0].node).watches
     shop.run(watch_and_end())
     world.run_for(1.0)
     gc.collect()

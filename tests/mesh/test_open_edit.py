@@ -50,7 +50,7 @@ def vote(cards, id="a"):
 
 
 def test_the_node_serves_peers_and_readers_during_an_edit(node, cards, pool):
-    with Node("other", seeds=node.addresses, listen="127.0.0.1:0", discovery=False) as other:
+    with Node("other", bootstrap=node.addresses, listen="127.0.0.1:0", discovery=False) as other:
         other.space().ready()
         changes = cards.watch()
         with cards.edit("a") as card:
