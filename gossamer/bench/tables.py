@@ -9,10 +9,10 @@ import asyncio
 import sys
 import time
 from collections.abc import Callable
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from statistics import median
 
-from gossamer import Node, Space
+from gossamer import Node, Range, Space
 from gossamer.bench.table import Line, show
 from gossamer.crdt import Document
 
@@ -31,9 +31,9 @@ class Card:
 
 def _operations(space: Space, records: int) -> dict[str, Callable[[int], object]]:
     """Fill ``space``, and return what is measured on it. Each takes a number that is used once."""
-    cards = space.table("cards", Card, index=("column",))
+    cards = space.table("cards", Card, index=("column", "rank"))
     ids = [f"c{number}" for number in range(records)]
-    cards.update({id: Card(f"Card {id}", f"k{number // RESULTS}") for number, id in enumerate(ids)})
+    cards.update({id: Card(f"Card {id}", f"k{number // RESULTS}", number) for number, id in enumerate(ids)})
     plain = space.map("plain")
     for id in ids[:CALLS]:
         plain.map(id).update(asdict(cards[id]))
@@ -43,16 +43,28 @@ def _operations(space: Space, records: int) -> dict[str, Callable[[int], object]
 
     def edit(number: int) -> None:
         with cards.edit(ids[spread(number)]) as card:
-            card.rank = number
+            card.title = f"Edit {number}"
+
+    def save(number: int) -> None:
+        base = cards[ids[spread(number)]]
+        cards.save(ids[spread(number)], replace(base, title=f"Form {number}"), base=base)
+
+    def half(number: int) -> Range:
+        low = spread(number) // 2
+        return Range(low, low + records // 2)
 
     def write(number: int) -> None:
-        plain.map(ids[number % min(records, CALLS)])["rank"] = number
+        plain.map(ids[number % min(records, CALLS)])["title"] = f"Edit {number}"
 
     return {
         "len": lambda _: len(cards),
         "a read": lambda number: cards[ids[spread(number)]],
         "an edit": edit,
         "where, with ten results": lambda number: cards.where(column=f"k{spread(number) // RESULTS}"),
+        "select, the highest 20": lambda _: cards.select(order="-rank", limit=20),
+        "select, 20 from a range": lambda number: cards.select({"rank": half(number)}, order="rank", limit=20),
+        "count, of half the records": lambda number: cards.count({"rank": half(number)}),
+        "save": save,
         "plain": write,
     }
 
