@@ -14,6 +14,7 @@ import click
 import msgspec
 
 from mesh.base.setting_names import variable_of
+from mesh.cli.input.modules import file_of
 from mesh.cli.input.options import GRACE_S, GRACE_VARIABLE, Seconds
 from mesh.cli.output.logs import json_streams
 from mesh.cli.output.printer import complain
@@ -26,7 +27,6 @@ from mesh.control.errors import Misused
 from mesh.extensions.agents.cli import crew_data
 from mesh.extensions.agents.cli.crew_file import Crew, Role, node_names, read_crew
 from mesh.extensions.agents.cli.crew_settings import AGENT_VARIABLE, NODE_VARIABLE, AgentSettings, NodeSettings
-from mesh.extensions.agents.cli.program import file_of
 from mesh.transport.address import join_address, read_advertised, split_address
 from mesh.transport.backoff import Backoff
 from mesh.transport.system.processes import Child

@@ -1,17 +1,12 @@
-"""Loads the Python file or module that ``gossamer run`` starts."""
+"""Finds the agents in the Python file or module that ``gossamer run`` starts."""
 
 from __future__ import annotations
 
-import importlib
-import importlib.util
 import os
-import sys
-from importlib.machinery import ModuleSpec
 from pathlib import Path
-from types import ModuleType
 from typing import TYPE_CHECKING
 
-from mesh.compat.cli.program_names import add_former_name
+from mesh.cli.input.modules import load_module
 from mesh.control.errors import ControlError
 from mesh.extensions.agents.cli.crew_settings import AGENT_VARIABLE, AgentSettings
 
@@ -20,144 +15,16 @@ if TYPE_CHECKING:
 
 
 def agents_in(target: Path) -> tuple[Agent, ...]:
-    """Run a file (``shop/worker.py``) or module (``shop.worker``), and return the agents that it has, in order.
-
-    Modules in its folder, in the folder of its package and in the current folder can be imported. Unlike for a script,
-    standard and installed modules come first, so the file may be called ``queue.py`` or ``openai.py``. Raises
-    ``ControlError``. An exception in the file itself propagates with its traceback.
-    """
+    """Run a file or module as ``load_module`` does, and return the agents that it has, in order."""
     from mesh import Agent
 
-    path = file_of(target, Path())
-    try:
-        module = _import_installed(target) if path is None else _load(path.resolve())
-    except (AttributeError, ImportError) as error:
-        _name_hidden_module(error, {Path.cwd(), (path or target).resolve().parent})
-        raise
+    module = load_module(target, "give a Python file (shop/worker.py) or a module (shop.worker) that defines an Agent")
     found = tuple(dict.fromkeys(each for each in vars(module).values() if isinstance(each, Agent)))
     if not found:
         raise ControlError(f"{target} defines no agent", 'write in it: agent = Agent("name")')
     if (settings := os.environ.get(AGENT_VARIABLE)) is not None:
         _configure(target, found, AgentSettings.decode(settings))
     return found
-
-
-def _name_hidden_module(error: AttributeError | ImportError, folders: set[Path]) -> None:
-    """Add the remedy to ``error`` if the program has meant a module of its own, and got gossamer's."""
-    module = error.name if isinstance(error, ImportError) else getattr(error.obj, "__name__", None)
-    for folder in sorted(folders):
-        for own in _hidden_in(folder):
-            if own.stem == str(module).partition(".")[0]:
-                error.add_note(f"gossamer's package {own.stem!r} hides {own}: rename it, for example to my_{own.name}")
-
-
-def _hidden_in(folder: Path) -> list[Path]:
-    """The program's modules in ``folder`` that cannot be imported where installed packages come first."""
-    if (folder / "mesh" / "extensions" / "agents").is_dir():  # gossamer itself, such as a checkout
-        return []
-    names = ("crdt", "mesh", "sim", "transport")
-    return [path for name in names for path in (folder / f"{name}.py", folder / name) if path.exists()]
-
-
-def file_of(target: Path, folder: Path) -> Path | None:
-    """Return the Python file that a path or the name of a module means, seen from ``folder``."""
-    tried = [folder / target, folder / target / "__init__.py"]
-    if _is_module_name(target):
-        inside = folder.joinpath(*str(target).split("."))
-        tried += [inside / "__init__.py", inside.with_suffix(".py")]
-    return next((each for each in tried if each.suffix == ".py" and each.is_file()), None)
-
-
-def import_root(path: Path) -> Path:
-    """Return the folder from which the absolute ``path`` has its name as a module.
-
-    That is the one above its outermost package. A folder without ``__init__.py`` counts as a package if it is below the
-    current folder.
-    """
-    folder = path.parent
-    if not (folder / "__init__.py").is_file():
-        here = Path.cwd()
-        is_below = folder.is_relative_to(here) and all(map(str.isidentifier, folder.relative_to(here).parts))
-        return here if is_below else folder
-    while (folder / "__init__.py").is_file() and folder.name and "." not in folder.name:
-        folder = folder.parent
-    return folder
-
-
-def _is_module_name(target: Path) -> bool:
-    return target.suffix != ".py" and all(map(str.isidentifier, str(target).split(".")))
-
-
-def _import_installed(target: Path) -> ModuleType:
-    remedy = "give a Python file (shop/worker.py) or a module (shop.worker) that defines an Agent"
-    if target.exists():
-        raise ControlError(f"{target} is not a Python file", remedy)
-    if not _is_module_name(target):
-        raise ControlError(f"there is no file {target}", remedy)
-    _add_to_path(Path.cwd())
-    try:
-        return importlib.import_module(str(target))
-    except ModuleNotFoundError as missing:
-        if not f"{target}.".startswith(f"{missing.name}."):
-            raise  # something that the module imports
-        raise ControlError(f"there is no file or module {target}", remedy) from None
-
-
-def _load(path: Path) -> ModuleType:
-    root = import_root(path)
-    _add_to_path(root, path.parent, Path.cwd())
-    if root == path.parent or "." in path.stem:
-        add_former_name(path, path.stem)
-        return _import_file(path) or _execute(f"agent_{path.stem}", path)
-    top, *below = path.relative_to(root).with_suffix("").parts
-    if not _is_imported_from(top, root / top):  # an installed package has its name, such as `agents`
-        _execute(alias := f"agent_{top}", root / top / "__init__.py")
-        top = alias
-    name = ".".join((top, *below)).removesuffix(".__init__")
-    add_former_name(path, name)
-    return importlib.import_module(name)
-
-
-def _import_file(path: Path) -> ModuleType | None:
-    """Import a file by its own name, under which the workers of ``multiprocessing`` find its functions. None: another
-    module has that name, or the file is in an import cycle that works only with a second copy, as for a script."""
-    name = path.stem
-    spec = None if "." in name or name in sys.modules else importlib.util.find_spec(name)
-    if spec is None or spec.origin is None or Path(spec.origin).resolve() != path:
-        return None
-    try:
-        return importlib.import_module(name)
-    except ImportError as error:
-        if error.name != name:
-            raise
-    except AttributeError as error:
-        if getattr(error.obj, "__name__", None) != name:
-            raise
-    return None
-
-
-def _add_to_path(*folders: Path) -> None:
-    sys.path += [each for each in dict.fromkeys(map(str, folders)) if each not in sys.path]
-
-
-def _is_imported_from(name: str, folder: Path) -> bool:
-    try:
-        spec = importlib.util.find_spec(name)
-    except ValueError:  # it is loaded, and has no spec
-        return False
-    return spec is not None and folder in [Path(each).resolve() for each in spec.submodule_search_locations or ()]
-
-
-def _execute(name: str, path: Path) -> ModuleType:
-    """Run ``path`` as the module ``name``. A missing ``__init__.py`` is that of a namespace package."""
-    spec = importlib.util.spec_from_file_location(name, path) if path.exists() else None
-    if spec is None:
-        spec = ModuleSpec(name, None, is_package=True)
-        spec.submodule_search_locations = [str(path.parent)]
-    module = sys.modules[name] = importlib.util.module_from_spec(spec)
-    if spec.loader is not None:
-        spec.loader.exec_module(module)
-    return module
 
 
 def _configure(target: Path, agents: tuple[Agent, ...], settings: AgentSettings) -> None:

@@ -10,10 +10,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from mesh.cli.input.modules import file_of, import_root
 from mesh.cli.output.printer import complain
 from mesh.cli.process.service import report_ready, report_stopping
 from mesh.cli.process.stopping import handle_signals, stop_timeout_s
-from mesh.extensions.agents.cli.program import file_of, import_root
 from mesh.transport.system.paths import relative
 from mesh.transport.system.processes import Child
 from mesh.transport.system.service_manager import child_environment, send_reload_signal
