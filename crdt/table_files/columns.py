@@ -1,0 +1,148 @@
+"""The columns of a model: their names, and what their cells hold."""
+
+from __future__ import annotations
+
+import unicodedata
+from collections.abc import Collection
+from dataclasses import dataclass
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Flag
+from types import NoneType
+from typing import Any, Literal, TypeAlias
+
+from crdt.typed.converter import converter_of
+from crdt.typed.fields import constant_defaults, keys_of, model_fields
+from crdt.typed.forms import Field, Form
+from crdt.typed.plain import plain
+
+# "number" is an int or a float. "nested" is JSON. "any" is JSON if it can be read as that, and else text.
+Kind: TypeAlias = Literal[
+    "text", "int", "float", "number", "decimal", "bool", "choice", "date", "time", "datetime", "duration", "bytes",
+    "nested", "any",
+]  # fmt: skip
+
+_LEAVES: dict[Any, Kind] = {
+    int: "int", float: "float", Decimal: "decimal", bool: "bool", bytes: "bytes", date: "date", time: "time",
+    datetime: "datetime", timedelta: "duration",
+}  # fmt: skip
+_PYDANTIC_LEAVES: dict[str, Kind] = {
+    **dict.fromkeys(("AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime"), "datetime"),
+    **dict.fromkeys(("PastDate", "FutureDate"), "date"),
+    "EmailStr": "text",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Column:
+    """One field. ``key`` is its name in a stored record, and ``names`` are all that a file may use for it.
+
+    ``options`` are the forms that it can have, apart from None. ``is_derived``: a tag, or a computed field.
+    """
+
+    key: str
+    names: tuple[str, ...]
+    kind: Kind = "any"
+    options: tuple[Form, ...] = ()
+    is_required: bool = False
+    allows_none: bool = False
+    has_empty_default: bool = False
+    is_derived: bool = False
+
+    @property
+    def is_empty_cell_text(self) -> bool:
+        """Whether an empty cell is the empty text. Otherwise it is None, or else the default."""
+        return self.kind in ("text", "bytes") and not self.allows_none and (self.is_required or self.has_empty_default)
+
+
+class Columns:
+    """Those of the class of a table's records."""
+
+    def __init__(self, cls: Any) -> None:
+        self.fields = [_column(cls, field) for field in converter_of(cls).root.fields if field.name]
+        derived = [Column(key, (key,), is_derived=True) for key, name in keys_of(cls).items() if name is None]
+        columns = [*derived, *self.fields]
+        self._exact = {name: column for column in columns for name in column.names}
+        self._exact |= {column.key: column for column in columns}
+        self._loose: dict[str, Column | None] = {}
+        for name, column in self._exact.items():
+            is_unique = self._loose.get(loosely(name), column) is column
+            self._loose[loosely(name)] = column if is_unique else None
+
+    def find(self, name: str) -> Column | None:
+        """The column that a file calls ``name``."""
+        return self._exact.get(name) or self._exact.get(name.strip()) or self._loose.get(loosely(name))
+
+    def names(self) -> Collection[str]:
+        return self._exact.keys()
+
+
+def loosely(name: str) -> str:
+    """``name`` without case, spaces and joining marks, so that "Unit Price" equals "unit_price"."""
+    folded = unicodedata.normalize("NFKC", name).casefold()
+    return "".join(character for character in folded if character.isprintable() and character not in " _-.")
+
+
+def id_column_beside(names: Collection[str]) -> str:
+    """The name of an export's column of ids. A field ``id`` need not equal the id of its record, so it is another."""
+    taken = set(map(loosely, names))
+    name = "id"
+    while loosely(name) in taken:
+        name = f"record_{name}"
+    return name
+
+
+def options_of(form: Form) -> list[Form]:
+    """The forms in which a value of ``form`` can be stored."""
+    if form.kind in ("union", "custom"):
+        return [option for part in form.parts for option in options_of(part)]
+    if getattr(form.cls, "__pydantic_root_model__", False):
+        return options_of(form.fields[0].form)
+    return [form]
+
+
+def _column(cls: Any, field: Field) -> Column:
+    names = tuple(key for key, name in keys_of(cls).items() if name == field.name)
+    key = field.key
+    default = constant_defaults(cls).get(str(field.name))
+    if declared := model_fields(cls).get(field.key):
+        default = declared.default
+        if cls.model_config.get("serialize_by_alias"):
+            key = declared.serialization_alias or key
+    options = options_of(field.form)
+    present = tuple(option for option in options if option.cls is not NoneType)
+    return Column(
+        key=key,
+        names=(*names, str(field.name)),
+        kind=_common_kind(present),
+        options=present,
+        is_required=field.is_required,
+        allows_none=any(option.cls is NoneType or option.kind == "any" or None in option.choices for option in options),
+        has_empty_default=isinstance(default, str) and not default,
+    )
+
+
+def _common_kind(options: tuple[Form, ...]) -> Kind:
+    kinds = {_kind(option) for option in options}
+    if kinds == {"int", "float"}:
+        return "number"
+    if kinds == {"choice"} and not _are_distinct_words([choice for option in options for choice in option.choices]):
+        return "any"
+    return kinds.pop() if len(kinds) == 1 else "any"
+
+
+def _kind(form: Form) -> Kind:
+    match form.kind:
+        case "leaf" | "text":
+            return _LEAVES.get(form.cls, "text")
+        case "choice":
+            return "int" if isinstance(form.choices[0], Flag) else "choice"
+        case "list" | "tuple" | "dict" | "structure" | "model":
+            return "nested"
+    return _PYDANTIC_LEAVES.get(getattr(form.annotation, "__name__", ""), "any")
+
+
+def _are_distinct_words(choices: list[Any]) -> bool:
+    """Whether a cell can name each choice without JSON. With both 1 and "1", it cannot."""
+    values = [plain(choice) for choice in choices if choice is not None]
+    return all(type(value) in (str, int) for value in values) and len(set(map(str, values))) == len(values)

@@ -1,0 +1,131 @@
+"""Converts between plain values and JSON. What JSON lacks has the tag that it has in the export of a space.
+
+This uses ``json``, since msgspec keeps the last of two equal keys in silence.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import math
+import re
+from collections.abc import Sequence
+from decimal import Decimal, InvalidOperation
+from typing import Any
+
+from crdt.core.value import Value
+from crdt.table_files.columns import options_of
+from crdt.table_files.problems import BadCell, quoted
+from crdt.tables.shape import fields_by_key
+from crdt.typed.forms import Form
+
+TAGS = ("$bytes", "$float", "$dict")
+
+_CONTROLS = re.compile("[\x7f-\x9f\u2028-\u202e\u2066-\u2069\ufeff]")  # editors and terminals act on these
+_encode = json.JSONEncoder(ensure_ascii=False).encode
+
+
+def to_json(value: Value) -> str:
+    """``value`` on one line."""
+    return _CONTROLS.sub(lambda found: f"\\u{ord(found[0]):04x}", _encode(value))
+
+
+def tagged(value: Value) -> Any:
+    """``value`` in the types of JSON."""
+    match value:
+        case bytes():
+            return {"$bytes": base64.b64encode(value).decode()}
+        case float() if math.isinf(value):
+            return {"$float": repr(value)}
+        case list():
+            return [tagged(item) for item in value]
+        case dict():
+            entries = {key: tagged(entry) for key, entry in value.items()}
+            return {"$dict": entries} if _is_tag(value) else entries
+    return value
+
+
+def _is_tag(value: dict[str, Any]) -> bool:
+    return len(value) == 1 and next(iter(value)) in TAGS
+
+
+def _without_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    entries = {}
+    for key, value in pairs:
+        if key in entries:
+            raise BadCell(f"an object has the key {quoted(key)} twice", "remove one")
+        entries[key] = value
+    return entries
+
+
+def _exact(number: str) -> Decimal:
+    try:
+        return Decimal(number)
+    except InvalidOperation:
+        raise ValueError(f"{quoted(number)} is too large") from None
+
+
+# Fractions stay exact until the type of their field is known.
+DECODER = json.JSONDecoder(object_pairs_hook=_without_duplicates, parse_float=_exact, parse_constant=_exact)
+
+
+def from_json(value: Any, options: Sequence[Form]) -> Value:
+    """What ``DECODER`` has read, as the plain value of a field with one of these forms. Raises ``BadCell``."""
+    match value:
+        case Decimal() | int() if type(value) is not bool:
+            return _number(value, {option.cls for option in options})
+        case str() if {option.cls for option in options} - {type(None)} == {bytes}:
+            return read_bytes(value)
+        case list():
+            return [from_json(item, _options_at(options, index)) for index, item in enumerate(value)]
+        case dict():
+            return _object(value, options)
+    return value
+
+
+def read_bytes(text: str) -> bytes:
+    """Raises ``BadCell``."""
+    try:
+        return base64.b64decode(text, validate=True)
+    except ValueError:
+        raise BadCell(f"{quoted(text)} is not Base64", "write bytes in Base64") from None
+
+
+def _number(number: Decimal | int, classes: set[Any]) -> Value:
+    if isinstance(number, int):
+        return number
+    if number.is_nan():
+        raise BadCell("NaN cannot be stored", "write a number, or null")
+    if Decimal in classes and float not in classes:
+        return str(number)
+    if number.is_finite() and math.isinf(float(number)):
+        raise BadCell(f"{quoted(str(number))} is too large for a float", "correct it")
+    # pandas writes 3.0 in a column of integers with gaps. Beyond 53 bits, it has rounded them.
+    is_exact_integer = number.is_finite() and abs(number) < 1 << 53 and number == int(number)
+    if is_exact_integer and classes - {type(None)} == {int} and "E" not in str(number):
+        return int(number)
+    return float(number)
+
+
+def _object(value: dict[str, Any], options: Sequence[Form]) -> Value:
+    match value if _is_tag(value) else None:
+        case {"$bytes": str(text)}:
+            return read_bytes(text)
+        case {"$float": "inf" | "-inf" as text}:
+            return float(text)
+        case {"$dict": dict(entries)}:
+            value = entries
+    return {key: from_json(entry, _options_at(options, key)) for key, entry in value.items()}
+
+
+def _options_at(options: Sequence[Form], step: str | int) -> list[Form]:
+    """The forms of the item or entry at ``step``."""
+    parts: list[Form] = []
+    for form in options:
+        if form.kind in ("list", "dict"):
+            parts.append(form.parts[-1])
+        elif isinstance(step, int):
+            parts += form.parts[step : step + 1]
+        elif field := fields_by_key(form).get(step):
+            parts.append(field.form)
+    return [option for part in parts for option in options_of(part)]

@@ -1,0 +1,103 @@
+"""Reads numbers with a decimal point or a decimal comma, and with separators between thousands.
+
+"1,234" has two readings. Another cell of its column has to prove one, as "4,20" and "1,234,567" do.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Iterable
+from decimal import Decimal
+
+from crdt.core.value import INT_MAX, INT_MIN, Value
+from crdt.table_files.columns import Kind
+from crdt.table_files.problems import BadCell, quoted
+
+_MARK_NAMES = {".": "point", ",": "comma"}
+_TYPOGRAPHY = str.maketrans("\u2212\u00a0\u202f\u2009\u2019", "-   '")
+_INFINITY = re.compile(r"[-+]?inf(inity)?", re.IGNORECASE)
+_EXPONENT = re.compile("[eE]")
+
+
+def _pattern(mark: str, other: str) -> re.Pattern[str]:
+    # Groups of two digits are those of India.
+    grouped = rf"[1-9]\d{{0,2}}(?P<group>[{other} '])(?:(?:\d{{3}}(?P=group))*|(?:\d\d(?P=group))+)\d{{3}}"
+    return re.compile(rf"[-+]?(?:(?:\d+|{grouped})(?:[{mark}]\d*)?|[{mark}]\d+)(?:[eE][-+]?\d{{1,9}})?", re.ASCII)
+
+
+_PATTERNS = {".": _pattern(".", ","), ",": _pattern(",", ".")}  # by the decimal mark
+
+
+class Numbers:
+    """Reads the cells of one column. ``cells`` has all of them, each with its place."""
+
+    def __init__(self, kind: Kind, cells: Iterable[tuple[int, str]], unit: str) -> None:
+        self._kind = kind
+        self.mark = ""  # the decimal mark, if the column proves it
+        self.prefers_point = False  # without a proof, "1.234" is a fraction
+        self.assumed = ""  # the first cell that was read by that preference
+        self._proof = ""
+        for row, cell in cells:
+            if len(readings := _readings(cell.strip())) == 1:
+                (self.mark,) = readings
+                self._proof = f"{quoted(cell)} in {unit} {row}"
+                break
+
+    def read(self, cell: str) -> Value:
+        """Raises ``BadCell``."""
+        if self._kind != "int" and _INFINITY.fullmatch(cell):
+            return cell if self._kind == "decimal" else float(cell)
+        number = self._reading(cell)
+        if self._kind == "decimal":
+            return number
+        if self._kind == "int" or (self._kind == "number" and number.lstrip("+-").isdigit()):
+            return _integer(number, cell)
+        if math.isinf(float(number)):
+            raise BadCell(f"{quoted(cell)} is too large for a float", "correct it")
+        return float(number)
+
+    def _reading(self, cell: str) -> str:
+        readings = _readings(cell)
+        if not readings:
+            raise BadCell(
+                f"{quoted(cell)} is not a number", "write one such as -1234.5, without a unit, or format it so"
+            )
+        if self.mark in readings:
+            return readings[self.mark]
+        if self.mark:
+            text = f"{quoted(cell)} does not have the decimal {_MARK_NAMES[self.mark]} of {self._proof}"
+            raise BadCell(text, "write all numbers of the column in one way")
+        if readings["."] == readings[","]:
+            return readings["."]
+        if self.prefers_point and "." in cell and self._kind != "int":
+            self.assumed = self.assumed or cell
+            return readings["."]
+        whole = min(readings.values(), key=len)
+        clear = whole if self._kind == "int" else f"{whole} or {cell}0"
+        remedy = f"write {clear}, or format the column without separators between thousands"
+        raise BadCell(f"{quoted(cell)} can mean {whole}, or a number with three decimals", remedy)
+
+
+def _readings(cell: str) -> dict[str, str]:
+    """The number as Python writes it, by each decimal mark with which ``cell`` is one."""
+    if not cell.isascii():
+        cell = cell.translate(_TYPOGRAPHY)
+    readings = {}
+    for mark, pattern in _PATTERNS.items():
+        if found := pattern.fullmatch(cell):
+            ungrouped = cell.replace(found["group"], "") if found["group"] else cell
+            readings[mark] = ungrouped.replace(mark, ".")
+    return readings
+
+
+def _integer(number: str, cell: str) -> int:
+    if _EXPONENT.search(number):
+        remedy = 'format the column as "Number" without decimals, check its digits, and save it again'
+        raise BadCell(f"{quoted(cell)} has lost digits, as spreadsheets shorten long numbers", remedy)
+    exact = Decimal(number)
+    if not INT_MIN <= exact <= INT_MAX:
+        raise BadCell(f"{quoted(cell)} has more than 64 bits", "correct it, or make the field a Decimal or a str")
+    if exact != int(exact):
+        raise BadCell(f"{quoted(cell)} is not a whole number", "correct it, or make the field a Decimal")
+    return int(exact)

@@ -1,0 +1,141 @@
+"""Reads dates, times and durations, and returns them in the form of ISO 8601.
+
+03/04/2026 has two readings. Another cell of its column has to prove one, as 13/04/2026 does. With points, the day
+comes first: no regional format of spreadsheets has them after a leading month.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from datetime import date, time
+
+from crdt.table_files.problems import BadCell, quoted
+
+DATE_REMEDY = "write it as 2026-12-31, or give the column the format YYYY-MM-DD"
+MIDNIGHT = "00:00:00"
+MONTHS = (
+    "january", "february", "march", "april", "may", "june", "july", "august", "september", "october", "november",
+    "december",
+)  # fmt: skip
+
+_MONTH_NUMBERS = {name[:size]: number for number, name in enumerate(MONTHS, 1) for size in (3, 4, len(name))}
+_CLOCK = r"(?:(?:T|,?\s+)(?P<clock>\d.*))?"
+_OPEN_ORDER = re.compile(r"(?P<first>\d\d?)([-/])(?P<second>\d\d?)\2(?P<year>\d{4}|\d\d)" + _CLOCK)
+_KNOWN_ORDERS = [
+    re.compile(pattern + _CLOCK, re.IGNORECASE)
+    for pattern in (
+        r"(?P<year>\d{4})([-/.])(?P<month>\d\d?)\2(?P<day>\d\d?)",
+        r"(?P<day>\d\d?)\. ?(?P<month>\d\d?)\. ?(?P<year>\d{4}|\d\d)",
+        r"(?P<day>\d\d?)\.?[- ](?P<month>[a-z]{3,9})\.?[- ](?P<year>\d{4}|\d\d)",
+        r"(?P<month>[a-z]{3,9})\.? (?P<day>\d\d?),? (?P<year>\d{4}|\d\d)",
+    )
+]
+_TIME = re.compile(
+    r"(?P<hour>\d\d?):(?P<minute>\d\d)(?::(?P<second>\d\d)(?:[.,](?P<fraction>\d{1,9}))?)?"
+    r"\s*(?:(?P<half>[ap])\.?m\.?)?\s*(?:(?P<utc>Z|UTC)|(?P<zone_hours>[-+]\d\d)(?::?(?P<zone_minutes>\d\d))?)?",
+    re.IGNORECASE,
+)
+_DURATION = re.compile(r"(-?)(\d{1,9}):([0-5]\d):([0-5]\d)(?:[.,](\d{1,9}))?")
+
+
+class Dates:
+    """Reads the cells of one column. ``cells`` has all of them, each with its place. Raises ``BadCell``."""
+
+    def __init__(self, cells: Iterable[tuple[int, str]], unit: str) -> None:
+        self._is_day_first: bool | None = None
+        self._proof = ""
+        for row, cell in cells:
+            found = _OPEN_ORDER.fullmatch(cell.strip())
+            if found and len(readings := _readings(found)) == 1:
+                (self._is_day_first,) = readings
+                self._proof = f"{quoted(cell)} in {unit} {row}"
+                break
+
+    def read_date(self, cell: str) -> str:
+        day, clock = self._split(cell)
+        if clock != MIDNIGHT:
+            raise BadCell(f"{quoted(cell)} has a time, but the field is a date", "remove the time")
+        return day.isoformat()
+
+    def read_datetime(self, cell: str) -> str:
+        day, clock = self._split(cell)
+        return f"{day.isoformat()}T{clock}"
+
+    def _split(self, cell: str) -> tuple[date, str]:
+        found = next(filter(None, (pattern.fullmatch(cell) for pattern in (*_KNOWN_ORDERS, _OPEN_ORDER))), None)
+        if found is None:
+            raise BadCell(f"{quoted(cell)} is not a date", DATE_REMEDY)
+        if len(found["year"]) == 2:
+            raise BadCell(f"{quoted(cell)} has a year without its century", DATE_REMEDY)
+        if found.re is _OPEN_ORDER:
+            day = self._in_proven_order(found)
+        else:
+            day = _date(found["year"], found["month"], found["day"])
+        if day is None:
+            raise BadCell(f"{quoted(cell)} is not a day of the calendar", DATE_REMEDY)
+        return day, read_time(found["clock"]) if found["clock"] else MIDNIGHT
+
+    def _in_proven_order(self, found: re.Match[str]) -> date | None:
+        readings = _readings(found)
+        if not readings:
+            return None
+        if self._is_day_first is None:
+            if readings[True] != readings[False]:
+                raise BadCell(f"{quoted(found[0])} can mean {readings[True]} or {readings[False]}", DATE_REMEDY)
+            return readings[True]
+        if self._is_day_first not in readings:
+            raise BadCell(f"{quoted(found[0])} has day and month in another order than {self._proof}", DATE_REMEDY)
+        return readings[self._is_day_first]
+
+
+def _readings(found: re.Match[str]) -> dict[bool, date]:
+    """The possible dates, by whether the day comes first."""
+    readings = {
+        True: _date(found["year"], found["second"], found["first"]),
+        False: _date(found["year"], found["first"], found["second"]),
+    }
+    return {is_day_first: day for is_day_first, day in readings.items() if day is not None}
+
+
+def _date(year: str, month: str, day: str) -> date | None:
+    try:
+        return date(int(year), _MONTH_NUMBERS.get(month.lower()) or int(month), int(day))
+    except ValueError:
+        return None
+
+
+def read_time(cell: str) -> str:
+    """Raises ``BadCell``."""
+    found = _TIME.fullmatch(cell)
+    if found is None:
+        raise _not_a_time(cell)
+    hour = int(found["hour"])
+    if found["half"]:
+        if not 1 <= hour <= 12:
+            raise _not_a_time(cell)
+        hour = hour % 12 + (12 if found["half"] in "pP" else 0)
+    try:
+        text = time(hour, int(found["minute"]), int(found["second"] or 0)).isoformat()
+    except ValueError:
+        raise _not_a_time(cell) from None
+    if (found["fraction"] or "").strip("0"):
+        text += f".{found['fraction']}"
+    if found["zone_hours"]:
+        text += f"{found['zone_hours']}:{found['zone_minutes'] or '00'}"
+    return text + "Z" if found["utc"] else text
+
+
+def _not_a_time(cell: str) -> BadCell:
+    return BadCell(f"{quoted(cell)} is not a time", "write it as 14:30 or 14:30:15")
+
+
+def read_duration(cell: str) -> str:
+    """Raises ``BadCell``, also for 1:30, which may be hours or minutes."""
+    if cell.lstrip("+-").startswith("P"):
+        return cell
+    found = _DURATION.fullmatch(cell)
+    if found is None:
+        raise BadCell(f"{quoted(cell)} is not a duration", "write hours, minutes and seconds, as in 1:30:00")
+    sign, hours, minutes, seconds, fraction = found.groups("0")
+    return f"{sign}PT{int(hours) * 3600 + int(minutes) * 60 + int(seconds)}.{fraction}S"

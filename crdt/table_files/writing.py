@@ -1,0 +1,79 @@
+"""Writes records as CSV or JSON Lines, in forms that ``reading`` takes back unchanged."""
+
+from __future__ import annotations
+
+import base64
+import csv
+import io
+import re
+from collections.abc import Iterable, Sequence
+
+from crdt.core.value import Value
+from crdt.table_files.cells import is_json
+from crdt.table_files.columns import Column
+from crdt.table_files.formulas import protected
+from crdt.table_files.json_values import tagged, to_json
+
+BYTE_ORDER_MARK = "\ufeff"  # without it, Excel reads UTF-8 in the code page of its machine
+
+_NEGATIVE_NUMBER = re.compile(r"-\d+(\.\d+)?([eE][-+]?\d+)?", re.ASCII)
+
+
+class CsvWriter:
+    """RFC 4180, with the ids first. A field without a ``Column`` is given by its name: there is no model."""
+
+    def __init__(self, id_name: str, fields: Sequence[Column | str]) -> None:
+        self._id_name = id_name
+        self._columns = {field.key: field for field in fields if isinstance(field, Column)}
+        self._keys = [field.key if isinstance(field, Column) else field for field in fields]
+
+    def header(self) -> str:
+        return BYTE_ORDER_MARK + _lines([map(protected, (self._id_name, *self._keys))])
+
+    def rows(self, records: Iterable[tuple[str, dict[str, Value]]]) -> str:
+        return _lines(self._cells(id, plain) for id, plain in records)
+
+    def _cells(self, id: str, plain: dict[str, Value]) -> list[str]:
+        return [protected(id), *(_cell(plain.get(key), self._columns.get(key)) for key in self._keys)]
+
+
+class JsonLinesWriter:
+    """One object on each line, with the id first."""
+
+    def __init__(self, id_name: str) -> None:
+        self._id_name = id_name
+
+    def header(self) -> str:
+        return ""
+
+    def rows(self, records: Iterable[tuple[str, dict[str, Value]]]) -> str:
+        return "".join(to_json(tagged({self._id_name: id, **plain})) + "\n" for id, plain in records)
+
+
+def _lines(rows: Iterable[Iterable[str]]) -> str:
+    text = io.StringIO(newline="")
+    writer = csv.writer(text)
+    quoting_writer = csv.writer(text, quoting=csv.QUOTE_ALL)
+    for row in rows:
+        cells = list(row)
+        # Where a spreadsheet splits at semicolons or tabs, what follows one would begin a cell, and may be a formula.
+        has_other_separator = any(";" in cell or "\t" in cell for cell in cells)
+        (quoting_writer if has_other_separator else writer).writerow(cells)
+    return text.getvalue()
+
+
+def _cell(value: Value, column: Column | None) -> str:
+    kind = None if column is None else column.kind
+    if value is None:
+        return ""
+    if type(value) is bytes and kind in (None, "bytes"):
+        value = base64.b64encode(value).decode()
+    if type(value) is float and kind != "any":
+        value = repr(value)
+    elif type(value) is not str or (kind == "any" and is_json(value)):
+        value = to_json(tagged(value))
+    elif not value and column is not None and column.is_empty_cell_text:
+        return ""
+    elif kind not in (None, "decimal", "choice"):  # a stored Decimal is a text, but has to stay a number
+        return protected(value)
+    return value if _NEGATIVE_NUMBER.fullmatch(value) else protected(value)

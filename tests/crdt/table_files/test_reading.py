@@ -1,0 +1,176 @@
+"""Files that are refused, with the place and the remedy, and rare ones that are read."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from typing import Annotated, Any, Literal
+
+import msgspec
+import pytest
+
+from crdt.table_files.problems import BadFile
+from crdt.table_files.reading import read_table
+from crdt.tables.model import model_of
+from tests.crdt.table_files.test_round_trip import Level, Line, Payment
+
+
+@dataclass
+class Item:
+    name: str
+    count: int = 1
+    lines: list[Line] = field(default_factory=list)
+
+    def __post_init__(self) -> None:
+        if self.count == 13:
+            raise ValueError("unlucky")
+
+
+def column(annotation: Any, *cells: str) -> list[Any]:
+    cls = msgspec.defstruct("Record", [("name", str), ("value", annotation)])
+    content = "name;value\n" + "".join(f"a;{cell}\n" for cell in cells)
+    return [model_of(cls).record(entry.plain).value for entry in read_table(content.encode(), cls).entries]
+
+
+@pytest.mark.parametrize(
+    ("annotation", "cells", "values"),
+    [
+        (float, ["1,234", "0,5"], [1.234, 0.5]),
+        (float, ["1,234", "0.5"], [1234, 0.5]),
+        (float, ["1,234", "0,125"], [1.234, 0.125]),
+        (int, ["1.234", "1.234.567", "3,00"], [1234, 1234567, 3]),
+        (int, ["12,34,567", " \u22125 ", "+7"], [1234567, -5, 7]),
+        (date, ["03/04/2026", "13/04/2026"], [date(2026, 4, 3), date(2026, 4, 13)]),
+        (date, ["3/4/2026", "4/13/2026"], [date(2026, 3, 4), date(2026, 4, 13)]),
+        (date, ["04/04/2026", "3.4.2026 00:00"], [date(2026, 4, 4), date(2026, 4, 3)]),
+        (datetime, ["Dec 31, 2026", "2026/12/31 9:05"], [datetime(2026, 12, 31), datetime(2026, 12, 31, 9, 5)]),
+        (time, ["12:30 AM", "12:30:01 pm"], [time(0, 30), time(12, 30, 1)]),
+        (timedelta, ["25:30:00"], [timedelta(hours=25.5)]),
+        (bool, ["WAHR", "no", "1"], [True, False, True]),
+        (Level, ["high", "-1"], [Level.HIGH, Level.LOW]),
+        (str, ["007", "'t Hooft", "'=1", "=1", ""], ["007", "'t Hooft", "=1", "=1", ""]),
+        (str | None, ["", "'"], [None, ""]),
+        (list[Decimal], ["[0.10000000000000000001]"], [[Decimal("0.10000000000000000001")]]),
+    ],
+)
+def test_cells_are_read(annotation: Any, cells: list[str], values: list[Any]) -> None:
+    assert column(annotation, *cells) == values
+
+
+@pytest.mark.parametrize(
+    ("annotation", "cells", "text"),
+    [
+        (Decimal, ["1,234"], "'1,234' can mean 1234, or a number with three decimals: write 1234 or 1,2340"),
+        (int, ["5", "1.000"], "'1.000' can mean 1000, or"),
+        (float, ["4,20", "4.20"], "does not have the decimal comma of '4,20' in row 2"),
+        (int, ["1.23E+11"], "has lost digits"),
+        (int, ["2,5"], "is not a whole number"),
+        (int, ["9" * 5000], "more than 64 bits"),
+        (int, [""], "the cell is empty"),
+        (float, ["NaN"], "is not a number"),
+        (float, ["1e999"], "too large"),
+        (Decimal, ["4,20 €"], "without a unit"),
+        (date, ["03/04/2026"], "can mean 2026-04-03 or 2026-03-04: write it as 2026-12-31"),
+        (date, ["13/04/2026", "04/13/2026"], "in another order than '13/04/2026' in row 2"),
+        (date, ["31.12.26"], "without its century"),
+        (date, ["30.02.2026"], "not a day of the calendar"),
+        (date, ["46387"], "is not a date"),
+        (date, ["2026-12-31 14:30"], "has a time"),
+        (time, ["25:00"], "is not a time"),
+        (timedelta, ["1:30"], "is not a duration"),
+        (bool, ["maybe"], "write TRUE or FALSE"),
+        (Payment, ["cheque"], "write one of: cash, card"),
+        (Literal["mb", "MB"], ["Mb"], "can mean several choices"),
+        (list[str], ["a, b"], "is not JSON"),
+        (list[float], ["[NaN]"], "NaN cannot be stored"),
+        (list[int], ["[" * 5000], "too deep"),
+        (list[int], ['[1, "a"]'], "value[1]: Expected `int`"),
+        (Line, ['{"name": "", "price": 1, "code": "", "prize": 2}'], "no field 'prize'"),
+        (Annotated[int, msgspec.Meta(ge=0)], ["-1"], ">= 0"),
+    ],
+)
+def test_a_cell_is_refused_with_its_place(annotation: Any, cells: list[str], text: str) -> None:
+    with pytest.raises(BadFile) as refused:
+        column(annotation, *cells)
+    assert str(refused.value).startswith(f"row {len(cells) + 1}, column 'value': ")
+    assert text in str(refused.value)
+
+
+@pytest.mark.parametrize(
+    ("content", "id_name", "text"),
+    [
+        (b"", None, "no header"),
+        (b"tea,1\nrum,2", None, "row 1: neither 'tea,1' nor a row below it names a field"),
+        (b"name,cuont\ntea,1", None, "row 1, column 'cuont': the model has no such field: rename it to count"),
+        (b"id,name\n1,tea", None, "give --id id"),
+        (b"name,Name\ntea,rum", None, "column 'Name': an earlier column has the same meaning"),
+        (b"no,name,no\n1,tea,2", "no", "column 'no': an earlier column has the same meaning"),
+        (b"count\n1", None, "no column for the field 'name'"),
+        (b"name\ntea", "no", "no column 'no' for the ids: give --id one of: name"),
+        (b"no,name\n1,tea\n\n1,rum", "No", "row 4, column 'no': row 2 has the id '1' too"),
+        (b"count,name\n01,tea\n1,rum", "count", "row 2 has the id '1' too"),
+        (b"no,name\n,tea", "no", "row 2, column 'no': the id is missing"),
+        (b"name,count\ntea", None, "row 2: it has only 1 of the header's 2 cells"),
+        (b"count,name\n4,20,", None, "row 2: it has 3 cells"),
+        (b"name,,count\ntea,x,1", None, "row 2: 'x' is in column B, which has no name"),
+        (b"name\ntea\nname\nrum", None, "row 3: it repeats the header"),
+        (b'name,count\n"tea,1\nrum,2', None, "row 2: a cell begins with a quote"),
+        (b'sep=;\nTitle\n\nname;count\n"a\nb";1\nc;x', None, "row 5, column 'count'"),
+        (b"name,count\ntea,13", None, "row 2: unlucky"),
+        (b"PK\x03\x04", None, "workbook"),
+        (b"name\n\x81", None, "line 2: the file is neither"),
+        (b"name\ncaf\xc3\xa9\ncaf\xe9", None, "line 3: the file is UTF-8, but this line is not"),
+        (b'{"name": "a"}\n\n{"name": "b", "count": 1.5}', None, "line 3, field 'count': Expected `int`"),
+        (b'{"name": "a"}\r{"name": }', None, "line 2: this is not JSON"),
+        (b'{"name": "a", "name": "b"}', None, "line 1: an object has the key 'name' twice"),
+        (b'[{"name": "a"}, {"name": "b", "x": 1}]', None, "item 2, field 'x': the model has no such field"),
+        (b'[{"name": "a"}, {"count": 1}]', None, "item 2, field 'name': it is missing"),
+        (b'[{"name": "a"}, 5]', None, "item 2: this is not an object"),
+        (b'[{"name": "a", "no": true}]', "no", "an id is a text or a whole number"),
+        (b'[{"name": "\\ud800"}]', None, "item 1, field 'name'"),
+    ],
+)
+def test_a_file_is_refused(content: bytes, id_name: str | None, text: str) -> None:
+    with pytest.raises(BadFile) as refused:
+        read_table(content, Item, id_name)
+    assert text in str(refused.value)
+
+
+def test_one_wrong_column_does_not_hide_another_problem() -> None:
+    with pytest.raises(BadFile) as refused:
+        read_table(b"name,count,lines\n" + b"tea,x,\n" * 100 + b"tea,1,x\n", Item)
+    assert refused.value.count == 101
+    assert [problem.row for problem in refused.value.shown] == [2, 3, 4, 5, 6, 102]
+
+
+@pytest.mark.parametrize(("limit", "text"), [("FILE_BYTES_MAX", "MiB"), ("ROWS_MAX", "more than 1 rows")])
+def test_a_file_beyond_a_limit_is_refused(limit: str, text: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(f"crdt.table_files.reading.{limit}", 1)
+    with pytest.raises(BadFile, match=text):
+        read_table(b"name\ntea\nrum", Item)
+
+
+@pytest.mark.parametrize(
+    ("content", "notice"),
+    [
+        (b"name;price;code\nM\xfcller;1;", "Windows-1252; if 'Müller' is wrong"),
+        (b"Prices\nname;price;code\ntea;1;", "the header is row 2"),
+        (b"name,price,code\ntea,1.234,", "the point of '1.234' is read as a decimal point"),
+        (b"name,price,code\n4.01E+12,1,", "may be a number that has lost digits"),
+    ],
+)
+def test_an_assumption_has_a_notice(content: bytes, notice: str) -> None:
+    (shown,) = read_table(content, Line).notices
+    assert notice in shown
+
+
+def test_a_decimal_comma_in_another_column_makes_a_point_ambiguous() -> None:
+    cls = msgspec.defstruct("Record", [("net", float), ("tax", float)])
+    with pytest.raises(BadFile, match="can mean 1234, or"):
+        read_table(b'net,tax\n1.234,"0,5"', cls)
+
+
+def test_a_single_column_keeps_its_commas() -> None:
+    cls = msgspec.defstruct("Record", [("price", float)])
+    assert read_table(b"Price\n4,20", cls).entries[0].plain == {"price": 4.2}
