@@ -53,13 +53,17 @@ class Client:
     def upload(self, do: str, items: Iterable[Any], /, *, wait: float, **fields: Any) -> Any:
         """Like ``ask``, for a request that ``items`` follow."""
         with closing(SocketSession(self._data, self._timeout)) as session:
-            channel = _request(session, do, fields)
-            _run(anext(channel))  # the node is ready for them
-            for item in items:
-                _run(channel.send(item))
-            session.send(channel.number, Kind.END, None)
+            channel = _upload(session, do, fields, items)
             session.socket.settimeout(wait)
             return _run(channel.answer())
+
+    def exchange(self, do: str, items: Iterable[Any], /, **fields: Any) -> Iterator[Any]:
+        """Like ``upload``, for a request with several answers. They have no time limit."""
+        with closing(SocketSession(self._data, self._timeout)) as session:
+            channel = _upload(session, do, fields, items)
+            session.socket.settimeout(None)
+            while (answer := _run(anext(channel, END))) is not END:
+                yield answer
 
     def leave(self) -> None:
         """Stop the node, and return when it has stopped."""
@@ -90,6 +94,15 @@ def _request(session: SocketSession, do: str, fields: dict[str, Any]) -> Channel
         channel: Channel = _run(session.request(do, fields))
     except NoNode:  # it was there when the command began, so earlier requests may have had an effect
         raise ConnectionLost("the node was stopped", "start it again: gossamer up") from None
+    return channel
+
+
+def _upload(session: SocketSession, do: str, fields: dict[str, Any], items: Iterable[Any]) -> Channel:
+    channel = _request(session, do, fields)
+    _run(anext(channel))  # the node is ready for them
+    for item in items:
+        _run(channel.send(item))
+    session.send(channel.number, Kind.END, None)
     return channel
 
 

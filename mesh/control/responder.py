@@ -12,7 +12,7 @@ from mesh.base.errors import Closed, MeshError
 from mesh.base.loggers import escaping_logger
 from mesh.control import requests
 from mesh.control.session import Channel, Kind, Lost
-from mesh.core.control_request import ControlRequest, ControlStream, ControlUpload, NotSo
+from mesh.core.control_request import ControlExchange, ControlRequest, ControlStream, ControlUpload, NotSo
 from mesh.core.extension import Context, Extension
 from mesh.core.node import CoreNode
 from mesh.transport.identity import NodeId
@@ -91,9 +91,13 @@ async def _answer(node: CoreNode, request: ControlRequest, channel: Channel, che
     if isinstance(request, ControlUpload):
         await channel.send(None)  # the client may begin
         return await request.receive(node, channel)
-    if not isinstance(request, ControlStream):
+    if isinstance(request, ControlExchange):
+        await channel.send(None)
+        items = request.answers(node, channel)
+    elif isinstance(request, ControlStream):
+        items = request.items(node)
+    else:
         return await request.answer(node)
-    items = request.items(node)
     async for item in items:
         try:
             check()

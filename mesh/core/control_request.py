@@ -88,6 +88,14 @@ class ControlUpload(ControlRequest, frozen=True):
         raise NotImplementedError
 
 
+class ControlExchange(ControlRequest, frozen=True):
+    """Like ``ControlUpload``, with any number of answers after the last item, such as reports of progress."""
+
+    def answers(self, node: CoreNode, items: AsyncIterator[Any]) -> AsyncGenerator[Any, None]:
+        """The answers, as plain values. It reads all items before the first one."""
+        raise NotImplementedError
+
+
 def member(text: str) -> NodeId | str:
     """The id or the name of a member, as a person gave it."""
     with suppress(ValueError):
