@@ -8,12 +8,17 @@ from mesh.base.escaping import escape
 from mesh.base.sizes import show_size
 
 LOGGED_BYTES = 16 << 20  # a smaller stage is over at once
+LOGGED_ITEMS = 50_000
 
 
 class ProgressLine:
-    """A terminal gets one line that changes. A log gets a line for each quarter of a large stage."""
+    """A terminal gets one line that changes. A log gets a line for each quarter of a large stage.
 
-    def __init__(self) -> None:
+    It counts bytes, or the items that ``unit`` names.
+    """
+
+    def __init__(self, unit: str = "") -> None:
+        self._unit = unit
         self._is_terminal = sys.stderr.isatty()
         self._shown = ("", 0)
         self._width = 0
@@ -24,10 +29,11 @@ class ProgressLine:
         if step == self._shown:
             return
         self._shown = step
-        text = escape(f"{stage}: {percent}% of {show_size(total)}" if total else stage)
+        amount = f"{total:,} {self._unit}" if self._unit else show_size(total)
+        text = escape(f"{stage}: {percent}% of {amount}" if total else stage)
         if self._is_terminal:
             self._replace(text)
-        elif total >= LOGGED_BYTES:
+        elif total >= (LOGGED_ITEMS if self._unit else LOGGED_BYTES):
             print(text, file=sys.stderr, flush=True)
 
     def _replace(self, text: str) -> None:
