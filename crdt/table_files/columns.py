@@ -37,7 +37,7 @@ _PYDANTIC_LEAVES: dict[str, Kind] = {
 class Column:
     """One field. ``key`` is its name in a stored record, and ``names`` are all that a file may use for it.
 
-    ``options`` are the forms that it can have, apart from None. ``is_derived``: a tag, or a computed field.
+    ``options`` are the forms that it can have, apart from None.
     """
 
     key: str
@@ -47,7 +47,6 @@ class Column:
     is_required: bool = False
     allows_none: bool = False
     has_empty_default: bool = False
-    is_derived: bool = False
 
     @property
     def is_empty_cell_text(self) -> bool:
@@ -59,8 +58,10 @@ class Columns:
     """Those of the class of a table's records."""
 
     def __init__(self, cls: Any) -> None:
-        self.fields = [_column(cls, field) for field in converter_of(cls).root.fields if field.name]
-        derived = [Column(key, (key,), is_derived=True) for key, name in keys_of(cls).items() if name is None]
+        root = converter_of(cls).root
+        self.fields = [_column(root.cls, field) for field in root.fields if field.name]
+        # A tag or a computed field is stored too, so an export without the model has it.
+        derived = [Column(key, (key,)) for key, name in keys_of(root.cls).items() if name is None]
         columns = [*derived, *self.fields]
         self._exact = {name: column for column in columns for name in column.names}
         self._exact |= {column.key: column for column in columns}
@@ -136,7 +137,7 @@ def _kind(form: Form) -> Kind:
         case "leaf" | "text":
             return _LEAVES.get(form.cls, "text")
         case "choice":
-            return "int" if isinstance(form.choices[0], Flag) else "choice"
+            return "int" if any(isinstance(choice, Flag) for choice in form.choices) else "choice"
         case "list" | "tuple" | "dict" | "structure" | "model":
             return "nested"
     return _PYDANTIC_LEAVES.get(getattr(form.annotation, "__name__", ""), "any")

@@ -34,6 +34,11 @@ class _Candidate(NamedTuple):
     number: int
     cells: list[str]
 
+    def rank(self) -> tuple[int, ...]:
+        """A title may be the name of a field too, but it has fewer cells beside it."""
+        filled = sum(bool(cell.strip()) for cell in self.cells)
+        return self.known, filled if self.known else 0, -self.number, len(self.cells)
+
 
 def read_csv(text: str, is_known: Callable[[str], bool], notices: list[str]) -> Sheet:
     """``is_known`` recognises the names of columns. Raises ``BadFile``."""
@@ -47,7 +52,9 @@ def read_csv(text: str, is_known: Callable[[str], bool], notices: list[str]) -> 
     rows = _rows(text, header.separator, is_padded=is_padded)
     *above, (_, names) = islice(rows, header.number)
     if titles := [cell for _, cells in above for cell in cells or () if cell.strip()]:
-        notices.append(f"the header is row {header.number}, so the rows from {quoted(titles[0])} to it are left out")
+        notices.append(
+            f"the header is row {header.number}; the rows above it are left out, such as {quoted(titles[0])}"
+        )
     if names is None:
         raise BadFile([_bad_quotes(header.number)])
     named = [index for index, name in enumerate(names) if name.strip()]
@@ -94,7 +101,7 @@ def _find_header(text: str, separators: tuple[str, ...], is_known: Callable[[str
             candidates.append(_Candidate(len(known), separator, number, cells))
     if not candidates:
         raise BadFile([Problem("the file has no header", "put the names of the fields into its first row")])
-    header = max(candidates, key=lambda candidate: (candidate.known, -candidate.number))
+    header = max(candidates, key=_Candidate.rank)
     if not header.known:
         text = f"neither {quoted(header.cells[0])} nor a row below it names a field of the model"
         raise BadFile([Problem(text, "put the names of the fields above the rows, or check --model", header.number)])

@@ -1,14 +1,17 @@
 """Keeps a text from becoming a formula in a spreadsheet, with a leading apostrophe (OWASP, "CSV Injection").
 
 Law: ``unprotected(protected(text)) == text``. An apostrophe before anything else, as in "'t Hooft", is part of the
-text. A blank text gets an apostrophe too, which sets it apart from an empty cell.
+text. A blank text gets an apostrophe too, which sets it apart from an empty cell. So does one that looks
+like a number that a spreadsheet has shortened.
 """
 
 from __future__ import annotations
 
 import re
 
-_NEEDS_APOSTROPHE = re.compile(r"'*(?:[\t\r\n]|\s*(?:[-=+@－＝＋＠]|\Z))")
+SHORTENED_NUMBER = re.compile(r"\d(?:[.,]\d+)?E\+\d\d\Z")
+
+_NEEDS_APOSTROPHE = re.compile(rf"'*(?:[\t\r\n]|\s*[-=+@－＝＋＠]|\s*\Z|{SHORTENED_NUMBER.pattern})")
 
 
 def protected(text: str) -> str:

@@ -79,6 +79,11 @@ class Numbers:
         raise BadCell(f"{quoted(cell)} can mean {whole}, or a number with three decimals", remedy)
 
 
+def lost_digits(cell: str) -> BadCell:
+    remedy = 'format the column as "Number" without decimals, check its digits, and save it again'
+    return BadCell(f"{quoted(cell)} has lost digits, as spreadsheets shorten long numbers", remedy)
+
+
 def _readings(cell: str) -> dict[str, str]:
     """The number as Python writes it, by each decimal mark with which ``cell`` is one."""
     if not cell.isascii():
@@ -93,8 +98,7 @@ def _readings(cell: str) -> dict[str, str]:
 
 def _integer(number: str, cell: str) -> int:
     if _EXPONENT.search(number):
-        remedy = 'format the column as "Number" without decimals, check its digits, and save it again'
-        raise BadCell(f"{quoted(cell)} has lost digits, as spreadsheets shorten long numbers", remedy)
+        raise lost_digits(cell)
     exact = Decimal(number)
     if not INT_MIN <= exact <= INT_MAX:
         raise BadCell(f"{quoted(cell)} has more than 64 bits", "correct it, or make the field a Decimal or a str")

@@ -13,10 +13,10 @@ from crdt.table_files.cells import ReadCell, reader_of
 from crdt.table_files.columns import Column, Columns, loosely
 from crdt.table_files.csv_rows import read_csv
 from crdt.table_files.decoding import decode
-from crdt.table_files.formulas import unprotected
+from crdt.table_files.formulas import SHORTENED_NUMBER, unprotected
 from crdt.table_files.json_rows import is_json_file, read_json
 from crdt.table_files.json_values import from_json
-from crdt.table_files.numbers import Numbers
+from crdt.table_files.numbers import Numbers, lost_digits
 from crdt.table_files.problems import BadCell, BadFile, Problem, quoted
 from crdt.table_files.sheet import MISSING, Header, Row, Sheet
 from crdt.table_files.times import Dates
@@ -28,8 +28,6 @@ ROWS_MAX = 500_000  # a command and a node hold all of them in memory
 JSON_SUFFIXES = (".json", ".jsonl", ".ndjson")
 NUMBER_KINDS = ("int", "float", "number", "decimal")
 MODEL_REMEDY = "correct it, or change the model"
-
-_SHORTENED_NUMBER = re.compile(r"\d[.,]\d+E\+\d\d")
 
 
 class Entry(NamedTuple):
@@ -114,15 +112,15 @@ class _RowReader:
     def notices(self) -> Iterator[str]:
         if not self._is_csv:
             return
-        for index, name in enumerate(self._sheet.names):
-            if numbers := self._numbers.get(index):
-                if numbers.assumed:
-                    example = quoted(numbers.assumed)
-                    yield f"in column {quoted(name)}, the point of {example} is read as a decimal point"
+        for index, column in self._header.columns.items():
+            place = f"column {quoted(self._sheet.names[index])}"
+            if (numbers := self._numbers.get(index)) and numbers.assumed:
+                yield f"{place}: the point of {quoted(numbers.assumed)} is read as a decimal point"
+            if column.kind not in ("text", "decimal"):
                 continue
             for number, cell in self._texts(index):
-                if _SHORTENED_NUMBER.fullmatch(cell):
-                    yield f"row {number}, column {quoted(name)}: {quoted(cell)} may be a number that has lost digits"
+                if SHORTENED_NUMBER.match(cell):
+                    yield f"row {number}, {place}: {quoted(cell)} may be a number that has lost digits"
                     break
 
     def read(self, row: Row) -> Entry | None:
@@ -168,7 +166,8 @@ class _RowReader:
             plain = self._model.checked(record, {})
             canonical(plain)
         except InvalidValue as wrong:
-            self._refuse_misfit(row, wrong)
+            for misfit in _by_field(wrong):
+                self._refuse_misfit(row, misfit)
             return None
         # A model ignores the keys that it does not know, but here they are data that would be lost.
         for difference in differences(given, record) if self._has_nested else ():
@@ -183,7 +182,10 @@ class _RowReader:
         cell = row.cells[index]
         if cell is MISSING or cell is None or (self._is_csv and not cell.strip()):
             raise BadCell("the id is missing", "give each row an id")
-        if column := self._header.columns.get(index):
+        column = self._header.columns.get(index)
+        if self._is_csv and (column is None or column.kind == "text") and SHORTENED_NUMBER.match(cell):
+            raise lost_digits(cell)
+        if column is not None:
             if plain is None:
                 return None
             cell = plain.get(column.key)  # so that 1,234 and 1234 are the same id
@@ -223,3 +225,16 @@ def _empty_value(column: Column, read: ReadCell) -> Value:
     if column.is_required:
         raise BadCell("the cell is empty", "fill it, or give the field a default")
     return MISSING
+
+
+def _by_field(wrong: InvalidValue) -> list[InvalidValue]:
+    """``wrong``, or the errors of pydantic that have caused it. Those have the fields only in a text of many lines."""
+    cause: BaseException | None = wrong
+    while cause is not None and not type(cause).__module__.startswith("pydantic_core"):
+        cause = cause.__cause__ or cause.__context__
+    misfits = []
+    for error in getattr(cause, "errors", list)():
+        misfit = InvalidValue(error["msg"])
+        misfit.path = (*wrong.path, *error["loc"])
+        misfits.append(misfit)
+    return misfits or [wrong]

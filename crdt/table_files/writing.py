@@ -16,7 +16,7 @@ from crdt.table_files.json_values import tagged, to_json
 
 BYTE_ORDER_MARK = "\ufeff"  # without it, Excel reads UTF-8 in the code page of its machine
 
-_NEGATIVE_NUMBER = re.compile(r"-\d+(\.\d+)?([eE][-+]?\d+)?", re.ASCII)
+_NUMBER = re.compile(r"-?\d+(\.\d+)?([eE][-+]?\d+)?", re.ASCII)
 
 
 class CsvWriter:
@@ -76,4 +76,4 @@ def _cell(value: Value, column: Column | None) -> str:
         return ""
     elif kind not in (None, "decimal", "choice"):  # a stored Decimal is a text, but has to stay a number
         return protected(value)
-    return value if _NEGATIVE_NUMBER.fullmatch(value) else protected(value)
+    return value if _NUMBER.fullmatch(value) else protected(value)

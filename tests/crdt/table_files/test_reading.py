@@ -101,7 +101,7 @@ def test_a_cell_is_refused_with_its_place(annotation: Any, cells: list[str], tex
     ("content", "id_name", "text"),
     [
         (b"", None, "no header"),
-        (b"tea,1\nrum,2", None, "row 1: neither 'tea,1' nor a row below it names a field"),
+        (b"tea,1\nrum,2", None, "row 1: neither 'tea' nor a row below it names a field"),
         (b"name,cuont\ntea,1", None, "row 1, column 'cuont': the model has no such field: rename it to count"),
         (b"id,name\n1,tea", None, "give --id id"),
         (b"name,Name\ntea,rum", None, "column 'Name': an earlier column has the same meaning"),
@@ -110,6 +110,8 @@ def test_a_cell_is_refused_with_its_place(annotation: Any, cells: list[str], tex
         (b"name\ntea", "no", "no column 'no' for the ids: give --id one of: name"),
         (b"no,name\n1,tea\n\n1,rum", "No", "row 4, column 'no': row 2 has the id '1' too"),
         (b"count,name\n01,tea\n1,rum", "count", "row 2 has the id '1' too"),
+        (b"no,name\n4.01E+12,tea", "no", "row 2, column 'no': '4.01E+12' has lost digits"),
+        (b"Name\nname,remark\ntea,x", None, "row 2, column 'remark': the model has no such field"),
         (b"no,name\n,tea", "no", "row 2, column 'no': the id is missing"),
         (b"name,count\ntea", None, "row 2: it has only 1 of the header's 2 cells"),
         (b"count,name\n4,20,", None, "row 2: it has 3 cells"),
@@ -174,3 +176,17 @@ def test_a_decimal_comma_in_another_column_makes_a_point_ambiguous() -> None:
 def test_a_single_column_keeps_its_commas() -> None:
     cls = msgspec.defstruct("Record", [("price", float)])
     assert read_table(b"Price\n4,20", cls).entries[0].plain == {"price": 4.2}
+
+
+def test_a_single_column_loses_the_empty_ones_after_it() -> None:
+    assert read_table(b"name\t\t\ntea\t\t", Item).entries[0].plain["name"] == "tea"
+
+
+def test_each_error_of_pydantic_has_its_column() -> None:
+    pydantic = pytest.importorskip("pydantic")
+    name = (str, pydantic.Field(min_length=2))
+    cls = pydantic.create_model("Record", name=name, count=(int, pydantic.Field(gt=0, alias="Anzahl")))
+    with pytest.raises(BadFile) as refused:
+        read_table(b"Name,Anzahl\na,0", cls)
+    assert [(problem.row, problem.column) for problem in refused.value.shown] == [(2, "Name"), (2, "Anzahl")]
+    assert refused.value.shown[1].text == "Input should be greater than 0"

@@ -50,7 +50,7 @@ class Line:
 
 
 TEXTS = st.text("=+-@'\t\r\n \",;|1.Eé\x00\u2028\ufeff", max_size=5) | st.text(max_size=5)
-TEXTS |= st.sampled_from(["null", "true", "NaN", "007", "-5", "[1]", "1,234", "sep=;", "$bytes"])
+TEXTS |= st.sampled_from(["null", "true", "NaN", "007", "-5", "[1]", "1,234", "sep=;", "$bytes", "1.23E+11"])
 INTS = st.integers(-(1 << 63), (1 << 64) - 1)
 FLOATS = st.floats(allow_nan=False) | st.sampled_from([1.234, -12.125])
 DECIMALS = st.decimals(allow_nan=False) | st.decimals(-999, 999, places=3)
