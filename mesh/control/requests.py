@@ -21,6 +21,7 @@ CORE = (
     "mesh.control.state_requests",
     "mesh.control.table_requests",
     "mesh.control.export_requests",
+    "mesh.control.table_file_requests",
     "mesh.control.message_requests",
     "mesh.control.trust_requests",
     "mesh.control.preview",

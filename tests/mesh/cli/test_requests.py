@@ -19,7 +19,7 @@ from tests.mesh.test_client import connect
 # By what a client needs. A star marks those that may be repeated. A new request must be entered here.
 ALLOWED = {
     "this machine": """invite admission leave retire cut heal drop-space put incr add remove field edit delete send
-        tap backup
+        tap backup table-import
         request publish dead-letters redeliver pending-letters discard-letters drain blob-put consensus.etcd import""",
     "admin": "audit.read audit.heads latest-dead-letters",
     "writer": """blob-upload blob-delete* consensus.transact consensus.lease* voters.found voters.add voters.remove
@@ -33,7 +33,7 @@ ALLOWED = {
         get* keys* text* dump* digest* watch space-content* space-value* call call-stream explain-call*
         task-submit task-show* task-wish task-answer task-signal
         task-accept task-retry-from task-resolve task-watch* client-plan* client-submit client-read*
-        client-load* client-note* client-command* export
+        client-load* client-note* client-command* export table-export
         table-get* table-changed* table-select* table-watch table-put table-add table-delete table-save table-revert""",
 }
 
