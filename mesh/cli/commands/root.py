@@ -36,7 +36,7 @@ gossamer = Group(
         "Agents and tasks": (),
         "Shared state and files": (
             "get", "put", "incr", "decr", "add", "remove", "edit", "delete", "watch", "dump", "digest", "drop-space",
-            "export", "import",
+            "export", "import", "table",
         ),
         "Messages": ("send", "request", "publish", "subscribe", "tap", "pending-letters", "dead-letters"),
         "Locks and consensus": (),
@@ -86,6 +86,8 @@ def _add_core_commands() -> None:
             gossamer.add_command(_with_reach(command))
     summary = "Give, list and withdraw rights beyond a role."
     gossamer.add_lazy("grant", summary, lambda: import_module("mesh.cli.commands.grants").grant)
+    summary = "Import or export the records of a table, as CSV or JSON."
+    gossamer.add_lazy("table", summary, lambda: import_module("mesh.cli.commands.tables").table)
     summary = "Run the same nodes in a simulated world that obeys a seed."
     gossamer.add_lazy("sim", summary, lambda: import_module("sim.tools.cli").group)
 

@@ -1,0 +1,186 @@
+"""``gossamer table``: imports and exports a table. Slow imports are deferred, so that help answers at once."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import closing
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Unpack
+
+import click
+
+from mesh.cli.commands.state import Done
+from mesh.cli.input.group import Command
+from mesh.cli.input.options import PathName, add_join_options, client_of, node_options, space_option, write_options
+from mesh.cli.output.printer import Output, complain
+from mesh.cli.output.progress import ProgressLine
+from mesh.control.errors import ConnectionLost, ControlError, Misused
+
+if TYPE_CHECKING:
+    from crdt.table_files.problems import BadFile
+    from crdt.table_files.reading import Content
+
+table = click.Group("table", help="Import or export the records of a table, as CSV or JSON.")
+table.command_class = Command
+
+
+@table.command("import")
+@click.argument("name")
+@click.argument("file", type=PathName(exists=True, dir_okay=False, allow_dash=True))
+@click.option("--model", metavar="MODULE:CLASS", required=True, help="The class of the records, such as app:Sale.")
+@click.option("--id", "id_name", metavar="COLUMN", help="The column with the ids. Without it, each row gets a new id.")
+@click.option("--dry-run", is_flag=True, help="Only check FILE, and print what would change.")
+@write_options
+def import_(name: str, file: Path, model: str, id_name: str | None, dry_run: bool, **done: Unpack[Done]) -> None:
+    """Store the rows of FILE in the table NAME: all of them, or none.
+
+    FILE is CSV, a JSON array of objects, or JSON Lines, with at most 64 MiB and 500,000 rows. It may be - for standard
+    input. It is read as UTF-8 or UTF-16, or else as Windows-1252.
+
+    A row replaces the whole record with its id, and other records stay. Without --id, a second run adds all rows again.
+    Once the node has begun to write, it finishes without this command. Only its own failure leaves a part of the rows.
+
+    In CSV, commas, semicolons, tabs or | separate the cells. The header names the fields, in any case, and with spaces
+    for underscores. Rows above it and empty rows are left out. An empty cell is None if the field allows that, or else
+    its default, or else an empty text. Lists and nested records are JSON, and bytes are Base64.
+
+    1,234 and 03/04/2026 are refused, unless another cell of their column proves the reading. So is 1.234, except as a
+    fraction in a file with commas between its cells and no decimal comma. In 03.04.2026 the day comes first.
+
+    The JSON has the keys space, table, added, replaced, durable and confirmed.
+    """
+    from crdt.table_files.problems import BadFile
+    from crdt.table_files.reading import FILE_BYTES_MAX, read_table
+    from crdt.tables.model import model_of
+    from crdt.tables.outline import outline_of
+    from mesh.cli.input.models import load_model
+
+    cls = load_model(model)
+    source = "standard input" if str(file) == "-" else str(file)
+    request: dict[str, Any] = {"table": name, "outline": outline_of(model_of(cls)).encode(), "dry_run": dry_run}
+    request |= {"space": done["space"], "confirm": done["confirm"], "timeout": done["timeout"]}
+    with click.open_file(str(file), "rb") as stream, client_of(done["data"], done["mesh"]) as client:
+        raw = stream.read(FILE_BYTES_MAX + 1)
+        try:
+            with closing(ProgressLine(unit="rows")) as progress:
+                content = read_table(
+                    raw, cls, id_name, file_name=file.name, progress=lambda *counts: progress("reading", *counts)
+                )
+            for notice in content.notices:
+                complain(f"{source}: {notice}")
+            counts = _send(client, request, content)
+        except BadFile as refused:
+            raise _report(refused, source) from None
+    confirmed = None if dry_run else done["confirm"]
+    report = {"space": done["space"], "table": name, **counts, "durable": not dry_run, "confirmed": confirmed}
+    would = "would be " if dry_run else ""
+    Output(json=done["as_json"]).value(report, f"{counts['added']} {would}added, {counts['replaced']} {would}replaced")
+
+
+def _send(client: Any, request: dict[str, Any], content: Content) -> dict[str, int]:
+    """The numbers of added and replaced records. Raises ``BadFile`` for those that the node refuses."""
+    from crdt.table_files.problems import BadFile, Problem
+
+    answer: dict[str, Any] = {}
+    try:
+        with closing(ProgressLine(unit="rows")) as progress:
+            for answer in client.exchange("table-import", _parts(content), **request):
+                if "stage" in answer:
+                    progress(answer["stage"], answer["done"], len(content.entries))
+    except KeyboardInterrupt:
+        if answer.get("stage") == "writing":
+            complain("the node has begun to write, and finishes the import")
+        elif not request["dry_run"]:
+            complain("the node writes all rows or none", "check the table before you import again")
+        raise
+    except ConnectionLost as lost:
+        if request["dry_run"]:
+            raise
+        remedy = "it may have some or all of the rows. With --id, import again; without it, check the table first"
+        raise ConnectionLost(lost.text, remedy) from None
+    if refused := answer.get("refused"):
+        problems = [Problem(text, "make it smaller", content.entries[index].row) for index, text in refused]
+        raise BadFile(problems, len(problems), content.unit)
+    return answer
+
+
+def _parts(content: Content) -> Iterator[list[bytes]]:
+    from msgspec.msgpack import encode
+
+    from mesh.control.session import PART_BYTES
+
+    part: list[bytes] = []
+    size = 0
+    for entry in content.entries:
+        part.append(encode((entry.id, entry.plain)))
+        size += len(part[-1])
+        if size >= PART_BYTES:
+            yield part
+            part = []
+            size = 0
+    yield part
+
+
+def _report(refused: BadFile, source: str) -> Misused:
+    """Prints the problems, and returns the error that ends the command."""
+    for problem in refused.shown:
+        complain(f"{source}: {refused.describe(problem)}", problem.remedy)
+    hidden = refused.count - len(refused.shown)
+    return Misused("nothing was written" + (f"; problems that are not shown: {hidden:,}" if hidden else ""))
+
+
+@table.command()
+@click.argument("name")
+@click.option("--format", type=click.Choice(("csv", "jsonl"), case_sensitive=False), help="csv, or jsonl with --json.")
+@click.option("--model", metavar="MODULE:CLASS", help="Check the records with this class, and print its fields.")
+@space_option
+@node_options
+def export(
+    name: str, format: str | None, model: str | None, space: str, data: Path | None, mesh: str | None, as_json: bool
+) -> None:
+    """Print the records of the table NAME, in the order of their ids.
+
+    The first column has the ids. It is called id, or record_id if the records have a field id. Without --model, the
+    other columns have the stored values, and an import of the CSV may need corrections where a field has several types.
+
+    CSV has commas, and is UTF-8 with a byte-order mark. A text that is blank or begins like a formula gets a leading
+    apostrophe, which an import removes.
+
+    Records that do not fit are named and left out, and the exit code is then 1. It may lack concurrent writes.
+    """
+    from mesh.cli.input.models import load_model
+    from mesh.cli.output.table_file import TableFile
+
+    if as_json and format == "csv":
+        raise click.UsageError("--json and --format csv cannot be combined")
+    cls = None if model is None else load_model(model)
+    with client_of(data, mesh) as client:
+        parts = client.stream("table-export", space=space, table=name, list_fields=cls is None)
+        head = next(parts)
+        file = TableFile(cls, head["fields"], is_json=as_json or format == "jsonl")
+        for part in _with_progress(parts, head["ids"]):
+            file.print(part)
+    if file.unknown_fields:
+        fields = ", ".join(sorted(file.unknown_fields))
+        complain(f"stored fields that the model lacks are left out: {fields}", "to get them, export without --model")
+    for text in file.first_misfits:
+        complain(text)
+    if file.misfits:
+        remedy = "see them with `gossamer get`" if cls is None else "to get them, export without --model"
+        raise ControlError(f"records that do not fit, and are left out: {file.misfits:,}", remedy)
+
+
+def _with_progress(parts: Iterable[list[bytes]], total: int) -> Iterator[list[bytes]]:
+    if sys.stdout.isatty():  # the line would be mixed with the records
+        yield from parts
+        return
+    done = 0
+    with closing(ProgressLine(unit="rows")) as progress:
+        for part in parts:
+            yield part
+            done += len(part)
+            progress("exporting", done, total)
+
+
+add_join_options(export)

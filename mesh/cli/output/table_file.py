@@ -1,0 +1,68 @@
+"""Prints the records that a node exports, and notes what it has to leave out."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from typing import Any
+
+from crdt.core.errors import InvalidValue
+from crdt.core.value import Value, unpack
+from crdt.table_files.columns import Columns, id_column_beside
+from crdt.table_files.problems import PROBLEMS_SHOWN, quoted
+from crdt.table_files.writing import BYTE_ORDER_MARK, CsvWriter, JsonLinesWriter
+from crdt.tables.model import model_of
+from mesh.base.escaping import escape_lines
+from mesh.cli.output.values import ascii_json
+from mesh.control.errors import ControlError
+from mesh.transport.system.console import keeps_unicode
+
+
+class TableFile:
+    """A file on standard output, with the fields of the model ``cls``, or without one with the ``stored_fields``."""
+
+    def __init__(self, cls: Any, stored_fields: list[str], *, is_json: bool) -> None:
+        columns = None if cls is None else Columns(cls)
+        self._model = None if cls is None else model_of(cls)
+        self._is_json = is_json
+        self._known = set(stored_fields if columns is None else columns.names())
+        id_name = id_column_beside(self._known)
+        fields = stored_fields if columns is None else columns.fields
+        self._writer = JsonLinesWriter(id_name) if is_json else CsvWriter(id_name, fields)
+        self.unknown_fields: set[str] = set()
+        self.misfits = 0
+        self.first_misfits: list[str] = []
+        self._write(self._writer.header())
+
+    def print(self, part: list[bytes]) -> None:
+        """``part`` has packed pairs of an id and a record."""
+        self._write(self._writer.rows(self._fitting(part)))
+
+    def _fitting(self, part: list[bytes]) -> Iterator[tuple[str, Value]]:
+        for id, stored in map(unpack, part):
+            try:
+                yield id, self._plain(stored)
+            except InvalidValue as wrong:
+                self.misfits += 1
+                if self.misfits <= PROBLEMS_SHOWN:
+                    self.first_misfits.append(f"record {quoted(id)}: {wrong}")
+
+    def _plain(self, stored: Value) -> Value:
+        if type(stored) is not dict:
+            raise InvalidValue("it is a single value, and has no fields")
+        unknown = stored.keys() - self._known
+        if self._model is None:
+            if unknown:
+                raise ControlError("the table has got a new field during the export", "export it again")
+            return stored
+        plain = self._model.plain(self._model.record(stored), {})
+        self.unknown_fields |= unknown
+        return {key: value for key, value in plain.items() if key in self._known}
+
+    def _write(self, text: str) -> None:
+        if sys.stdout.isatty():
+            sys.stdout.write(escape_lines(text.removeprefix(BYTE_ORDER_MARK).replace("\r\n", "\n")))
+            return
+        if self._is_json and not keeps_unicode(sys.stdout):
+            text = ascii_json(text)
+        sys.stdout.buffer.write(text.encode())

@@ -1,0 +1,220 @@
+"""``gossamer table import`` and ``gossamer table export``, with real nodes."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import json
+import sys
+from collections.abc import Iterator
+from contextlib import closing
+from dataclasses import dataclass, field
+from decimal import Decimal
+from pathlib import Path
+from typing import Annotated, Any
+
+import msgspec
+import pytest
+
+from crdt import Counter, Text
+from crdt.table_files.reading import FILE_BYTES_MAX, ROWS_MAX
+from crdt.tables.model import model_of
+from crdt.tables.outline import outline_of
+from gossamer import Node
+from mesh.cli.commands.tables import import_
+from mesh.control.connection import Client
+from tests.lan.lan import NEVER_S
+from tests.mesh.cli.test_commands import gossamer
+from tests.mesh.cli.test_exports import LOCAL, SMALL_BACKLOG, serving
+
+Capture = pytest.CaptureFixture[str]
+
+
+@dataclass
+class Sale:
+    item: str
+    unit_price: Decimal
+    votes: Annotated[int, Counter] = 0
+    note: Annotated[str, Text] = ""
+    tags: set[str] = field(default_factory=set)
+
+
+MODEL = ("--model", f"{__name__}:Sale")
+SAVED = 'Sales\r\nNo;Item;Unit Price;Votes;Tags\r\n007;Café;-4,20;3;"[""a""]"\r\n008;=1+1;1.234;;\r\n'.encode("cp1252")
+SALES = {"007": Sale("Café", Decimal("-4.20"), 3, tags={"a"}), "008": Sale("=1+1", Decimal(1234))}
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Commands mean the node in ``data``, and pause after each record."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    monkeypatch.setenv("GOSSAMER_DATA", "data")
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    monkeypatch.setattr("mesh.control.table_file_requests.TURN_S", 0)
+    Path("data").mkdir()
+
+
+async def load(content: bytes, *words: str, table: str = "sales") -> int:
+    Path("in.csv").write_bytes(content)  # noqa: ASYNC240
+    return await gossamer("table", "import", table, "in.csv", *MODEL, *words)
+
+
+async def test_an_import_with_ids_can_be_repeated(capsys: Capture) -> None:
+    async with serving() as node:
+        sales = node.table("sales", Sale)
+        assert await load(SAVED, "--id", "no", "--dry-run") == 0
+        out, err = capsys.readouterr()
+        assert out == "2 would be added, 0 would be replaced\n"
+        assert "Windows-1252" in err
+        assert not sales
+        assert await load(SAVED, "--id", "no") == 0
+        assert capsys.readouterr().out == "2 added, 0 replaced\n"
+        assert dict(sales) == SALES
+        with sales.edit("007") as sale:
+            sale.votes += 1
+            sale.note = "edited"
+        sales["other"] = other = Sale("rum", Decimal(1))
+        assert await load(SAVED, "--id", "no", "--json") == 0
+        report = {"space": "main", "table": "sales", "added": 0, "replaced": 2, "durable": True, "confirmed": None}
+        assert json.loads(capsys.readouterr().out) == report
+        assert dict(sales) == {**SALES, "other": other}
+
+
+async def test_rows_without_ids_are_added_in_their_order_in_each_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    async with serving() as node:
+        for _ in range(2):
+            lines = b'{"item": "z", "unit_price": 1}\n{"item": "a", "unit_price": 2}'
+            monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(lines)))
+            assert await gossamer("table", "import", "sales", "-", *MODEL, "--space", "shop") == 0
+        assert [sale.item for sale in node.space("shop").table("sales", Sale).values()] == ["z", "a", "z", "a"]
+
+
+@pytest.mark.parametrize("words", [(), MODEL, ("--json",), ("--format", "jsonl", *MODEL)])
+async def test_an_export_is_imported_as_equal_records(words: tuple[str, ...], capsys: Capture) -> None:
+    async with serving() as node:
+        node.table("sales", Sale).update({**SALES, "deleted": SALES["007"]})
+        del node.table("sales", Sale)["deleted"]
+        assert await gossamer("table", "export", "sales", *words) == 0
+        out, err = capsys.readouterr()
+        assert not err
+        assert await load(out.encode(), "--id", "id", table="copy") == 0
+        assert dict(node.table("copy", Sale)) == SALES
+
+
+@pytest.mark.parametrize(
+    ("row", "text"),
+    [
+        (b"rum,\x1b[2J", "row 3, column 'unit_price': '\\x1b[2J' is not a number"),
+        (b"x" * 300_000 + b",1", "row 3: item"),
+    ],
+    ids=["by the command", "by the node"],
+)
+async def test_one_refused_row_writes_nothing(row: bytes, text: str, capsys: Capture) -> None:
+    async with serving() as node:
+        assert await load(b"item,unit_price\ntea,1\n" + row, "--space", "shop") == 2
+        err = capsys.readouterr().err
+        assert text in err
+        assert err.endswith("nothing was written\n")
+        assert await gossamer("table", "export", "sales", "--space", "shop") == 1
+        assert "no space 'shop'" in capsys.readouterr().err
+        assert not node.space("shop").value
+
+
+async def test_an_export_names_what_it_leaves_out(capsys: Capture) -> None:
+    async with serving() as node:
+        node.map("sales")["bad"] = {"item": "rum", "unit_price": "dear"}
+        node.map("sales")["newer"] = {"item": "tea", "unit_price": "1", "till": 2}
+        assert await gossamer("table", "export", "sales", *MODEL) == 1
+        out, err = capsys.readouterr()
+        assert out == "\ufeffid,item,unit_price,votes,note,tags\r\nnewer,tea,1,0,,[]\r\n"
+        assert "record 'bad': unit_price" in err
+        assert "left out: till" in err
+
+
+async def test_only_a_table_that_had_records_gives_an_empty_export(capsys: Capture) -> None:
+    async with serving() as node:
+        node.table("sales", Sale).update(SALES)
+        node.counter("hits").increment()
+        for name, text in (("sale", "no table 'sale'; its tables and maps are: sales"), ("hits", "is a counter")):
+            assert await gossamer("table", "export", name) == 1
+            out, err = capsys.readouterr()
+            assert not out
+            assert text in err
+        node.table("sales", Sale).clear()
+        assert await gossamer("table", "export", "sales") == 0
+        assert capsys.readouterr().out == "\ufeffid\r\n"
+
+
+async def test_an_export_works_from_another_machine(capsys: Capture) -> None:
+    Path("secret").write_text(secret := "s" * 32)  # noqa: ASYNC240
+    async with Node(secret=secret, **LOCAL) as node:
+        node.table("sales", Sale).update(SALES)
+        joining = ("--join", node.addresses[0], "--secret-file", "secret")
+        assert await gossamer("table", "export", "sales", "--json", *joining) == 0
+        assert [json.loads(line)["id"] for line in capsys.readouterr().out.splitlines()] == [*SALES]
+
+
+async def test_a_model_is_loaded_from_a_file_that_prints(capsys: Capture) -> None:
+    source = "import msgspec\nprint('hello')\nclass Till(msgspec.Struct):\n    id: int\n"
+    Path("till_models.py").write_text(source)  # noqa: ASYNC240
+    async with serving() as node:
+        node.map("tills")["a"] = {"id": 1}
+        assert await gossamer("table", "export", "tills", "--model", "till_models.py:Till") == 0
+        assert capsys.readouterr().out == "\ufeffrecord_id,id\r\na,1\r\n"
+        for model, text in (
+            ("till_models:Til", "did you mean 'Till'"),
+            ("till_models", "such as app:Sale"),
+            ("no_models:Till", "no file or module"),
+            ("till_models:msgspec", "no model of a table"),
+        ):
+            assert await gossamer("table", "export", "tills", "--model", model) == 2
+            assert text in capsys.readouterr().err
+
+
+def exchange(parts: Any) -> Iterator[Any]:
+    outline = outline_of(model_of(Sale)).encode()
+    return Client(Path("data")).exchange("table-import", parts, table="sales", outline=outline)
+
+
+def packed(count: int) -> list[bytes]:
+    return [msgspec.msgpack.encode((None, model_of(Sale).checked(SALES["007"], {})))] * count
+
+
+@pytest.mark.parametrize("node_stops", [False, True])
+async def test_the_node_finishes_an_import_whose_command_has_ended(node_stops: bool) -> None:
+    def disconnect_at_first_write() -> None:
+        with closing(exchange([packed(50)])) as answers:
+            next(answer for answer in answers if answer.get("stage") == "writing")
+
+    async with serving() as node, asyncio.timeout(NEVER_S):
+        await asyncio.to_thread(disconnect_at_first_write)
+        while not node_stops and len(node.table("sales", Sale)) < 50:  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
+    async with Node(data="data", **LOCAL) as node:
+        assert len(node.table("sales", Sale)) == 50
+
+
+async def test_an_upload_that_breaks_off_writes_nothing() -> None:
+    def parts() -> Iterator[list[bytes]]:
+        yield from [packed(1)] * 20  # more than the window, so the node has read some
+        raise EOFError
+
+    async with serving() as node:
+        with pytest.raises(EOFError):
+            await asyncio.to_thread(list, exchange(parts()))
+    async with Node(data="data", **LOCAL) as node:
+        assert not node.table("sales", Sale)
+
+
+async def test_a_table_may_exceed_the_backlog_and_the_window(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("mesh.control.table_file_requests.TURN_S", 0.01)
+    async with serving(config=SMALL_BACKLOG):
+        assert await load(b"item,unit_price\n" + (b"x" * 10_000 + b",1\n") * 400) == 0
+        capsys.readouterr()
+        assert await gossamer("table", "export", "sales", "--json") == 0
+        assert len(capsys.readouterr().out.splitlines()) == 400
+
+
+def test_the_help_states_the_limits() -> None:
+    assert f"{FILE_BYTES_MAX >> 20} MiB and {ROWS_MAX:,} rows" in str(import_.help)
