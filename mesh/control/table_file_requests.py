@@ -6,6 +6,7 @@ Both work in short turns, between which the node serves its peers.
 from __future__ import annotations
 
 import asyncio
+import heapq
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
 from contextlib import nullcontext
@@ -37,6 +38,7 @@ T = TypeVar("T")
 IMPORT_BYTES_MAX = 1 << 30  # of packed records, which repeat the names and defaults that a file states once or never
 REFUSALS_MAX = 20
 REPORT_INTERVAL_S = 0.2
+SORTED_AT_ONCE = 10_000  # ids: some milliseconds
 TABLES_SHOWN = 20
 
 log = escaping_logger("gossamer.clients")
@@ -63,7 +65,7 @@ class ExportTable(SpaceQuery, ControlStream, frozen=True, tag="table-export"):
         async with node._borrow(self.space) as space:
             await space._ready_once()
             self._check_exists(space._doc)
-            ids = sorted(ids_in(space._doc, self.table))
+            ids = await _sorted(list(ids_in(space._doc, self.table)), clock)
             fields: set[str] = set()
             if self.list_fields:
                 async for id in _in_turns(ids, clock):
@@ -246,6 +248,13 @@ async def _received(parts: AsyncIterator[list[bytes]]) -> deque[bytes]:
         if size > IMPORT_BYTES_MAX:
             raise NotSo(f"the records have more than {IMPORT_BYTES_MAX >> 30} GiB; nothing was written. Split the file")
     return packed
+
+
+async def _sorted(ids: list[str], clock: Callable[[], float]) -> list[str]:
+    """Sorting a large table at once would hold the loop, also from a thread."""
+    starts = range(0, len(ids), SORTED_AT_ONCE)
+    runs = [sorted(ids[start : start + SORTED_AT_ONCE]) async for start in _in_turns(starts, clock)]
+    return [id async for id in _in_turns(heapq.merge(*runs), clock)]
 
 
 async def _in_turns(items: Iterable[T], clock: Callable[[], float]) -> AsyncIterator[T]:
