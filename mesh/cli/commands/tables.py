@@ -50,12 +50,15 @@ def import_(name: str, file: Path, model: str, id_name: str | None, dry_run: boo
 
     The JSON has the keys space, table, added, replaced, durable and confirmed.
     """
+    from crdt.core.marks import is_reserved
     from crdt.table_files.problems import BadFile
     from crdt.table_files.reading import FILE_BYTES_MAX, read_table
     from crdt.tables.model import model_of
     from crdt.tables.outline import outline_of
     from mesh.cli.input.models import load_model
 
+    if not name or is_reserved(name):
+        raise click.BadParameter("it is empty, or reserved for gossamer", param_hint="NAME")
     cls = load_model(model)
     source = "standard input" if str(file) == "-" else str(file)
     request: dict[str, Any] = {"table": name, "outline": outline_of(model_of(cls)).encode(), "dry_run": dry_run}
