@@ -62,7 +62,9 @@ def read_csv(text: str, is_known: Callable[[str], bool], notices: list[str]) -> 
     sheet = Sheet(
         [unprotected(names[index]) for index in named], [header.number] * len(named), [], problems, header.separator
     )
-    for number, cells in rows:
+    body = list(rows)
+    _drop_padding(names, [cells for _, cells in body if cells and _is_filled(cells)], notices)
+    for number, cells in body:
         if cells is None:
             problems.add(_bad_quotes(number))
             break  # where the next row begins is unknown
@@ -73,6 +75,16 @@ def read_csv(text: str, is_known: Callable[[str], bool], notices: list[str]) -> 
         else:
             sheet.rows.append(Row(number, cells if len(cells) == len(named) else [cells[index] for index in named]))
     return sheet
+
+
+def _drop_padding(names: list[str], filled: list[list[str]], notices: list[str]) -> None:
+    """Make a column that only the writing program has added into an empty one without a name."""
+    if len(filled) > 1 and all(len(cells) == len(names) + 1 and not cells[-1] for cells in filled):
+        names.append("")  # each row ends with a separator
+    if not names[0].strip() and filled and all(cells[0] == str(at) for at, cells in enumerate(filled)):
+        notices.append("the first column has no name and only numbers the rows, as pandas does; it is left out")
+        for cells in filled:
+            cells[0] = ""
 
 
 def _rows(text: str, separator: str, *, is_padded: bool = False) -> Iterator[tuple[int, list[str] | None]]:

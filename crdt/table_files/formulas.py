@@ -3,6 +3,9 @@
 Law: ``unprotected(protected(text)) == text``. An apostrophe before anything else, as in "'t Hooft", is part of the
 text. A blank text gets an apostrophe too, which sets it apart from an empty cell. So does one that looks
 like a number that a spreadsheet has shortened.
+
+A spreadsheet that splits at semicolons ignores our quotes. So a formula also gets an apostrophe after a semicolon, a
+tab or a line end. There, a sign counts only if a call or a reference follows, so a list with dashes stays as it is.
 """
 
 from __future__ import annotations
@@ -12,11 +15,18 @@ import re
 SHORTENED_NUMBER = re.compile(r"\d(?:[.,]\d+)?E\+\d\d\Z")
 
 _NEEDS_APOSTROPHE = re.compile(rf"'*(?:[\t\r\n]|\s*[-=+@－＝＋＠]|\s*\Z|{SHORTENED_NUMBER.pattern})")
+_INNER_FORMULA = r"""(?='*[ "]*(?:[=@]|[-+][^;\t\r\n]*[(|!]))"""
+_INNER_PLACE = re.compile(r"(?<=[;\t\r\n])" + _INNER_FORMULA)
+_INNER_APOSTROPHE = re.compile(r"(?<=[;\t\r\n])'" + _INNER_FORMULA)
 
 
 def protected(text: str) -> str:
+    text = _INNER_PLACE.sub("'", text)
     return "'" + text if _NEEDS_APOSTROPHE.match(text) else text
 
 
 def unprotected(cell: str) -> str:
-    return cell[1:] if cell.startswith("'") and _NEEDS_APOSTROPHE.match(cell) else cell
+    if "'" not in cell:
+        return cell
+    text = cell[1:] if cell.startswith("'") and _NEEDS_APOSTROPHE.match(cell) else cell
+    return _INNER_APOSTROPHE.sub("", text)

@@ -93,7 +93,8 @@ def read_bytes(text: str) -> bytes:
 
 def _number(number: Decimal | int, classes: set[Any]) -> Value:
     if isinstance(number, int):
-        return number
+        is_bool = number in (0, 1) and classes - {type(None)} == {bool}  # SQLite has no others
+        return bool(number) if is_bool else number
     if number.is_nan():
         raise BadCell("NaN cannot be stored", "write a number, or null")
     if Decimal in classes and float not in classes:

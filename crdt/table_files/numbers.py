@@ -17,6 +17,10 @@ from crdt.table_files.problems import BadCell, quoted
 _MARK_NAMES = {".": "point", ",": "comma"}
 _TYPOGRAPHY = str.maketrans("\u2212\u00a0\u202f\u2009\u2019", "-   '")
 _INFINITY = re.compile(r"[-+]?inf(inity)?", re.IGNORECASE)
+_CURRENCY = r"(?:[A-Z]{0,2}[$¢£¤¥\u20a0-\u20c0]|CHF|EUR|USD|GBP|zł|Kč|Ft|kr\.?)"
+_WITH_CURRENCY = re.compile(
+    rf"(?P<sign>[-+\u2212]?)(?P<before>{_CURRENCY})\s?(?P<rest>.+)|(?P<number>.+?)\s?(?P<after>{_CURRENCY})"
+)
 _EXPONENT = re.compile("[eE]")
 
 
@@ -38,8 +42,9 @@ class Numbers:
         self.prefers_point = False  # without a proof, "1.234" is a fraction
         self.assumed = ""  # the first cell that was read by that preference
         self._proof = ""
+        self._currency = ""  # the first one in the column
         for row, cell in cells:
-            if len(readings := _readings(cell.strip())) == 1:
+            if len(readings := _readings(_without_currency(cell.strip())[0])) == 1:
                 (self.mark,) = readings
                 self._proof = f"{quoted(cell)} in {unit} {row}"
                 break
@@ -58,7 +63,12 @@ class Numbers:
         return float(number)
 
     def _reading(self, cell: str) -> str:
-        readings = _readings(cell)
+        number, currency = _without_currency(cell)
+        self._currency = self._currency or currency
+        if currency not in ("", self._currency):
+            text = f"{quoted(cell)} has another currency than {quoted(self._currency)} above it"
+            raise BadCell(text, "put the currencies into a column of their own")
+        readings = _readings(number)
         if not readings:
             raise BadCell(
                 f"{quoted(cell)} is not a number", "write one such as -1234.5, without a unit, or format it so"
@@ -70,7 +80,7 @@ class Numbers:
             raise BadCell(text, "write all numbers of the column in one way")
         if readings["."] == readings[","]:
             return readings["."]
-        if self.prefers_point and "." in cell and self._kind != "int":
+        if self.prefers_point and not currency and "." in cell and self._kind != "int":
             self.assumed = self.assumed or cell
             return readings["."]
         whole = min(readings.values(), key=len)
@@ -82,6 +92,14 @@ class Numbers:
 def lost_digits(cell: str) -> BadCell:
     remedy = 'format the column as "Number" without decimals, check its digits, and save it again'
     return BadCell(f"{quoted(cell)} has lost digits, as spreadsheets shorten long numbers", remedy)
+
+
+def _without_currency(cell: str) -> tuple[str, str]:
+    """The number, and the currency that a spreadsheet has shown beside it, if any."""
+    found = None if cell[-1:].isdigit() and cell[:1].isdigit() else _WITH_CURRENCY.fullmatch(cell)
+    if found is None:
+        return cell, ""
+    return (found["sign"] + found["rest"], found["before"]) if found["before"] else (found["number"], found["after"])
 
 
 def _readings(cell: str) -> dict[str, str]:

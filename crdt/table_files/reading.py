@@ -20,6 +20,7 @@ from crdt.table_files.numbers import Numbers, lost_digits
 from crdt.table_files.problems import BadCell, BadFile, Problem, quoted
 from crdt.table_files.sheet import MISSING, Header, Row, Sheet
 from crdt.table_files.times import Dates
+from crdt.table_files.totals import column_of_total
 from crdt.tables.model import model_of
 from crdt.typed.differences import differences
 
@@ -52,6 +53,7 @@ def read_table(
     id_name: str | None = None,
     *,
     file_name: str = "",
+    encoding: str | None = None,
     progress: Callable[[int, int], None] = lambda done, total: None,
 ) -> Content:
     """The records of the class ``cls`` in a file. ``id_name`` is the column of their ids. Raises ``BadFile``."""
@@ -63,7 +65,7 @@ def read_table(
         return columns.find(name) is not None or (id_name is not None and loosely(name) == loosely(id_name))
 
     notices: list[str] = []
-    text = decode(content, notices)
+    text = decode(content, notices, encoding)
     if is_json_file(text) or PurePath(file_name).suffix.lower() in JSON_SUFFIXES:
         sheet = read_json(text)
     else:
@@ -78,6 +80,7 @@ def read_table(
         if entry := reader.read(row):
             entries.append(entry)
         progress(done, len(sheet.rows))
+    reader.check_last_row()
     sheet.problems.check()
     return Content(entries, sheet.problems.unit, [*notices, *reader.notices()])
 
@@ -108,6 +111,12 @@ class _RowReader:
 
     def _texts(self, index: int) -> Iterator[tuple[int, str]]:
         return ((number, cells[index]) for number, cells in self._sheet.rows if type(cells[index]) is str)
+
+    def check_last_row(self) -> None:
+        """Refuse a row of totals, as under a bank statement. As a record it would double each sum."""
+        if self._is_csv and (index := column_of_total(self._sheet.rows, self._numbers)) is not None:
+            remedy = "remove this row, or move it up if it is a record"
+            self._refuse(self._sheet.rows[-1], index, "it is the sum of the rows above", remedy)
 
     def notices(self) -> Iterator[str]:
         if not self._is_csv:

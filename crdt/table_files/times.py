@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 from datetime import date, time
+from decimal import Decimal
 
 from crdt.table_files.problems import BadCell, quoted
 
@@ -36,6 +37,7 @@ _TIME = re.compile(
     r"\s*(?:(?P<half>[ap])\.?m\.?)?\s*(?:(?P<utc>Z|UTC)|(?P<zone_hours>[-+]\d\d)(?::?(?P<zone_minutes>\d\d))?)?",
     re.IGNORECASE,
 )
+_DAYS = re.compile(r"(-?\d{1,9}) days?,? \+?")  # as Python and pandas write them; the rest is always added
 _DURATION = re.compile(r"(-?)(\d{1,9}):([0-5]\d):([0-5]\d)(?:[.,](\d{1,9}))?")
 
 
@@ -134,8 +136,11 @@ def read_duration(cell: str) -> str:
     """Raises ``BadCell``, also for 1:30, which may be hours or minutes."""
     if cell.lstrip("+-").startswith("P"):
         return cell
-    found = _DURATION.fullmatch(cell)
-    if found is None:
+    days = _DAYS.match(cell)
+    found = _DURATION.fullmatch(cell, days.end() if days else 0)
+    if found is None or (days and found[1]):
         raise BadCell(f"{quoted(cell)} is not a duration", "write hours, minutes and seconds, as in 1:30:00")
     sign, hours, minutes, seconds, fraction = found.groups("0")
-    return f"{sign}PT{int(hours) * 3600 + int(minutes) * 60 + int(seconds)}.{fraction}S"
+    total = Decimal(f"{sign}{int(hours) * 3600 + int(minutes) * 60 + int(seconds)}.{fraction}")
+    total += int(days[1]) * 86_400 if days else 0
+    return f"{'-' * (total < 0)}PT{abs(total):f}S"

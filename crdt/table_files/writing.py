@@ -52,13 +52,7 @@ class JsonLinesWriter:
 
 def _lines(rows: Iterable[Iterable[str]]) -> str:
     text = io.StringIO(newline="")
-    writer = csv.writer(text)
-    quoting_writer = csv.writer(text, quoting=csv.QUOTE_ALL)
-    for row in rows:
-        cells = list(row)
-        # Where a spreadsheet splits at semicolons or tabs, what follows one would begin a cell, and may be a formula.
-        has_other_separator = any(";" in cell or "\t" in cell for cell in cells)
-        (quoting_writer if has_other_separator else writer).writerow(cells)
+    csv.writer(text).writerows(rows)
     return text.getvalue()
 
 

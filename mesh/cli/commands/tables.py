@@ -30,9 +30,12 @@ table.command_class = Command
 @click.argument("file", type=PathName(exists=True, dir_okay=False, allow_dash=True))
 @click.option("--model", metavar="MODULE:CLASS", required=True, help="The class of the records, such as app:Sale.")
 @click.option("--id", "id_name", metavar="COLUMN", help="The column with the ids. Without it, each row gets a new id.")
+@click.option("--encoding", metavar="NAME", help="The code page of FILE, such as cp1250, if it is not Windows-1252.")
 @click.option("--dry-run", is_flag=True, help="Only check FILE, and print what would change.")
 @write_options
-def import_(name: str, file: Path, model: str, id_name: str | None, dry_run: bool, **done: Unpack[Done]) -> None:
+def import_(
+    name: str, file: Path, model: str, id_name: str | None, encoding: str | None, dry_run: bool, **done: Unpack[Done]
+) -> None:
     """Store the rows of FILE in the table NAME: all of them, or none.
 
     FILE is CSV, a JSON array of objects, or JSON Lines, with at most 64 MiB and 500,000 rows. It may be - for standard
@@ -46,7 +49,8 @@ def import_(name: str, file: Path, model: str, id_name: str | None, dry_run: boo
     its default, or else an empty text. Lists and nested records are JSON, and bytes are Base64.
 
     1,234 and 03/04/2026 are refused, unless another cell of their column proves the reading. So is 1.234, except as a
-    fraction in a file with commas between its cells and no decimal comma. In 03.04.2026 the day comes first.
+    fraction in a file with commas between its cells and no decimal comma. In 03.04.2026 the day comes first. One
+    currency sign for a whole column is left out. A last row that totals the others is refused.
 
     The JSON has the keys space, table, added, replaced, durable and confirmed.
     """
@@ -59,6 +63,10 @@ def import_(name: str, file: Path, model: str, id_name: str | None, dry_run: boo
 
     if not name or is_reserved(name):
         raise click.BadParameter("it is empty, or reserved for gossamer", param_hint="NAME")
+    try:
+        b"a".decode(encoding or "utf-8", "ignore")
+    except (LookupError, ValueError):
+        raise click.BadParameter("Python knows no such encoding; try cp1250", param_hint="--encoding") from None
     cls = load_model(model)
     source = "standard input" if str(file) == "-" else str(file)
     request: dict[str, Any] = {"table": name, "outline": outline_of(model_of(cls)).encode(), "dry_run": dry_run}
@@ -68,7 +76,12 @@ def import_(name: str, file: Path, model: str, id_name: str | None, dry_run: boo
         try:
             with closing(ProgressLine(unit="rows")) as progress:
                 content = read_table(
-                    raw, cls, id_name, file_name=file.name, progress=lambda *counts: progress("reading", *counts)
+                    raw,
+                    cls,
+                    id_name,
+                    file_name=file.name,
+                    encoding=encoding,
+                    progress=lambda *counts: progress("reading", *counts),
                 )
             for notice in content.notices:
                 complain(f"{source}: {notice}")

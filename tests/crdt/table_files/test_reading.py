@@ -27,6 +27,10 @@ class Item:
             raise ValueError("unlucky")
 
 
+def seconds(number: float) -> timedelta:
+    return timedelta(seconds=number)
+
+
 def column(annotation: Any, *cells: str) -> list[Any]:
     cls = msgspec.defstruct("Record", [("name", str), ("value", annotation)])
     content = "name;value\n" + "".join(f"a;{cell}\n" for cell in cells)
@@ -47,6 +51,13 @@ def column(annotation: Any, *cells: str) -> list[Any]:
         (datetime, ["Dec 31, 2026", "2026/12/31 9:05"], [datetime(2026, 12, 31), datetime(2026, 12, 31, 9, 5)]),
         (time, ["12:30 AM", "12:30:01 pm"], [time(0, 30), time(12, 30, 1)]),
         (timedelta, ["25:30:00"], [timedelta(hours=25.5)]),
+        (
+            timedelta,
+            ["0 days 01:30:00", "-1 day, 23:00:00", "-1 days +23:00:00.5"],
+            [*map(seconds, (5400, -3600, -3599.5))],
+        ),
+        (Decimal, ["1.234,50 €", "-2,00\u00a0€", "3"], [Decimal("1234.50"), -2, 3]),
+        (float, ["$1,234", "-$0.50", "$-1"], [1234, -0.5, -1]),
         (bool, ["WAHR", "no", "1"], [True, False, True]),
         (Level, ["high", "-1"], [Level.HIGH, Level.LOW]),
         (str, ["007", "'t Hooft", "'=1", "=1", ""], ["007", "'t Hooft", "=1", "=1", ""]),
@@ -70,7 +81,7 @@ def test_cells_are_read(annotation: Any, cells: list[str], values: list[Any]) ->
         (int, [""], "the cell is empty"),
         (float, ["NaN"], "is not a number"),
         (float, ["1e999"], "too large"),
-        (Decimal, ["4,20 €"], "without a unit"),
+        (Decimal, ["4,20 kg"], "without a unit"),
         (date, ["03/04/2026"], "can mean 2026-04-03 or 2026-03-04: write it as 2026-12-31"),
         (date, ["13/04/2026", "04/13/2026"], "in another order than '13/04/2026' in row 2"),
         (date, ["31.12.26"], "without its century"),
@@ -190,3 +201,56 @@ def test_each_error_of_pydantic_has_its_column() -> None:
         read_table(b"Name,Anzahl\na,0", cls)
     assert [(problem.row, problem.column) for problem in refused.value.shown] == [(2, "Name"), (2, "Anzahl")]
     assert refused.value.shown[1].text == "Input should be greater than 0"
+
+
+@dataclass
+class Booking:
+    text: str
+    amount: Decimal
+    day: date | None = None
+    is_open: bool = False
+
+
+def texts_of(content: bytes, **options: Any) -> list[str]:
+    return [entry.plain["text"] for entry in read_table(content, Booking, **options).entries]
+
+
+def test_two_currencies_in_a_column_are_refused() -> None:
+    with pytest.raises(BadFile, match=r"row 3, column 'value'.*another currency"):
+        column(Decimal, "1,00 €", "1,00 CHF")
+
+
+@pytest.mark.parametrize("last", ["Summe;3,30;", "Grand total;3,30;1.2.2026", ";3,30;1.2.2026", "all;3,30;"])
+def test_a_row_of_totals_is_refused(last: str) -> None:
+    rows = "text;amount;day\ntea;1,10;1.2.2026\nmilk;2,20;1.2.2026\n"
+    with pytest.raises(BadFile, match="row 4, column 'amount': it is the sum of the rows above"):
+        texts_of((rows + last).encode())
+    assert len(texts_of((rows + "cake;3,30;1.2.2026").encode())) == 3
+    assert len(texts_of((rows + last.replace("3,30", "3,40")).encode())) == 3
+
+
+@pytest.mark.parametrize(
+    ("text", "encoding"), [("Michał z Łodzi", "cp1250"), ("Wałęsa", "cp1250"), ("Москва", "cp1251")]
+)
+def test_another_code_page_is_refused_until_it_is_named(text: str, encoding: str) -> None:
+    content = f"text;amount\n{text};1\n".encode(encoding)
+    with pytest.raises(BadFile, match=r"line 2.*--encoding"):
+        texts_of(content)
+    assert texts_of(content, encoding=encoding) == [text]
+
+
+def test_the_signs_of_windows_1252_are_read() -> None:
+    texts = ["12 m³", "£5", "¿Qué?", "½ l", "Größe", "créée", "N°5", "œuf – 2 €"]
+    assert texts_of("".join(["text;amount\n", *(f"{text};1\n" for text in texts)]).encode("cp1252")) == texts
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        ",text,amount\n0,tea,1\n1,milk,2\n",
+        "text,amount\ntea,1,\nmilk,2,\n",
+        '[{"text": "tea", "amount": 1, "is_open": 1}, {"text": "milk", "amount": 2, "is_open": 0}]',
+    ],
+)
+def test_the_files_of_pandas_banks_and_sqlite_are_read(content: str) -> None:
+    assert texts_of(content.encode()) == ["tea", "milk"]

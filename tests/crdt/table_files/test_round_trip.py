@@ -130,6 +130,15 @@ def test_an_export_gives_equal_records_and_has_no_formula(annotation: Any, value
     check()
 
 
+@given(st.lists(st.sampled_from([*";\t\n'\" =@-+(a", "=1+1"])).map("".join))
+def test_no_formula_appears_where_a_spreadsheet_splits_at_semicolons(text: str) -> None:
+    cls = msgspec.defstruct("Record", [("text", str)])
+    content = exported(cls, {"x": cls(text)}, "csv")
+    assert imported(cls, content) == {"x": cls(text)}
+    cells = re.split(r"[;\t\r\n]", content.decode("utf-8-sig"))
+    assert not [cell for cell in cells if re.match(r'[ "]*([=@]|[-+].*\()', cell)]
+
+
 @dataclass
 class Defaults:
     id: int

@@ -1,0 +1,37 @@
+"""Recognises a last row that totals the others."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from contextlib import suppress
+from decimal import Decimal
+
+from crdt.table_files.numbers import Numbers
+from crdt.table_files.problems import BadCell
+from crdt.table_files.sheet import Row
+
+_LABEL = re.compile(r"\W*(grand |sub)?(tota|sum|somm|gesamt|razem|celkem|yhteensä|итого|合计|合計)", re.IGNORECASE)
+
+
+def column_of_total(rows: list[Row], numbers: Mapping[int, Numbers]) -> int | None:
+    """The index of a cell in the last row that is the sum of its column, if that row also differs from a record.
+
+    The sum alone proves nothing, as in 1, 2, 3.
+    """
+    if len(rows) < 3:
+        return None
+    *records, last = (row.cells for row in rows)
+    has_label = any(_LABEL.match(cell) for cell in last)
+    has_gap = any(not cell.strip() and all(cells[at].strip() for cells in records) for at, cell in enumerate(last))
+    if has_label or has_gap:
+        for index, column in numbers.items():
+            with suppress(BadCell, ArithmeticError):
+                amounts = [_amount(column, cells[index]) for cells in records]
+                if sum(map(bool, amounts)) > 1 and last[index].strip() and sum(amounts) == _amount(column, last[index]):
+                    return index
+    return None
+
+
+def _amount(column: Numbers, cell: str) -> Decimal:
+    return Decimal(str(column.read(cell.strip()))) if cell.strip() else Decimal(0)
