@@ -145,8 +145,9 @@ class Table(Mapping[str, Record], Generic[Record]):
     def save(self, id: str, record: Record, *, base: Record) -> RecordChange[Record]:
         """Write what differs between ``base`` and ``record``, and return the change. Use it to save a form.
 
-        ``base`` is the record as the form has shown it. What others have written since then stays, and a counter gets
-        the difference. In a list of models, items are matched by their field ``id``, or else by their first field.
+        ``base`` is the record as the form has shown it, so let the form change a deep copy. What others have written
+        since then stays, and a counter gets the difference. In a list of models, items are matched by their field
+        ``id``. Without one, an item whose first field differs counts as another item.
 
         Raises ``KeyError`` if the record was deleted, and ``InvalidValue`` if the result would not fit the model.
         """
@@ -158,6 +159,8 @@ class Table(Mapping[str, Record], Generic[Record]):
 
         A field that has got another value since then keeps that. A record that the change has created is deleted, and
         one that it has deleted is stored again, unless its id is in use. Otherwise it raises like ``save``.
+
+        A revert is an ordinary write, so a second one of the same change subtracts from a counter again.
         """
         before, after = self._rows.revert(change.id, *reverted_versions(self._model, change))
         return self._own_change(change.id, before, after)
@@ -170,6 +173,9 @@ class Table(Mapping[str, Record], Generic[Record]):
 
         An item that you put into a list is new, unless it equals one that was there or has the same ``id``. Frozen
         items are matched as in ``save``.
+
+        Without asyncio, a node runs nothing else for the first quarter of a second of the block. After that, only the
+        writes of other threads wait for its end. For a dialog or a form, use ``save``.
         """
         return Edit(self, id)
 
@@ -262,3 +268,20 @@ class Edit(AbstractContextManager[Record]):
         is_current = self._version is not None and self._version == table._doc.version()
         stored = self._read if is_current else table._rows.existing(self._id)
         RecordWriter(stored, table._model.shape, Origin(self._read, self._sources)).edit(self._old, new)
+
+    def own_writes_at_stake(self) -> list[str]:
+        """The plain fields that the block has changed, and that other code has written to this document meanwhile."""
+        table = self._table
+        if self._version == table._doc.version():
+            return []
+        stored = table._rows.existing(self._id)
+        new = table._model.plain(self._record, {})
+        return [
+            key
+            for key, author in table._rows.authors(self._id).items()
+            if author.actor == table._doc.actor and table._model.shape.at(key).kind == "register"
+            if stored.value[key] != self._read.value.get(key) and new.get(key) != self._old.get(key)
+        ]
+
+    def __repr__(self) -> str:
+        return f"{self._table._key}.edit({self._id!r})"

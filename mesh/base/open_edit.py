@@ -1,8 +1,8 @@
-"""An ``edit`` block of a table that a thread of the program has open, while the node runs on.
+"""An ``edit`` block of a table that a thread of the program has open.
 
-The block reads a record and writes it at its end, so no other code of this program should write in between. Other
-threads wait for the block before they write (``mesh.core.blocking``). Code on the loop cannot wait without stopping the
-node, so it waits only to edit that record or to begin a transaction, and not for long.
+The block reads a record and writes it at its end. While it is young, the loop runs nothing else, so a block that only
+computes is atomic. One that stays open, as for a dialog, lets the node and readers continue. Other threads still wait
+for its end before they write. Code on the loop cannot wait, so its writes then merge like those of another member.
 """
 
 from __future__ import annotations
@@ -18,15 +18,10 @@ from typing import Any
 
 from crdt import Document
 from mesh.base.errors import Closed
-from mesh.base.own_loop import running_task
 from mesh.transport.system import result_of
 from mesh.transport.system_env import LoopThread
 
-# Longer than a block that only computes, and shorter than the silence after which peers suspect a node. After it, the
-# two edits merge like those of two members.
-LOOP_WAIT_S = 1.0
-
-Place = tuple[object, str, str]  # a document, the key of a table, and an id
+HOLD_S = 0.25  # far longer than a block that only computes, and too short for peers to suspect the node
 
 _OPEN: dict[asyncio.AbstractEventLoop, OpenEdit] = {}
 
@@ -49,12 +44,12 @@ class OpenEdit:
         self.owner = threading.current_thread()
         self.ended: Future[None] = Future()
         self._thread = thread
-        self._places: dict[object, Place] = {}  # by block
+        self._blocks: set[object] = set()
         self._calls: SimpleQueue[tuple[Callable[[], Any], Future[Any]]] = SimpleQueue()
-        self._was_waited_for = False
+        self._holds_until = 0.0  # by the clock of the loop
 
     def run(self, function: Callable[[], Any]) -> Any:
-        """From its thread: call ``function`` on the loop, also while that waits for this edit. Raises ``Closed``."""
+        """From its thread: call ``function`` on the loop. Raises ``Closed``."""
         result = self.submit(function)
         if (self._thread.has_ended or self._thread.is_left_behind) and result.cancel():
             raise Closed("this call", "the node stopped")
@@ -68,10 +63,16 @@ class OpenEdit:
             self._thread._loop.call_soon_threadsafe(self._serve_queued)
         return result
 
-    def enter(self, block: object, place: Place) -> None:
+    def enter(self, block: object) -> None:
         """On the loop: a block has begun."""
-        _OPEN[self._thread._loop] = self
-        self._places[block] = place
+        if not self._blocks:
+            _OPEN[self._thread._loop] = self
+            self._holds_until = self._thread._loop.time() + HOLD_S
+        self._blocks.add(block)
+
+    def let_loop_run(self) -> None:
+        """From its thread, before a call that waits."""
+        self.run(partial(setattr, self, "_holds_until", 0.0))
 
     def leave(self, block: object) -> None:
         """From its thread: a block has ended, or has failed to begin."""
@@ -81,21 +82,20 @@ class OpenEdit:
             self._remove(block)
 
     def _remove(self, block: object) -> None:
-        if self._places.pop(block, None) is not None and not self._places:
-            del _OPEN[self._thread._loop]
-            self.ended.set_result(None)
+        if block in self._blocks:
+            self._blocks.remove(block)
+            if not self._blocks:
+                del _OPEN[self._thread._loop]
+                self.ended.set_result(None)
 
     def _serve_queued(self) -> None:
-        while not self._calls.empty():
-            _serve(*self._calls.get())
-
-    def _wait_on_loop(self) -> None:
-        self._was_waited_for = True  # a block that is open for a dialog stops the node only once
-        clock = self._thread._loop.time
-        deadline = clock() + LOOP_WAIT_S
-        with suppress(Empty):
-            while not self.ended.done():
-                _serve(*self._calls.get(timeout=max(0, deadline - clock())))
+        while True:
+            patience_s = self._holds_until - self._thread._loop.time() if self._blocks else 0.0
+            try:
+                call = self._calls.get(timeout=patience_s) if patience_s > 0 else self._calls.get_nowait()
+            except Empty:
+                return
+            _serve(*call)
 
 
 def _serve(function: Callable[[], Any], result: Future[Any]) -> None:
@@ -138,14 +138,3 @@ def without_writes(doc: Document, call: Callable[[], Any]) -> Any:
         return call()
     finally:
         doc.guard = guard
-
-
-def wait_for_edit(doc: object, record: tuple[str, str] | None = None) -> None:
-    """In a task on the loop: let a thread finish its edit of ``record``, or of any record in ``doc``."""
-    if not _OPEN or running_task() is None:
-        return  # the calls of the editing thread itself run outside of tasks
-    edit = _OPEN.get(asyncio.get_running_loop())
-    if edit is None or edit._was_waited_for:
-        return
-    if any(place[0] is doc and record in (None, place[1:]) for place in edit._places.values()):
-        edit._wait_on_loop()

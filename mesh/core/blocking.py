@@ -25,6 +25,7 @@ from typing import Any, NoReturn
 from msgspec import Struct
 
 from crdt import Event, Set, Table
+from crdt.tables.table import Edit
 from crdt.types.handle import Handle
 from mesh.base.blocks import enter_block
 from mesh.base.errors import Closed
@@ -32,7 +33,6 @@ from mesh.base.open_edit import OpenEdit, in_turn, own_edit, require_no_edit, wi
 from mesh.core.interruptions import give_back, take
 from mesh.core.reserved_loop import is_reserved, reserve, run_reserved
 from mesh.state.space import Space
-from mesh.state.table import NodeEdit
 from mesh.transport.errors import Misuse
 from mesh.transport.system.program_end import INTERRUPTED, is_abandoned, watching
 from mesh.transport.system_env import LoopThread
@@ -149,7 +149,10 @@ class Blocking:
             return self._wrap(run_reserved(self._thread, partial(_call_without_waiting, call)))
         if (edit := own_edit(self._thread)) is not None:
             result = edit.run(call)
-            return self._wrap(self._run(lambda: result) if _is_pending(result) else result)
+            if not _is_pending(result):
+                return self._wrap(result)
+            edit.let_loop_run()
+            return self._wrap(self._run(lambda: result))
         if isinstance(self._live, Handle | Table | Space):
             call = partial(_after_edit, self._live, call)
         return self._wrap(in_turn(partial(self._run, call)))
@@ -332,7 +335,7 @@ def _exit(self: Blocking, *error: Any) -> Any:
 
 
 def _enter_atomic(self: Blocking) -> Any:
-    is_edit = isinstance(self._live, NodeEdit) and not (self._thread.is_here() or is_reserved(self._thread))
+    is_edit = isinstance(self._live, Edit) and not (self._thread.is_here() or is_reserved(self._thread))
     return in_turn(partial(_enter_edit if is_edit else _enter_reserved, self))
 
 
@@ -351,20 +354,30 @@ def _enter_reserved(self: Blocking) -> Any:
 
 
 def _enter_edit(self: Blocking) -> Any:
-    """An edit keeps only the writes of other threads out, so it may stay open for long."""
+    """An edit reserves the loop only for a moment, so it may stay open for long."""
     edit = own_edit(self._thread) or OpenEdit(self._thread)
     block = object()
 
     def enter() -> Any:
         require_no_edit(edit)
         record = self._live.__enter__()
-        edit.enter(block, self._live._place)
+        edit.enter(block)
         return record
+
+    def finish(kind: type[BaseException] | None, *error: Any) -> None:
+        if kind is None and (fields := self._live.own_writes_at_stake()):
+            log.warning(
+                "%r was open for long, and overwrites what a handler has meanwhile written to %s: use a Counter, "
+                "or keep the block short",
+                self._live,
+                ", ".join(fields),
+            )
+        self._live.__exit__(kind, *error)
 
     with ExitStack() as here:
         here.callback(edit.leave, block)
         record = edit.run(enter)
-        here.push(lambda *error: edit.run(partial(self._live.__exit__, *error)))
+        here.push(lambda *error: edit.run(partial(finish, *error)))
         self._entered.append(here.pop_all())
     return record
 

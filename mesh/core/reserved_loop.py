@@ -37,7 +37,7 @@ def reserve(thread: LoopThread) -> Iterator[None]:
     calls = _reserved.loops[thread._loop] = Calls()
     try:
         if (edit := own_edit(thread)) is not None:
-            edit.submit(partial(_serve, calls))  # the loop may be waiting for that edit
+            edit.submit(partial(_serve, calls))  # the loop may be held for that edit
         else:
             thread._loop.call_soon_threadsafe(_serve, calls)
         yield

@@ -21,7 +21,6 @@ from mesh.base.callbacks import log as logger
 from mesh.base.dangers import Danger
 from mesh.base.durations import to_seconds
 from mesh.base.errors import TransactionSpansAwait
-from mesh.base.open_edit import wait_for_edit
 from mesh.base.own_loop import running_task
 from mesh.state.listener import Listener, ValueChange
 from mesh.state.members.quorum import Level
@@ -59,8 +58,6 @@ class Transaction:
 
     def __enter__(self) -> None:
         replica = self._replica
-        if replica.writer.open_transaction is None:
-            wait_for_edit(replica.doc)
         if self._timer is None:  # else it is entered twice, which the document refuses
             self._inner = replica.doc.transaction()
         self._inner.__enter__()  # aborts the transaction of another task

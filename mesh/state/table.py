@@ -5,7 +5,7 @@ from __future__ import annotations
 import marshal
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from functools import partial
 from itertools import count
 from typing import Generic, NamedTuple, TypeVar
@@ -17,10 +17,8 @@ from crdt.tables.change import RecordChange as RecordChange
 from crdt.tables.index import index_of
 from crdt.tables.model import Model
 from crdt.tables.reading import ABSENT, Stored, ids_in
-from crdt.tables.table import Edit
 from mesh.base.callbacks import log as logger
 from mesh.base.errors import AccessDenied
-from mesh.base.open_edit import Place, wait_for_edit
 from mesh.base.reader import Reader, Readers
 from mesh.state.replica.replica import Replica
 from mesh.transport.identity import Origin
@@ -52,15 +50,6 @@ class Table(crdt.Table[Record], Generic[Record]):
         with skipped_if_denied():
             super().defaults(records)
 
-    def edit(self, id: str) -> AbstractContextManager[Record]:
-        """Return a context manager that reads the record ``id``, and at its end writes what the block has changed.
-
-        See ``gossamer.crdt.Table.edit``. Without asyncio, the node and other threads' reads continue during the block,
-        and other threads' writes wait for its end. An async handler that edits the same record, or begins a
-        transaction, stops the node for at most a second to wait too. For a dialog or a form, use ``save``.
-        """
-        return NodeEdit(self, id)
-
     def watch(self) -> TableWatch[Record]:
         """Return an async iterator of the changes from now on.
 
@@ -71,20 +60,6 @@ class Table(crdt.Table[Record], Generic[Record]):
 
     def _member(self, actor: str) -> str:
         return self._name_of(actor)
-
-
-class NodeEdit(Edit[Record]):
-    """The context manager that ``Table.edit`` returns on a node."""
-
-    @property
-    def _place(self) -> Place:
-        return self._table._doc, self._table._key, self._id
-
-    def __enter__(self) -> Record:
-        doc = self._table._doc
-        if doc._transaction is None:  # else it is part of a transaction, which has waited
-            wait_for_edit(doc, (self._table._key, self._id))
-        return super().__enter__()
 
 
 @contextmanager

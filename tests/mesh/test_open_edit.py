@@ -2,6 +2,7 @@
 
 import asyncio
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
@@ -9,6 +10,7 @@ import pytest
 
 from gossamer import Agent, Closed, Node
 from mesh.base import open_edit
+from tests.mesh.extensions.tasks.support import start
 
 
 @dataclass
@@ -88,15 +90,15 @@ def test_a_write_of_another_thread_waits(node, cards, pool, waiting, write):
     assert cards["a"] == Card(11)
 
 
-def test_threads_and_handlers_lose_no_update(node, cards, pool, monkeypatch):
-    monkeypatch.setattr(open_edit, "LOOP_WAIT_S", 600.0)
+def test_short_edits_are_atomic_beside_threads_and_handlers(node, cards, pool, monkeypatch):
+    monkeypatch.setattr(open_edit, "HOLD_S", 600.0)
     agent = Agent("voter")
 
     @agent.capability("on-loop")
     async def on_loop() -> None:
         vote(agent.node.table("cards", Card))
         await asyncio.sleep(0)
-        in_transaction(agent.node, agent.node.table("cards", Card))
+        cards["a"] = Card(cards["a"].votes + 1)
 
     @agent.capability("in-thread")
     def in_thread() -> None:
@@ -115,15 +117,35 @@ def test_threads_and_handlers_lose_no_update(node, cards, pool, monkeypatch):
     assert (cards["a"].votes, cards["b"].votes) == (250, 100)
 
 
-def test_a_handler_waits_only_once_for_a_dialog(node, cards, monkeypatch):
-    monkeypatch.setattr(open_edit, "LOOP_WAIT_S", 0.01)
+def test_a_long_edit_that_overwrites_a_handler_warns(node, cards, caplog):
     node.on("vote")(voting(node))
     with cards.edit("a") as card:
         card.title = "milk"
         node.request("desk", "vote")
-        monkeypatch.setattr(open_edit, "LOOP_WAIT_S", 600.0)
+    assert (cards["a"], caplog.messages) == (Card(1, "milk"), [])
+    with cards.edit("a") as card:
+        card.votes = 5
         node.request("desk", "vote")
-    assert cards["a"] == Card(2, "milk")
+    assert (
+        "cards.edit('a') was open for long, and overwrites what a handler has meanwhile written to votes" in caplog.text
+    )
+
+
+def test_plain_functions_edit_in_the_simulator(world):
+    def define(agent):
+        @agent.capability("vote")
+        def slow_vote(seconds: float) -> None:
+            with agent.node.table("cards", Card).edit("a") as card:
+                time.sleep(seconds)
+                card.votes += 1
+
+    async def all_vote():
+        await asyncio.gather(*(host.node.call("vote", {"seconds": seconds}) for seconds in (0.0, 5.0, 0.1, 0.0)))
+
+    (host,) = start(world, 1, define)
+    host.node.table("cards", Card)["a"] = Card()
+    world.run_in(host, all_vote())
+    assert host.node.table("cards", Card)["a"] == Card(4)
 
 
 def voting(node):
