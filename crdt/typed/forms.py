@@ -206,6 +206,10 @@ class _Parser:
             form.kind, form.fields = "structure", list(self._fields(annotation, cls))
             form.cls = dict if is_typed_dict(cls) else cls
             form.is_foreign |= is_pydantic_dataclass(cls)  # msgspec would skip its validation
+            # msgspec 0.23 does not find a field with a name such as "größe" until it has encoded one.
+            form.is_foreign |= (
+                not issubclass(cls, msgspec.Struct) and not "".join(field.key for field in form.fields).isascii()
+            )
         elif is_text(cls):
             form.kind = "text"
         elif cls is object or getattr(cls, "_is_protocol", False):
