@@ -246,3 +246,8 @@ def decisions_of(host: Any) -> Any:
 async def unrecorded_claim(lock: Any) -> Any:
     """Acquire ``lock`` as a task of 0.3 does, without its journal."""
     return await lock._claim()
+
+
+def watches(node):
+    """The readers of the changes in the space "main"."""
+    return node.space()._replica.watches

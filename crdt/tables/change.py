@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Generic, NamedTuple, TypeVar
 
 from crdt.core.errors import InvalidValue
 from crdt.core.value import Value
-from crdt.tables.model import Model
+from crdt.tables.edits import is_equal
+from crdt.tables.model import Model, known_fields
 from crdt.tables.reading import ABSENT
 from crdt.tables.unfit import UnfitLog
 
@@ -18,12 +19,15 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _TIME_MS_MAX = (datetime.max.replace(tzinfo=UTC) - _EPOCH) // timedelta(milliseconds=1)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class RecordChange(Generic[Record]):
-    """The record ``id`` went from ``old`` to ``new``. Either is None if the record is absent or invalid.
+class _WithErrors:
+    """These are no fields of the dataclass, so that programs can convert a change to JSON."""
 
-    ``invalid`` is the error if the record no longer fits the model, and else None. Check it before you take a ``new``
-    of None for a delete.
+    __slots__ = ("_new_error", "_old_error")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RecordChange(_WithErrors, Generic[Record]):
+    """The record ``id`` went from ``old`` to ``new``. Either is None if the record is absent or invalid.
 
     ``member`` is the name of the member that wrote. It is None if several did, if the record came in a snapshot, or if
     writes were undone. ``local`` is true if only this node wrote.
@@ -34,8 +38,16 @@ class RecordChange(Generic[Record]):
     new: Record | None
     member: str | None
     local: bool
-    invalid: InvalidValue | None = field(default=None, compare=False)
-    _was_invalid: bool = field(default=False, compare=False, repr=False)
+
+    @property
+    def invalid(self) -> InvalidValue | None:
+        """The error if the record does not fit the model now, or None. Check it before you take it for deleted."""
+        return getattr(self, "_new_error", None)
+
+    @property
+    def _is_whole(self) -> bool:
+        """Whether None stands only for an absent record."""
+        return self.invalid is None and getattr(self, "_old_error", None) is None
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,21 +74,18 @@ class PlainChange(NamedTuple):
 def record_change(model: Model, plain: PlainChange) -> RecordChange[Record]:
     """The change with records of the model."""
     old, old_error = _read(model, plain.old)
-    new, invalid = _read(model, plain.new)
-    return RecordChange(
-        id=plain.id,
-        old=old,
-        new=new,
-        member=plain.member,
-        local=plain.local,
-        invalid=invalid,
-        _was_invalid=old_error is not None,
-    )
+    new, new_error = _read(model, plain.new)
+    change = RecordChange(id=plain.id, old=old, new=new, member=plain.member, local=plain.local)
+    object.__setattr__(change, "_old_error", old_error)
+    object.__setattr__(change, "_new_error", new_error)
+    return change
 
 
 def watched_change(model: Model, unfit: UnfitLog | None, plain: PlainChange) -> RecordChange[Record] | None:
     """What a watch delivers for ``plain``, if anything. A strict table has no ``unfit``."""
     change: RecordChange[Record] = record_change(model, plain)
+    if change.old is not None and change.new is not None and _only_stores_defaults(model, plain):
+        return None
     if unfit is None:
         return change
     if change.invalid is not None:
@@ -84,6 +93,13 @@ def watched_change(model: Model, unfit: UnfitLog | None, plain: PlainChange) -> 
         unfit.report()
     # Programs rely on one of the two versions being a record.
     return None if change.old is None and change.new is None else change
+
+
+def _only_stores_defaults(model: Model, plain: PlainChange) -> bool:
+    """Whether an assignment has written fields that the record lacked, and that the model showed already."""
+    old, new = (known_fields(model.shape, version) for version in (plain.old, plain.new))
+    may_be = old != new and (model.shape.is_nested or len(old) < len(new))
+    return may_be and is_equal(model.shape, model.normalised(plain.old), model.normalised(plain.new))
 
 
 def field_changes(model: Model, authors: dict[str, tuple[str, int | None]]) -> dict[str, FieldChange]:

@@ -139,6 +139,10 @@ def edit_list(handle: List, shape: Shape, old: list[Value], new: list[Value], re
     is_older = read.current is not None
     known = to_read.values() if is_older else range(len(read.values))
     added = [index for index in range(len(new)) if index not in (to_old if is_older else kept)]
+    if read.current is not None and item.identity == "id":  # a form that is sent twice adds an item with an id once
+        ids = {_field("id", value) for value in read.current} - {_field("id", value) for value in old}
+        ids -= {None, canonical(None)}
+        added = [index for index in added if _field("id", new[index]) not in ids]
     removed = {to_now[origin] for origin in known if origin in to_now} - set(places.values())
     shifted = {place: at for at, place in enumerate(place for place in range(len(handle)) if place not in removed)}
     remove_at(handle, removed)

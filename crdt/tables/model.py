@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 from dataclasses import is_dataclass
+from datetime import date, datetime
 from decimal import Decimal
 from functools import lru_cache
 from types import NoneType
@@ -152,6 +153,8 @@ class Model:
         is_number = isinstance(value, int | float | Decimal)
         if value is None or form.kind == "choice" or (is_number and form.cls in (int, float)):
             return value
+        if {form.cls, type(value)} == {date, datetime}:
+            raise InvalidValue(f"the field {name!r} is a {type_name(form.cls)}, so the limits of its range must be too")
         if form.kind == "leaf" and type(value) is not form.cls:
             return _built(converter_of(form.cls).root, name, value)
         return value

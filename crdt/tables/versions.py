@@ -24,7 +24,7 @@ def saved_versions(model: Model, id: str, base: Any, record: Any) -> tuple[Value
 
 def reverted_versions(model: Model, change: RecordChange[Any]) -> tuple[Value, Value]:
     """The record before and after ``change``, or None where it is absent. Raises ``InvalidValue``."""
-    if change.invalid is not None or change._was_invalid:
+    if not change._is_whole:
         raise InvalidValue(f"the change of {change.id!r:.80} cannot be reverted: one version does not fit the model")
     before, after = (None if record is None else model.checked(record, {}) for record in (change.old, change.new))
     return before, after

@@ -137,6 +137,8 @@ class RecordWriter:
                 self._mark(path, None)  # if the entry is removed later, a concurrent copy of its default stays hidden
             assign(self._doc, place, new)
             return
+        if kind == "text" and self._origin.base is not None and now == new:
+            return  # the form was sent twice
         if shape.kind_for(old) != kind:
             old = EMPTY[kind]
         elif shape.kind_for(now) != kind and path in self._removed_since:
@@ -209,15 +211,14 @@ def write_lacking(stored: Stored, shape: Shape, value: dict[str, Value]) -> None
         return
     with doc.together():
         _expand_plain_value(stored)
-    for path, field, entry in lacking:
-        parent = doc.find(path[:-1], MapStore)
-        if parent is None or not parent.is_live():
-            continue  # it is inside a default, which is one value
-        if field.kind_for(entry) == "register":
-            doc.write_weakly(path, entry)
-        else:
-            with doc.weakly(EXPANDED_STAMP):  # like the field of a plain record, it gives way to an object
-                assign(doc, as_wire(path), entry)
+    # Inside a default, which is one value, there is no place for a field.
+    lacking = [found for found in lacking if (parent := doc.find(found[0][:-1], MapStore)) and parent.is_live()]
+    # A field that may become an object gives way to that, like the field of a plain record.
+    for is_register, stamp in ((True, max(doc.hlc.weak(), EXPANDED_STAMP)), (False, EXPANDED_STAMP)):
+        with doc.weakly(stamp):
+            for path, field, entry in lacking:
+                if (field.kind == "register") == is_register:
+                    assign(doc, as_wire(path), entry)
 
 
 def _lacking(

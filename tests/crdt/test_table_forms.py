@@ -2,7 +2,7 @@
 
 from collections import Counter as Bag
 from copy import deepcopy
-from dataclasses import dataclass, field, replace
+from dataclasses import astuple, dataclass, field, make_dataclass, replace
 from datetime import UTC, datetime
 from decimal import Decimal
 from itertools import count
@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossamer.crdt import Counter, Document, FieldChange, InvalidValue
+from gossamer.crdt import Counter, Document, FieldChange, InvalidValue, Text
 from tests.crdt.models import FIELDS, LIBRARIES, Item, model_with, send, sync
 from tests.crdt.test_table_merges import Replica, replicas_of, some
 
@@ -376,3 +376,26 @@ def test_a_value_that_is_only_spelt_differently_is_no_edit():
     newer = offers["x"] = offer("tea", "3.90", 2.5, "2026-02-01T12:00Z")
     offers.save("x", offer("green tea", "3.4", 2, "2026-01-01T13:00+01:00"), base=base)
     assert offers["x"] == replace(newer, title="green tea")
+
+
+def test_a_form_that_is_sent_twice_doubles_no_text_and_no_item_with_an_id():
+    @dataclass
+    class Tab:
+        lines: list[Line]
+        note: Annotated[str, Text]
+
+    tabs = Document("desk").table("t", Tab)
+    base = tabs["x"] = Tab([Line("soup", 1)], "by")
+    form = Tab([Line("tea", 2), Line("soup", 1), Line("tea", 3)], "by the window")
+    for _ in range(2):
+        tabs.save("x", form, base=base)
+    assert tabs["x"] == form
+
+
+def test_fields_with_names_outside_of_ascii_are_read_by_a_class_that_has_written_nothing():
+    def model():  # new strings, as in a new process
+        return make_dataclass("Ware", [("".join(["grö", "ße"]), int), ("".join(["stü", "ck"]), int, 0)])
+
+    doc = Document("desk")
+    doc.map("t").map("x").update({"größe": 3, "stück": 7})
+    assert astuple(doc.table("t", model())["x"]) == (3, 7)

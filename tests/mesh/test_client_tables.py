@@ -22,6 +22,7 @@ from mesh.control.session import Channel
 from tests import inside
 from tests.crdt.models import FIELDS, LIBRARIES, model_with
 from tests.crdt.queries import VALUES, Query, Sale, some_fields
+from tests.crdt.test_table_forms import Stay
 from tests.mesh.extensions.tasks.support import start
 from tests.mesh.test_client import connect
 
@@ -96,6 +97,7 @@ def test_queries_equal_those_in_plain_python_also_beside_records_that_do_not_fit
                         stored["weight"] = "2.0"  # which pydantic accepts
             local = node.table("sales", model)
             records = {id: local[id] for id in ids if id in local and id not in local.invalid()}
+            assert shop.run(remote.invalid()) == local.invalid()
             for _ in range(15):
                 query = Query.drawn(rng)
                 assert query.answered(remote, shop.run) == query.expected(records), query
@@ -198,6 +200,20 @@ def test_errors_are_those_of_a_table(world, caplog):
             shop.run(call)
 
 
+def test_a_write_that_breaks_a_validator_together_with_another_edit_is_refused(world):
+    shop = Shop(world)
+    stays = shop.host.node.table("stays", Stay)
+    shop.run(stays.put("x", Stay(1, 9)))
+    shop.run(stays.save("x", Stay(1, 4), base=Stay(1, 9)))
+    with pytest.raises(InvalidValue, match="ends before"):
+        shop.run(stays.save("x", Stay(5, 9), base=Stay(1, 9)))
+    longer = shop.run(stays.save("x", Stay(1, 8), base=Stay(1, 4)))
+    shop.run(stays.save("x", Stay(5, 8), base=Stay(1, 8)))
+    with pytest.raises(InvalidValue, match="ends before"):
+        shop.run(stays.revert(longer))
+    assert shop.run(stays.get("x")) == Stay(5, 8)
+
+
 def test_an_acknowledged_write_survives_a_crash_of_its_member(world):
     shop = Shop(world)
     for number in range(5):
@@ -262,7 +278,7 @@ def test_a_watch_that_has_ended_is_freed_in_its_member(world, end):
             await (changes.aclose() if end == "closed" else shop.host.node.stop())
             assert [change async for change in changes] == []
 
-    watches = inside.replica(shop.members[0].node).watches
+    watches = inside.watches(shop.members[0].node)
     shop.run(watch_and_end())
     world.run_for(1.0)
     gc.collect()

@@ -10,6 +10,7 @@ from typing import Any, Generic, TypeVar, overload
 
 from crdt.core.errors import InvalidValue
 from crdt.core.value import Value, check_key
+from crdt.document import Document
 from crdt.tables.change import (
     FieldChange,
     Record,
@@ -22,6 +23,7 @@ from crdt.tables.model import model_of, stored_form
 from crdt.tables.outline import outline_of
 from crdt.tables.outlined_model import outlined_model
 from crdt.tables.query import Query, Range, total
+from crdt.tables.rows import Rows
 from crdt.tables.unfit import UnfitLog
 from crdt.tables.versions import reverted_versions, saved_versions
 from mesh.base.errors import AnswerLost, SpaceNotReady
@@ -134,6 +136,17 @@ class ClientTable(Generic[Record]):
             raise KeyError(id)
         return field_changes(self._model, authors)
 
+    async def invalid(self) -> dict[str, str]:
+        """Return the ids of the stored records that do not fit the model, each with the reason."""
+        answer = await self._read(partial(requests.Select, limit=0 if self._is_complete else None))
+        reasons = {}
+        for id, plain in sorted((answer["result"] | answer["doubtful"]).items()):
+            try:
+                self._model.record(plain)
+            except InvalidValue as wrong:
+                reasons[id] = str(wrong)
+        return reasons
+
     def watch(self) -> ClientTableWatch[Record]:
         """Return an async iterator of the changes, which include all later writes of this client.
 
@@ -168,12 +181,14 @@ class ClientTable(Generic[Record]):
     async def save(self, id: str, record: Record, *, base: Record) -> RecordChange[Record]:
         """Write what differs between ``base`` and ``record``, and return the change. See ``Table.save``."""
         old, new = saved_versions(self._model, id, base, record)
+        await self._rehearse(id, lambda rows: rows.save(id, old, new))
         change = await self._write("save", partial(requests.SaveRecord, id=id, base=old, record=new), id)
         return self._own_change(change)
 
     async def revert(self, change: RecordChange[Record]) -> RecordChange[Record]:
         """Undo a change from ``save`` or ``watch``, and return the change that this makes. See ``Table.revert``."""
         before, after = reverted_versions(self._model, change)
+        await self._rehearse(change.id, lambda rows: rows.revert(change.id, before, after))
         request = partial(requests.RevertChange, id=change.id, before=before, after=after)
         return self._own_change(await self._write("revert", request, change.id))
 
@@ -278,6 +293,16 @@ class ClientTable(Generic[Record]):
                         if lost.was_sent:
                             raise AnswerLost(member_of(channel), f"{self._key}.{action}") from None
                         raise
+
+    async def _rehearse(self, id: str, write: Callable[[Rows], object]) -> None:
+        """Raise ``InvalidValue`` if ``write`` would break a validator, which the member cannot run."""
+        if self._is_complete:
+            return
+        found = await self._read(partial(requests.GetRecord, id=id))
+        if found and type(found[0]) is dict:
+            copy = Rows(Document("rehearsal", keep_history=False), self._key, self._model)
+            copy.put(id, found[0])
+            write(copy)
 
     def _own_change(self, value: list[Any]) -> RecordChange[Record]:
         return record_change(self._model, plain_change(value))

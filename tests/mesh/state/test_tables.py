@@ -1,7 +1,8 @@
 """Tables and defaults on nodes: watches, restarts, snapshots, bulk loads, and the blocking form."""
 
+import json
 import re
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from random import Random
 from typing import Annotated
@@ -258,3 +259,21 @@ def test_changed_has_the_name_of_a_member_that_is_offline_after_a_snapshot_and_a
         title, votes = cards_of(ann).changed("a").values()
         assert (title.member, votes.member) == (ann.name, bob.name)
         assert 19 <= (votes.time - title.time).total_seconds() < 50
+
+
+def test_an_assignment_that_stores_added_fields_is_one_change_with_the_fields_of_before():
+    @dataclass
+    class LaterCard(Card):
+        column: str = "todo"
+        tags: list[str] = field(default_factory=list)
+
+    with World(seed=1) as world:
+        (host,) = world.spawn(1)
+        cards_of(host)["a"] = Card("tea")
+        cards = host.node.table("cards", LaterCard)
+        watch = cards.watch()
+        cards["a"] = LaterCard("milk")
+        host.node.map("cards").map("a")["title"] = 1
+        assigned, spoilt = watch.take_all()
+        assert assigned.new == LaterCard("milk")
+        assert json.loads(json.dumps(asdict(spoilt))).keys() == {"id", "old", "new", "member", "local"}
