@@ -241,6 +241,7 @@ class Runtime:
             table=self.stack.swim.table, post=self.tunnel.post, push=self.tunnel.push, arriving=self._arriving,
             withhold=self.stack.withhold, lacks=self._lacks, joining=self.joining,
             announcers=self.stack.logs.announcers, has_fetched=self.stack.logs.first_fetches.is_over,
+            is_unfinished=lambda stream: stream in self.stack.logs.first_fetches.unfinished,
         )  # fmt: skip
         first_fetches = self.stack.logs.first_fetches
         first_fetches.is_informed = self.joining.is_informed

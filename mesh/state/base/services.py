@@ -38,6 +38,7 @@ class Network:
     lacks: Callable[[str], bool]  # whether a neighbour has more of this ordinary space
     announcers: Callable[[str, Callable[[NodeId], bool]], list[NodeId]]  # see ``Logs.announcers``
     has_fetched: Callable[[str], bool]  # whether the first fetch of this ordinary space is over
+    is_unfinished: Callable[[str], bool]  # only a part of that stream has arrived, perhaps in an earlier run
     joining: Joining
 
 

@@ -280,11 +280,15 @@ class Holders:
         """See ``Space.ready``."""
         network = self._services.network
 
+        def is_cut_short() -> bool:
+            """An earlier run has fetched a part, and no member is there to announce the rest again."""
+            return network.is_unfinished(replica.name) and network.joining.misses_mesh()
+
         def is_ready() -> bool:
             replica.writer.check_open()
             if network.joining.insists() or (not network.joining.may_be_alone and self.misses_insiders(replica.name)):
                 return False
-            if self._announcers(replica.name):
+            if self._announcers(replica.name) or is_cut_short():
                 return False
             if (holding := self.holdings.get(replica.name)) is not None:
                 return holding.is_ready
@@ -294,7 +298,7 @@ class Holders:
             holding = self.holdings.get(replica.name)
             works_offline = holding is None and self._services.has_disk and network.joining.may_be_alone
             announcers = self._announcers(replica.name)
-            if works_offline and network.joining.state == "unreached" and not announcers:
+            if works_offline and network.joining.state == "unreached" and not announcers and not is_cut_short():
                 return
             missing = announcers if holding is None else holding.awaited() or announcers
             raise network.joining.explained(SpaceNotReady(replica.title, missing, network.table.name_of))

@@ -177,7 +177,8 @@ def test_a_first_fetch_continues_after_a_restart_and_ends_once() -> None:
             world.run_for(1)
             device.kill()
             device.restart()
-            world.run_in(device, device.node.space("shop").ready())  # nothing was announced in this run
+            with pytest.raises(SpaceNotReady):
+                world.run_in(device, device.node.space("shop").ready(20))
         assert not is_ready_when_cut_at(len(device.node.space("shop").live_keys()) + 1)
         world.run_in(device, device.node.space("shop").ready(120))
         world.run_for(1)
