@@ -23,7 +23,7 @@ from crdt.tables.reading import ABSENT
 from crdt.tables.rows import Rows
 from mesh.base.errors import SpaceNotReady
 from mesh.control.state_requests import Key
-from mesh.core.control_request import ControlRequest, ControlStream, Name
+from mesh.core.control_request import ControlQuery, ControlRequest, ControlStream, Name
 from mesh.core.node import CoreNode
 from mesh.state.space import Space
 from mesh.transport.identity import Origin
@@ -79,11 +79,10 @@ async def _catch_up(node: CoreNode, space: Space, actor: str, seq: int) -> None:
 # -- reading ---------------------------------------------------------------------------------------------------------
 
 
-class TableRead(ControlRequest, frozen=True, kw_only=True):
+class TableRead(ControlQuery, frozen=True, kw_only=True):
     """The base class of the requests that read a table."""
 
-    for_clients = True
-    repeatable = True
+    is_new = True
 
     table: Target
 
@@ -191,6 +190,7 @@ class TableWrite(ControlRequest, frozen=True, kw_only=True):
     """
 
     for_clients = True
+    is_new = True
     delays_stop = True
 
     table: Target

@@ -38,12 +38,14 @@ class ControlRequest(msgspec.Struct, frozen=True, tag_field="do", kw_only=True):
     - ``right``: what a client or a caller of the page needs. Override ``need`` if that depends on the fields.
     - ``repeatable``: if its member fails, a client may send it unchanged to another one. A stream starts again.
     - ``delays_stop``: a node that stops lets it finish.
+    - ``is_new``: some members may lack it, so a client then tries another member.
     """
 
     for_clients: ClassVar[bool] = False
     right: ClassVar[Role | Need] = "admin"
     repeatable: ClassVar[bool] = False
     delays_stop: ClassVar[bool] = False
+    is_new: ClassVar[bool] = False
 
     async def need(self, node: CoreNode) -> Need:
         """The right that the caller needs."""

@@ -45,6 +45,7 @@ READS: dict[str, tuple[Use, Any]] = {  # each with its result
     "count": (lambda notes: notes.count(), 1),
     "sum": (lambda notes: notes.sum("pages"), 2),
     "changed": (authors, {"hall"}),
+    "invalid": (lambda notes: notes.invalid(), {}),
     "watch": (begin_watch, None),
 }
 WRITES: dict[str, Use] = {  # in an order in which each one changes the table

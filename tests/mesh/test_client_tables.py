@@ -19,11 +19,13 @@ from gossamer import AnswerLost, Client, Counter, InvalidValue, Node, SpaceNotRe
 from gossamer.crdt import Document
 from gossamer.sim import World
 from mesh.control.session import Channel
+from mesh.control.table_requests import TableWrite
+from mesh.core.control_request import NoSuchRequest
 from tests import inside
 from tests.crdt.models import FIELDS, LIBRARIES, model_with
 from tests.crdt.queries import VALUES, Query, Sale, some_fields
 from tests.crdt.test_table_forms import Stay
-from tests.mesh.extensions.tasks.support import start
+from tests.mesh.extensions.tasks.support import SECRET, start
 from tests.mesh.test_client import connect
 
 SEEDS = [*range(4), *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(4, 200))]
@@ -233,6 +235,22 @@ def test_a_write_whose_answer_is_lost_is_not_repeated(world, monkeypatch):
             shop.run(shop.products.save("x", Product("tea", 4), base=Product("tea", 5)))
     world.run_for(10.0)
     assert shop.run(shop.products.get("x")).stock == 4
+
+
+def test_a_client_leaves_members_that_serve_no_tables(world, monkeypatch):
+    async def answer(request, node):
+        if node.id != shop.members[-1].node.id:
+            raise NoSuchRequest("it knows no tables")
+        return await served(request, node)
+
+    shop = Shop(world, 4)
+    addresses = [address for member in shop.members[:2] for address in member.node.addresses]
+    (host,) = world.spawn(program=lambda name, env, data: Client(addresses, secret=SECRET, env=env))
+    products = host.node.table("products", Product)
+    served = TableWrite.answer
+    monkeypatch.setattr(TableWrite, "answer", answer)
+    id = world.run_in(host, products.add(Product("tea")))
+    assert world.run_in(host, products.changed(id))["title"].member == shop.members[-1].name
 
 
 def test_another_member_does_not_answer_without_the_latest_write(world):

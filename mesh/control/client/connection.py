@@ -15,6 +15,7 @@ from mesh.control.client.errors import MeshUnreachable
 from mesh.control.client.failover import Failover
 from mesh.control.link_session import LinkSession
 from mesh.control.session import Channel, Lost
+from mesh.core.control_request import NoSuchRequest
 from mesh.transport.identity import NodeId
 
 TRIES_MAX = 8  # of one request, whose members keep failing
@@ -69,6 +70,10 @@ class Connection(Failover):
         member = self.members.get(str(session.link.peer))
         try:
             yield channel
+        except NoSuchRequest as unknown:
+            if getattr(request, "is_new", False) and self.leave_if_outdated(session):
+                raise Lost(was_sent=False) from unknown
+            raise
         except MeshError as refused:
             denied = refused if isinstance(refused, AccessDenied) else None
             if denied is None and not refused._may_be_hidden:

@@ -103,6 +103,7 @@ class Failover:
         self._session: LinkSession | None = None  # the one for new requests, once it has listed the members
         self._sessions: dict[LinkSession, None] = {}  # also those whose member is stopping, and finishes requests
         self._last: NodeId | None = None
+        self._outdated: set[NodeId] = set()  # members that lacked a request
         self._better: list[str] = []  # the address of a member that reaches more others, or has more rights
         self._stronger: list[str] = []  # see ``Changes``
         self.is_member_revoked = False  # only a member that the program has chosen is used then
@@ -192,6 +193,17 @@ class Failover:
         """Send new requests elsewhere if this member has missed a ping, and return whether it has. Requests under way
         still wait for it."""
         if not session.has_missed_ping or _alive(self.members.values()) < 2:
+            return False
+        session.is_leaving = True
+        session.on_leaving()
+        return True
+
+    def leave_if_outdated(self, session: LinkSession) -> bool:
+        """Its member lacks a request. Send new ones elsewhere, and return whether a member is left to try."""
+        self._outdated.add(session.link.peer)
+        untried = [member for member in self.members.values() if member.id not in self._outdated]
+        if self._is_chosen(session) or not _alive(untried):
+            self._outdated.clear()  # they may be upgraded before the next request
             return False
         session.is_leaving = True
         session.on_leaving()
@@ -289,7 +301,7 @@ class Failover:
         rng, last = self.env.rng("client"), self.members.get(str(self._last))
         others = [each for each in self._memory.members if each.id != self._last and each.state != "left"]
         rng.shuffle(others)
-        others.sort(key=lambda each: each.state != "alive")
+        others.sort(key=lambda each: (each.state != "alive", each.id in self._outdated))
         known = [address for each in others[:MEMBERS_TRIED_MAX] for address in each.addresses]
         given = [each for each in self._given if isinstance(each, str)]
         found = [*given, *known] if last is None else [*known, *given, *last.addresses]

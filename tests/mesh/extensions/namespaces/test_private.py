@@ -5,11 +5,14 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import nullcontext
+from dataclasses import make_dataclass
 from inspect import isawaitable
 from typing import Any
 
 import pytest
 
+from crdt.tables.model import model_of
+from crdt.tables.outline import outline_of
 from gossamer import (
     AccessDenied,
     Agent,
@@ -27,6 +30,7 @@ from gossamer import (
 )
 from mesh.control.requests import CORE, requests_in
 from mesh.control.responder import authorized
+from mesh.control.table_requests import Target
 from mesh.control.trust_requests import Cut
 from mesh.core.control_request import ControlQuery, ControlStream, NotSo
 from mesh.core.extension import Extension
@@ -211,6 +215,9 @@ def test_no_request_of_the_page_or_a_client_shows_private_data(world: World) -> 
     known = {"id": id, "ref": ref, "pattern": "**", "filters": {}, "since_ms": 0, "key": "a", "reader": ""}
     known |= {"space": f"hr/{mark('space')}", "what": "page"}
     known["request"] = {"do": "drop-space", "space": known["space"]}
+    note = make_dataclass("Note", [("text", str)])
+    team.ann.node.space(known["space"]).table("notes", note)[id] = note(mark("value"))
+    table = Target(known["space"], "notes", outline_of(model_of(note)).encode())
 
     async def ask(caller: str, request: Any) -> None:
         node = team.ann.node
@@ -232,6 +239,8 @@ def test_no_request_of_the_page_or_a_client_shows_private_data(world: World) -> 
                 fields = {name: known[name] for name in kind.__struct_fields__ if name in known}
                 if tag == "task-list":
                     del fields["key"]  # it would match no task
+                if tag.startswith("table-"):
+                    fields["table"] = "notes" if tag == "table-export" else table
                 requests.append(kind(**fields))
                 if "namespace" in kind.__struct_fields__:
                     requests.append(kind(**fields, namespace=HR))
