@@ -17,11 +17,13 @@ from queue import Empty, SimpleQueue
 from typing import Any
 
 from crdt import Document
+from mesh.base.callbacks import log
 from mesh.base.errors import Closed
 from mesh.transport.system import result_of
 from mesh.transport.system_env import LoopThread
 
 HOLD_S = 0.25  # far longer than a block that only computes, and too short for peers to suspect the node
+WARN_AFTER_S = 10.0  # the wait has no limit, like that for a lock
 
 _OPEN: dict[asyncio.AbstractEventLoop, OpenEdit] = {}
 
@@ -32,9 +34,19 @@ class EditIsOpen(Exception):
     def __init__(self, edit: OpenEdit) -> None:
         super().__init__()
         self._ended = edit.ended
+        self._owner = edit.owner.name
 
     def wait(self) -> None:
-        result_of(self._ended)
+        try:
+            self._ended.result(WARN_AFTER_S)
+        except TimeoutError:
+            log.warning(
+                "a write has waited for %d s, since the thread %r has an `edit` open. Use `save` for a dialog, and "
+                "wait for no other thread inside an `edit`",
+                WARN_AFTER_S,
+                self._owner,
+            )
+            result_of(self._ended)
 
 
 class OpenEdit:
