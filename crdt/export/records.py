@@ -96,7 +96,7 @@ def _write(doc: Writer, key: str, id: str, current: Record, wanted: Record) -> N
     table = Map(doc, (key,))
     if current.marks.state == wanted.marks.state and not current.is_absent:
         finish(write_key(table, id, wanted.content))
-        delete(doc, (TABLE_MARKS + key, CHANGED, id))  # they would name the authors of what was overwritten
+        _mark_changed(doc, key, id, current, wanted)
         _mark_parts(doc, key, id, current.marks, wanted.marks)
         edited = read_record(doc, key, id)
         if edited.marks == wanted.marks and fingerprint(edited.content) == fingerprint(wanted.content):
@@ -117,6 +117,19 @@ def _write(doc: Writer, key: str, id: str, current: Record, wanted: Record) -> N
     else:
         delete(doc, mark)
         _mark_parts(doc, key, id, UNMARKED, wanted.marks)
+
+
+def _mark_changed(doc: Writer, key: str, id: str, current: Record, wanted: Record) -> None:
+    """As an edit does, for the fields that store no author of their own."""
+    before = _fields_in(current)
+    after = _fields_in(wanted)
+    for field in sorted({path[0] for path, _ in (*current.marks.parts, *wanted.marks.parts) if path}):
+        if before.get(field) != after.get(field):
+            assign(doc, (TABLE_MARKS + key, CHANGED, id, field), None)
+
+
+def _fields_in(record: Record) -> dict[str, Content]:
+    return record.content.value if record.content is not None and record.content.kind == "map" else {}
 
 
 def _mark_parts(doc: Writer, key: str, id: str, current: Marks, wanted: Marks) -> None:

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 from crdt.core.clock import INDEX_BITS, INDEX_MASK
-from crdt.core.hlc import CLOCK_SET_S, LOGICAL_BITS, WEAK_STAMPS
+from crdt.core.hlc import CLOCK_SET_S, DEFAULT_STAMPS, LOGICAL_BITS, WEAK_STAMP_MAX, WEAK_STAMPS
 from crdt.core.marks import RECORDS, TABLE_MARKS
 from crdt.tables.reading import CHANGED, Stored
 from crdt.types.map import MapStore
@@ -26,10 +26,12 @@ class Author(NamedTuple):
 
 def authors_of(stored: Stored, fields: Iterable[str]) -> dict[str, Author]:
     """The authors of these fields. It leaves out a default, and a field whose latest write has left no mark."""
+    has_clock = stored.doc.hlc.now >= WEAK_STAMP_MAX  # else its first write has the timestamp of an expansion
+    weak_stamps = WEAK_STAMPS if has_clock else DEFAULT_STAMPS
     authors = {}
     for field in fields:
         written = _latest_write(stored, field)
-        if written is not None and written[1] not in WEAK_STAMPS:
+        if written is not None and written[1] not in weak_stamps:
             dot, stamp, _ = written
             time_ms = stamp >> LOGICAL_BITS
             has_time = time_ms > CLOCK_SET_S * 1000
@@ -57,7 +59,7 @@ def _winner(stored: Stored, store: RegisterStore | None) -> Written | None:
 
 
 def _is_as_created(store: Any, created: Written) -> bool:
-    """Whether no later operation shows in it. A restore and a plain map write without marks."""
+    """Whether no later operation shows in it. A plain map writes without marks."""
     actor = created[0] & INDEX_MASK
     last = created[0] >> INDEX_BITS
     return store is None or all(dot & INDEX_MASK == actor and dot >> INDEX_BITS <= last for dot in store.dots())

@@ -19,14 +19,14 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _TIME_MS_MAX = (datetime.max.replace(tzinfo=UTC) - _EPOCH) // timedelta(milliseconds=1)
 
 
-class _WithErrors:
+class _Extras:
     """These are no fields of the dataclass, so that programs can convert a change to JSON."""
 
-    __slots__ = ("_new_error", "_old_error")
+    __slots__ = ("_deleted", "_new_error", "_old_error")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RecordChange(_WithErrors, Generic[Record]):
+class RecordChange(_Extras, Generic[Record]):
     """The record ``id`` went from ``old`` to ``new``. Either is None if the record is absent or invalid.
 
     ``member`` is the name of the member that wrote. It is None if several did, if the record came in a snapshot, or if
@@ -78,6 +78,8 @@ def record_change(model: Model, plain: PlainChange) -> RecordChange[Record]:
     change = RecordChange(id=plain.id, old=old, new=new, member=plain.member, local=plain.local)
     object.__setattr__(change, "_old_error", old_error)
     object.__setattr__(change, "_new_error", new_error)
+    if plain.new is ABSENT and old is not None:
+        object.__setattr__(change, "_deleted", plain.old)  # with the fields that the model does not know
     return change
 
 

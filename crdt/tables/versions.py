@@ -27,7 +27,7 @@ def reverted_versions(model: Model, change: RecordChange[Any]) -> tuple[Value, V
     if not change._is_whole:
         raise InvalidValue(f"the change of {change.id!r:.80} cannot be reverted: one version does not fit the model")
     before, after = (None if record is None else model.checked(record, {}) for record in (change.old, change.new))
-    return before, after
+    return getattr(change, "_deleted", before), after
 
 
 def _with_base_spelling(shape: Shape, base: Value, new: Value) -> Value:

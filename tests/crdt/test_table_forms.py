@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from gossamer.crdt import Counter, Document, FieldChange, InvalidValue, Text
+from gossamer.crdt import Counter, Document, FieldChange, InvalidValue, RecordChange, Text
 from tests.crdt.models import FIELDS, LIBRARIES, Item, model_with, send, sync
 from tests.crdt.test_table_merges import Replica, replicas_of, some
 
@@ -399,3 +399,28 @@ def test_fields_with_names_outside_of_ascii_are_read_by_a_class_that_has_written
     doc = Document("desk")
     doc.map("t").map("x").update({"größe": 3, "stück": 7})
     assert astuple(doc.table("t", model())["x"]) == (3, 7)
+
+
+@some
+@given(randoms)
+def test_the_revert_of_a_delete_brings_back_the_fields_of_a_later_model(rng):
+    old, new, _ = replicas_of(rng)
+    new.write(rng, "x", new.names, 1)
+    sync(old.doc, new.doc)
+    before = new.read()
+    deleted = old.table.revert(RecordChange(id="x", old=None, new=old.table["x"], member=None, local=True))
+    old.table.revert(deleted)
+    sync(old.doc, new.doc)
+    assert new.read() == before
+    new.write(rng, "x", new.names, 2)
+
+
+def test_a_restore_is_the_last_writer_of_what_it_changes():
+    ann = Document("ann")
+    stays = ann.table("t", Stay)
+    stays["x"] = Stay(1, 9, guests=0)
+    export = ann.export()
+    stays["x"] = Stay(1, 9, guests=2)
+    bob = Document.load(ann.snapshot(), "bob")
+    bob.restore(export)
+    assert [change.member for change in bob.table("t", Stay).changed("x").values()][1:3] == ["ann", "bob"]
