@@ -161,7 +161,7 @@ def export(
     other columns have the stored values, and an import of the CSV may need corrections where a field has several types.
 
     CSV has commas, and is UTF-8 with a byte-order mark. A text that is blank or begins like a formula gets a leading
-    apostrophe, which an import removes.
+    apostrophe, which an import removes. Excel still turns a text such as 007 into a number.
 
     Records that do not fit are named and left out, and the exit code is then 1. It may lack concurrent writes.
     """
