@@ -51,6 +51,10 @@ def read_csv(text: str, is_known: Callable[[str], bool], notices: list[str]) -> 
     is_padded = len(header.cells) > 1 and all(cell.startswith(" ") for cell in header.cells[1:] if cell)
     rows = _rows(text, header.separator, is_padded=is_padded)
     *above, (_, names) = islice(rows, header.number)
+    for number, cells in above:
+        if sum(bool(cell.strip()) and is_known(cell) for cell in cells or ()) > 1:
+            remedy = "keep one header, or import the parts of the file one by one"
+            raise BadFile([Problem(f"this row and row {header.number} both look like the header", remedy, number)])
     if titles := [cell for _, cells in above for cell in cells or () if cell.strip()]:
         notices.append(
             f"the header is row {header.number}; the rows above it are left out, such as {quoted(titles[0])}"

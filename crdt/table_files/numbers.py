@@ -84,9 +84,14 @@ class Numbers:
             self.assumed = self.assumed or cell
             return readings["."]
         whole = min(readings.values(), key=len)
-        clear = whole if self._kind == "int" else f"{whole} or {cell}0"
+        clear = whole if self._kind == "int" else f"{whole} or {number}0"
         remedy = f"write {clear}, or format the column without separators between thousands"
         raise BadCell(f"{quoted(cell)} can mean {whole}, or a number with three decimals", remedy)
+
+
+def is_number(cell: str) -> bool:
+    """Whether it is one with either decimal mark. A code such as 007 is none."""
+    return bool(_readings(_without_currency(cell)[0])) and not re.match(r"0\d", cell)
 
 
 def lost_digits(cell: str) -> BadCell:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
+from decimal import Decimal
 from pathlib import PurePath
 from typing import Any, NamedTuple
 
@@ -16,7 +17,7 @@ from crdt.table_files.decoding import decode
 from crdt.table_files.formulas import SHORTENED_NUMBER, unprotected
 from crdt.table_files.json_rows import is_json_file, read_json
 from crdt.table_files.json_values import from_json
-from crdt.table_files.numbers import Numbers, lost_digits
+from crdt.table_files.numbers import Numbers, is_number, lost_digits
 from crdt.table_files.problems import BadCell, BadFile, Problem, quoted
 from crdt.table_files.sheet import MISSING, Header, Row, Sheet
 from crdt.table_files.times import Dates
@@ -107,14 +108,23 @@ class _RowReader:
         if column.kind in NUMBER_KINDS:
             numbers = self._numbers[index] = Numbers(column.kind, self._texts(index), unit)
             return lambda cell: numbers.read(cell.strip())
-        return reader_of(column, Dates(self._texts(index) if column.kind in ("date", "datetime") else (), unit))
+        read = reader_of(column, Dates(self._texts(index) if column.kind in ("date", "datetime") else (), unit))
+        classes = {option.cls for option in column.options}
+        if column.kind == "any" and classes & {int, float, Decimal} and self._sheet.separator not in ("", ","):
+            # A price or "on request". Only where commas separate the cells are such numbers written as in JSON.
+            numbers = Numbers("decimal" if Decimal in classes else "number", self._texts(index), unit)
+            return lambda cell: numbers.read(cell.strip()) if is_number(cell.strip()) else read(cell)
+        return read
 
     def _texts(self, index: int) -> Iterator[tuple[int, str]]:
         return ((number, cells[index]) for number, cells in self._sheet.rows if type(cells[index]) is str)
 
     def check_last_row(self) -> None:
         """Refuse a row of totals, as under a bank statement. As a record it would double each sum."""
-        if self._is_csv and (index := column_of_total(self._sheet.rows, self._numbers)) is not None:
+        if (
+            self._is_csv
+            and (index := column_of_total(self._sheet.rows, self._numbers, self._header.id_index)) is not None
+        ):
             remedy = "remove this row, or move it up if it is a record"
             self._refuse(self._sheet.rows[-1], index, "it is the sum of the rows above", remedy)
 

@@ -14,7 +14,7 @@ from crdt.table_files.sheet import Row
 _LABEL = re.compile(r"\W*(grand |sub)?(tota|sum|somm|gesamt|razem|celkem|yhteensä|итого|合计|合計)", re.IGNORECASE)
 
 
-def column_of_total(rows: list[Row], numbers: Mapping[int, Numbers]) -> int | None:
+def column_of_total(rows: list[Row], numbers: Mapping[int, Numbers], id_index: int | None) -> int | None:
     """The index of a cell in the last row that is the sum of its column, if that row also differs from a record.
 
     The sum alone proves nothing, as in 1, 2, 3.
@@ -24,11 +24,15 @@ def column_of_total(rows: list[Row], numbers: Mapping[int, Numbers]) -> int | No
     *records, last = (row.cells for row in rows)
     has_label = any(_LABEL.match(cell) for cell in last)
     has_gap = any(not cell.strip() and all(cells[at].strip() for cells in records) for at, cell in enumerate(last))
-    if has_label or has_gap:
+    has_id = id_index is not None and last[id_index].strip()
+    if has_label or (has_gap and not has_id):
         for index, column in numbers.items():
             with suppress(BadCell, ArithmeticError):
                 amounts = [_amount(column, cells[index]) for cells in records]
-                if sum(map(bool, amounts)) > 1 and last[index].strip() and sum(amounts) == _amount(column, last[index]):
+                total = _amount(column, last[index])
+                # A spreadsheet adds the exact values, and saves them rounded.
+                rounding = len(amounts) * Decimal("0.005") if has_label else 0
+                if total and sum(map(bool, amounts)) > 1 and abs(sum(amounts) - total) <= rounding:
                     return index
     return None
 

@@ -50,7 +50,7 @@ def import_(
 
     1,234 and 03/04/2026 are refused, unless another cell of their column proves the reading. So is 1.234, except as a
     fraction in a file with commas between its cells and no decimal comma. In 03.04.2026 the day comes first. One
-    currency sign for a whole column is left out. A last row that totals the others is refused.
+    currency sign for a whole column is left out. A last row "Total" with the sum is refused; remove other totals.
 
     The JSON has the keys space, table, added, replaced, durable and confirmed.
     """

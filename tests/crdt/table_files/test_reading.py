@@ -58,6 +58,7 @@ def column(annotation: Any, *cells: str) -> list[Any]:
         ),
         (Decimal, ["1.234,50 €", "-2,00\u00a0€", "3"], [Decimal("1234.50"), -2, 3]),
         (float, ["$1,234", "-$0.50", "$-1"], [1234, -0.5, -1]),
+        (float | str, ["4,20", "on request", "1.234", "007"], [4.2, "on request", 1234, "007"]),
         (bool, ["WAHR", "no", "1"], [True, False, True]),
         (Level, ["high", "-1"], [Level.HIGH, Level.LOW]),
         (str, ["007", "'t Hooft", "'=1", "=1", ""], ["007", "'t Hooft", "=1", "=1", ""]),
@@ -254,3 +255,14 @@ def test_the_signs_of_windows_1252_are_read() -> None:
 )
 def test_the_files_of_pandas_banks_and_sqlite_are_read(content: str) -> None:
     assert texts_of(content.encode()) == ["tea", "milk"]
+
+
+def test_a_row_with_an_id_is_a_record_and_a_rounded_total_is_none() -> None:
+    assert len(texts_of(b"id,text,amount\na,x,5\nb,y,5\nc,,10", id_name="id")) == 3
+    with pytest.raises(BadFile, match="the sum of the rows above"):
+        texts_of(b"text,amount\ntea,4.75\nmilk,4.75\nTotal,9.51")
+
+
+def test_two_joined_files_are_refused() -> None:
+    with pytest.raises(BadFile, match="row 1: this row and row 3 both look like the header"):
+        texts_of(b"text,amount\ntea,1\ntext,amount,day\nmilk,2,")
