@@ -139,10 +139,8 @@ def edit_list(handle: List, shape: Shape, old: list[Value], new: list[Value], re
     is_older = read.current is not None
     known = to_read.values() if is_older else range(len(read.values))
     added = [index for index in range(len(new)) if index not in (to_old if is_older else kept)]
-    if read.current is not None and item.identity == "id":  # a form that is sent twice adds an item with an id once
-        ids = {_field("id", value) for value in read.current} - {_field("id", value) for value in old}
-        ids -= {None, canonical(None)}
-        added = [index for index in added if _field("id", new[index]) not in ids]
+    if read.current is not None:
+        added = [index for index in added if not _is_added_already(item, new[index], old, read.current)]
     removed = {to_now[origin] for origin in known if origin in to_now} - set(places.values())
     shifted = {place: at for at, place in enumerate(place for place in range(len(handle)) if place not in removed)}
     remove_at(handle, removed)
@@ -151,6 +149,14 @@ def edit_list(handle: List, shape: Shape, old: list[Value], new: list[Value], re
     if order != sorted(order):
         places = _move(handle, places)
     _insert(handle, item, new, added, places)
+
+
+def _is_added_already(item: Shape, value: Value, old: list[Value], current: list[Value]) -> bool:
+    """A form may be sent twice. Without an id, two equal items may be meant."""
+    if _field("id", value) in (None, canonical(None)):
+        return False
+    is_there, was_there = (any(is_equal(item, value, other) for other in items) for items in (current, old))
+    return is_there and not was_there
 
 
 def _match_read(item: Shape, old: list[Value], read: Read) -> Matches:

@@ -79,7 +79,7 @@ class RecordWriter:
         with self._doc.together():
             _expand_plain_value(self._stored)
             self._edit_map((), self._shape, old, new, self._stored.value)
-            self._keep_if_empty(new)
+            self._keep_if_empty({field: new[field] for field in new if field in changed or field in self._stored.value})
             for path, kind in self._marked.items():
                 assign(self._doc, (TABLE_MARKS + key, PARTS, id, key_for(list(path))), [list(path), kind])
             for field in changed:
@@ -146,7 +146,11 @@ class RecordWriter:
         if shape.kind_for(now) != kind:
             now = old
         handle = self._open(path, kind, now)
-        if kind != "map" or shape.entries is not None or _can_vanish(shape, new):
+        if (
+            kind != "map"
+            or shape.entries is not None
+            or _can_vanish(shape, {key: new[key] for key in new if key in now or key not in old})
+        ):
             self._mark(path, kind)  # that of a default has none yet
         if kind == "map":
             self._edit_map(path, shape, old, new, now)

@@ -390,6 +390,8 @@ def test_a_form_that_is_sent_twice_doubles_no_text_and_no_item_with_an_id():
     for _ in range(2):
         tabs.save("x", form, base=base)
     assert tabs["x"] == form
+    tabs.save("x", Tab([Line("soup", 1), Line("cake", 2)], "by"), base=base)  # another form has chosen the same id
+    assert sorted(line.dish for line in tabs["x"].lines) == ["cake", "soup", "tea", "tea"]
 
 
 def test_fields_with_names_outside_of_ascii_are_read_by_a_class_that_has_written_nothing():
@@ -424,3 +426,14 @@ def test_a_restore_is_the_last_writer_of_what_it_changes():
     bob = Document.load(ann.snapshot(), "bob")
     bob.restore(export)
     assert [change.member for change in bob.table("t", Stay).changed("x").values()][1:3] == ["ann", "bob"]
+
+
+@pytest.mark.parametrize("library", LIBRARIES)
+def test_a_record_stays_when_its_only_stored_field_becomes_an_empty_list(library):
+    doc = Document("desk")
+    older = model_with(library, ("maybe",))
+    doc.table("t", older)["x"] = older()
+    table = doc.table("t", model_with(library, ("maybe", "title")))
+    with table.edit("x") as record:
+        record.maybe = []
+    assert table["x"].maybe == []
