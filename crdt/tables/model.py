@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import is_dataclass
 from datetime import date, datetime
 from decimal import Decimal
+from enum import Enum
 from functools import lru_cache
 from types import NoneType
 from typing import Any, Protocol, TypeAlias
@@ -136,6 +137,8 @@ class Model:
         if field is not None:
             self.check_field(field)
         conditions = {name: self._condition(name, wanted) for name, wanted in (where or {}).items()}
+        if getattr(self.cls, "model_config", {}).get("use_enum_values"):  # then a record holds no members of enums
+            conditions = {name: it.value if isinstance(it, Enum) else it for name, it in conditions.items()}
         limiting = {name: wanted for name, wanted in conditions.items() if not _is_open_range(wanted)}
         return Query(limiting, field, order is not None and order.startswith("-"), offset, limit)
 

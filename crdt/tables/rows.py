@@ -112,7 +112,10 @@ class Rows:
         """Undo the change from ``before`` to ``after``, where None is no record. Returns and raises like ``save``."""
         now = self.get(id)
         if before is not None and after is not None:
-            current = self._model.normalised(self.existing(id).value)
+            stored = self.existing(id).value
+            normalised = self._model.normalised(stored)
+            # A field that is not stored cannot be as the change has left it, whatever its default is.
+            current = {key: normalised.get(key, stored[key]) for key in stored} if type(stored) is dict else stored
             return self.save(id, after, undone(self._model.shape, before, after, current))
         if after is not None and now is not ABSENT:
             self.delete(id)

@@ -136,3 +136,14 @@ def test_a_record_that_does_not_fit_is_logged_once_for_each_cause_or_raises(capl
         doc.map("sales").map("a")["paid"] = str(number)
         sales.count()
     assert len(caplog.messages) == CAUSES_MAX
+
+
+def test_a_model_that_holds_the_values_of_enums_is_queried_by_either():
+    pydantic = pytest.importorskip("pydantic")
+
+    class Paint(pydantic.BaseModel, use_enum_values=True):
+        colour: Colour
+
+    paints = Document("a").table("t", Paint)
+    paints["x"] = Paint(colour=Colour.BLUE)
+    assert [paints.count({"colour": wanted}) for wanted in (Colour.BLUE, 1, Colour.RED)] == [1, 1, 0]

@@ -193,8 +193,12 @@ def test_running_totals_equal_recomputed_ones_through_cuts_and_undo(seed):
                     host.node.map("cards").map(id)["title"] = 0
                 case "watch":
                     totals[cards.watch()] = [cards, cards.sum("votes")]
+                case "cut" if cut is None:
+                    cut = world.partition(hosts[:1], hosts[1:])
+                    world.run_until(lambda cut=cut: cut.fired, within=120.0)
                 case "cut":
-                    cut = cut.remove() if cut and cut.fired else cut or world.partition(hosts[:1], hosts[1:])
+                    cut.remove()
+                    cut = None
             world.run_for(rng.choice([0.01, 8.0]))
             for watch, total in totals.items():
                 for change in watch.take_all():
