@@ -175,7 +175,8 @@ class Table(Mapping[str, Record], Generic[Record]):
         items are matched as in ``save``.
 
         Without asyncio, a node runs nothing else for the first quarter of a second of the block. After that, only the
-        writes of other threads wait for its end, in all spaces. For a dialog or a form, use ``save``.
+        writes of other threads wait for its end, in all spaces, unless the block itself waits for the node. For a
+        dialog or a form, use ``save``.
         """
         return Edit(self, id)
 

@@ -3,6 +3,8 @@
 The block reads a record and writes it at its end. While it is young, the loop runs nothing else, so a block that only
 computes is atomic. One that stays open, as for a dialog, lets the node and readers continue. Other threads still wait
 for its end before they write. Code on the loop cannot wait, so its writes then merge like those of another member.
+
+A block that waits for the node excludes no other code from then on, like one with an ``await``.
 """
 
 from __future__ import annotations
@@ -82,9 +84,9 @@ class OpenEdit:
             self._holds_until = self._thread._loop.time() + HOLD_S
         self._blocks.add(block)
 
-    def let_loop_run(self) -> None:
-        """From its thread, before a call that waits."""
-        self.run(partial(setattr, self, "_holds_until", 0.0))
+    def release(self) -> None:
+        """From its thread, before a call that waits: let all others write. That call may be waiting for one of them."""
+        self.run(partial(self._remove, *self._blocks))
 
     def leave(self, block: object) -> None:
         """From its thread: a block has ended, or has failed to begin."""
@@ -93,9 +95,9 @@ class OpenEdit:
         except Closed:
             self._remove(block)
 
-    def _remove(self, block: object) -> None:
-        if block in self._blocks:
-            self._blocks.remove(block)
+    def _remove(self, *blocks: object) -> None:
+        if self._blocks:
+            self._blocks.difference_update(blocks)
             if not self._blocks:
                 del _OPEN[self._thread._loop]
                 self.ended.set_result(None)

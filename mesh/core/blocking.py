@@ -151,7 +151,7 @@ class Blocking:
             result = edit.run(call)
             if not _is_pending(result):
                 return self._wrap(result)
-            edit.let_loop_run()
+            edit.release()
             return self._wrap(self._run(lambda: result))
         if isinstance(self._live, Handle | Table | Space):
             call = partial(_after_edit, self._live, call)
@@ -365,9 +365,11 @@ def _enter_edit(self: Blocking) -> Any:
         return record
 
     def finish(kind: type[BaseException] | None, *error: Any) -> None:
-        if kind is None and (fields := self._live.own_writes_at_stake()):
+        if kind is not None:
+            return
+        if fields := self._live.own_writes_at_stake():
             log.warning(
-                "%r was open for long, and overwrites what a handler has meanwhile written to %s: use a Counter, "
+                "%r was open for long, and overwrites what other code has meanwhile written to %s: use a Counter, "
                 "or keep the block short",
                 self._live,
                 ", ".join(fields),

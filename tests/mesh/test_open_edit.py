@@ -20,8 +20,8 @@ class Card:
 
 
 @pytest.fixture
-def node():
-    with Node("desk", listen="127.0.0.1:0", discovery=False) as node:
+def node(tmp_path):
+    with Node("desk", data=tmp_path, listen="127.0.0.1:0", discovery=False) as node:
         node.table("cards", Card).update({"a": Card(), "b": Card()})
         yield node
 
@@ -127,8 +127,29 @@ def test_a_long_edit_that_overwrites_a_handler_warns(node, cards, caplog):
         card.votes = 5
         node.request("desk", "vote")
     assert (
-        "cards.edit('a') was open for long, and overwrites what a handler has meanwhile written to votes" in caplog.text
+        "cards.edit('a') was open for long, and overwrites what other code has meanwhile written to votes"
+        in caplog.text
     )
+
+
+def test_an_edit_that_waits_for_a_writer_does_not_deadlock(node, cards, pool, waiting):
+    def vote_with_the_lock():
+        with node.lock("cards"):
+            is_locked.set()
+            is_editing.wait()
+            vote(cards)
+
+    is_locked, is_editing = threading.Event(), threading.Event()
+    node.voters.found("desk")
+    voting = pool.submit(vote_with_the_lock)
+    is_locked.wait()
+    with cards.edit("a") as card:
+        is_editing.set()
+        waiting.wait()
+        with node.lock("cards"):
+            card.title = "milk"
+    voting.result()
+    assert cards["a"] == Card(1, "milk")
 
 
 def test_plain_functions_edit_in_the_simulator(world):
