@@ -59,12 +59,17 @@ def run(*command: Any, cwd: Path) -> str:
     return output
 
 
+def as_text(value: Any) -> str:
+    """The order of keys is no promise: pycrdt returns those of a map in a random one."""
+    return json.dumps(value, ensure_ascii=False, sort_keys=True)
+
+
 def differences(where: str, was: Any, now: Any) -> Iterator[str]:
     """Each place below ``where`` at which the two differ."""
     if isinstance(was, dict) and isinstance(now, dict):
         for key in {**was, **now}:
             yield from differences(f"{where}: {key}", was.get(key, "nothing"), now.get(key, "nothing"))
-    elif (before := json.dumps(was, ensure_ascii=False)) != (after := json.dumps(now, ensure_ascii=False)):
+    elif (before := as_text(was)) != (after := as_text(now)):
         same = next((at for at, pair in enumerate(zip(before, after, strict=False)) if pair[0] != pair[1]), 0)
         start = max(0, same - 20)  # of a long value, only the part that differs
         more = "…" if start else ""
