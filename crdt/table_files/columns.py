@@ -12,7 +12,7 @@ from types import NoneType
 from typing import Any, Literal, TypeAlias
 
 from crdt.typed.converter import converter_of
-from crdt.typed.fields import constant_defaults, keys_of, model_fields
+from crdt.typed.fields import constant_defaults, keys_of, model_fields, pydantic_leaf
 from crdt.typed.forms import Field, Form
 from crdt.typed.plain import plain
 
@@ -26,11 +26,6 @@ _LEAVES: dict[Any, Kind] = {
     int: "int", float: "float", Decimal: "decimal", bool: "bool", bytes: "bytes", date: "date", time: "time",
     datetime: "datetime", timedelta: "duration",
 }  # fmt: skip
-_PYDANTIC_LEAVES: dict[str, Kind] = {
-    **dict.fromkeys(("AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime"), "datetime"),
-    **dict.fromkeys(("PastDate", "FutureDate"), "date"),
-    "EmailStr": "text",
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,7 +135,9 @@ def _kind(form: Form) -> Kind:
             return "int" if any(isinstance(choice, Flag) for choice in form.choices) else "choice"
         case "list" | "tuple" | "dict" | "structure" | "model":
             return "nested"
-    return _PYDANTIC_LEAVES.get(getattr(form.annotation, "__name__", ""), "any")
+    if getattr(form.annotation, "__name__", "") == "EmailStr":
+        return "text"
+    return _LEAVES.get(pydantic_leaf(form.annotation), "any")
 
 
 def _are_distinct_words(choices: list[Any]) -> bool:

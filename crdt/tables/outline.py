@@ -24,7 +24,7 @@ from crdt.core.errors import InvalidValue
 from crdt.core.value import Value
 from crdt.tables.model import Model, stored_form
 from crdt.tables.shape import Shape, is_marker
-from crdt.typed.fields import TYPES_CACHED, declared_defaults, keys_of, model_fields
+from crdt.typed.fields import TYPES_CACHED, declared_defaults, keys_of, model_fields, pydantic_leaf
 from crdt.typed.forms import Form
 
 LEAVES: dict[str, type] = {
@@ -38,10 +38,6 @@ LIMITS: dict[str, Callable[[Any, Any], bool]] = {  # by the names that msgspec a
     "le": operator.le,
     "min_length": lambda value, limit: len(value) >= limit,
     "max_length": lambda value, limit: len(value) <= limit,
-}
-_PYDANTIC_LEAVES = {
-    **dict.fromkeys(("AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime"), "datetime"),
-    **dict.fromkeys(("PastDate", "FutureDate"), "date"),
 }
 _PYDANTIC_OPTIONS = frozenset(
     {"extra", "frozen", "title", "json_schema_extra", "from_attributes", "validate_assignment"}
@@ -149,9 +145,8 @@ class _TypeWriter:
             self.is_complete &= not _has_own_code(form.cls)
             return TypeOutline("structure", fields=self._describe_fields(form, (*above, form)))
         self.is_complete &= form.kind == "any"
-        if getattr(form.annotation, "__module__", None) == "pydantic.types":
-            return TypeOutline(_PYDANTIC_LEAVES.get(getattr(form.annotation, "__name__", ""), "any"))
-        return TypeOutline("any")
+        leaf = pydantic_leaf(form.annotation)
+        return TypeOutline("any" if leaf is None else leaf.__name__)
 
     def _describe_fields(self, form: Form, above: tuple[Form, ...]) -> tuple[FieldOutline, ...]:
         declared = model_fields(form.cls)

@@ -65,8 +65,9 @@ class Rows:
         if type(stored.value) is not dict:
             writer.create(plain)
             return
-        writer.edit(self._model.normalised(stored.value), plain)
-        if self._model.shape.is_nested or not plain.keys() <= stored.value.keys():
+        old = self._model.normalised(stored.value)
+        writer.edit(old, plain)
+        if old != stored.value:  # the model has added its defaults
             write_lacking(Stored(self.doc, self.key, id), self._model.shape, plain)
 
     def add(self, plain: Value) -> str:
@@ -101,7 +102,7 @@ class Rows:
         if type(stored.value) is not dict:
             self._model.record(stored.value)  # raises, since it has no fields to write to
         origin = Origin(stored, base=base, current=self._model.normalised(stored.value))
-        before = self.get(id)
+        before = stored.value
         with self.doc.together():
             RecordWriter(stored, self._model.shape, origin).edit(base, new)
             after = self.get(id)

@@ -6,6 +6,7 @@ import dataclasses
 import ipaddress
 import sys
 from collections.abc import Callable
+from datetime import date, datetime
 from enum import Enum
 from functools import lru_cache
 from pathlib import PurePath
@@ -16,6 +17,10 @@ from msgspec import UNSET
 
 TYPES_CACHED = 1024  # a guess: more than a program has; bounds the memory of one that creates classes as it runs
 TEXT_TYPES = (PurePath, ipaddress.IPv4Address, ipaddress.IPv6Address, ipaddress.IPv4Network, ipaddress.IPv6Network)
+_PYDANTIC_LEAVES: dict[str, type] = {
+    **dict.fromkeys(("AwareDatetime", "NaiveDatetime", "PastDatetime", "FutureDatetime"), datetime),
+    **dict.fromkeys(("PastDate", "FutureDate"), date),
+}
 
 T = TypeVar("T")
 
@@ -134,6 +139,13 @@ def is_model(wanted: Any) -> bool:
 
 def is_pydantic_dataclass(cls: Any) -> bool:
     return "__pydantic_validator__" in vars(cls) and dataclasses.is_dataclass(cls)
+
+
+def pydantic_leaf(annotation: Any) -> type | None:
+    """The class of the values of one of pydantic's types for dates, such as ``AwareDatetime``. Otherwise None."""
+    if getattr(annotation, "__module__", None) != "pydantic.types":
+        return None
+    return _PYDANTIC_LEAVES.get(getattr(annotation, "__name__", ""))
 
 
 def is_text(cls: type) -> bool:

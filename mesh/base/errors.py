@@ -365,14 +365,16 @@ class NoHandler(MeshError):
         self.node, self.request, self.instead = node, request, instead
 
 
+_RETRY_WITH_KEY = (
+    "Its handler may or may not have run. Retry only if running it twice is harmless, or give the request a `key`"
+)
+
+
 class AnswerLost(MayHaveHappened):
     """The link to ``node`` closed before it replied to ``request``. Its handler may or may not have run."""
 
-    def __init__(self, node: NodeId, request: str) -> None:
-        super().__init__(
-            f"the link to {node.short} closed before it replied to {request!r}. Its handler may or may not have run. "
-            "Retry only if running it twice is harmless, or give the request a `key`"
-        )
+    def __init__(self, node: NodeId, request: str, advice: str = _RETRY_WITH_KEY) -> None:
+        super().__init__(f"the link to {node.short} closed before it replied to {request!r}. {advice}")
         self.node, self.request = node, request
 
 

@@ -64,7 +64,7 @@ class ImportSpace(ControlUpload, frozen=True, tag="import"):
         if self.preview:
             return await _losses(node, name, export)
         if self.dry_run and not node._has_space(name):
-            restored = await context.offload(partial(_restore_copy, Document("nobody").snapshot(), export))
+            restored = await context.offload(partial(_restore_copy, Document("empty").snapshot(), export))
             return {"space": name, **dataclasses.asdict(restored)}
         async with node._borrow(name) as space:
             # Counts and elements that arrived later would be added to the restored ones.

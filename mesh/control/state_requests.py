@@ -42,7 +42,7 @@ class SpaceQuery(ControlQuery, frozen=True, kw_only=True):
 
     def content(self, node: CoreNode) -> AbstractAsyncContextManager[Space | Document]:
         """An unknown space reads as empty. Opening it would make a misspelt name exist."""
-        return node._borrow(self.space) if node._has_space(self.space) else nullcontext(Document("nobody"))
+        return node._borrow(self.space) if node._has_space(self.space) else nullcontext(Document("empty"))
 
 
 class Get(SpaceQuery, frozen=True, tag="get"):

@@ -120,7 +120,7 @@ class ImportTable(ControlExchange, frozen=True, tag="table-import"):
         async with node._borrow(self.space) if node._has_space(self.space) else nullcontext() as space:
             if space is not None:
                 await space.ready()
-            async for done in job.check(Document("nobody") if space is None else space._doc):
+            async for done in job.check(Document("empty") if space is None else space._doc):
                 yield {"stage": "checking", "done": done}
             if job.refused:
                 yield {"refused": job.refused}

@@ -13,7 +13,8 @@ from typing import Annotated, Any, Literal, TypeAlias
 import msgspec
 from msgspec import Meta
 
-from crdt import Document
+from crdt import Document, InvalidValue
+from crdt.core.marks import is_reserved
 from crdt.core.value import Value
 from crdt.tables.change import PlainChange
 from crdt.tables.model import stored_form
@@ -51,6 +52,8 @@ class Target(msgspec.Struct, frozen=True):
 
     def rows(self, doc: Document) -> Rows:
         """Raises ``InvalidValue``, and ``TypeClash`` if the key has no table."""
+        if is_reserved(self.key):
+            raise InvalidValue(f"the key {self.key!r} is reserved for gossamer: give the table another name")
         model = self.model
         return Rows(doc, self.key, model, [name for name in self.index if name in model.columns])
 
@@ -95,7 +98,7 @@ class TableRead(ControlQuery, frozen=True, kw_only=True):
 
     async def answer(self, node: CoreNode) -> Any:
         if self.table.after is None and not node._has_space(self.table.space):
-            return self.read(self.table.rows(Document("nobody")), None)  # opening it would make a misspelt name exist
+            return self.read(self.table.rows(Document("empty")), None)  # opening it would make a misspelt name exist
         async with self.table.opened(node) as space:
             return self.read(self.table.rows(space._doc), space)
 

@@ -29,8 +29,8 @@ from crdt.tables.table import Edit
 from crdt.types.handle import Handle
 from mesh.base.blocks import enter_block
 from mesh.base.errors import Closed
-from mesh.base.open_edit import OpenEdit, in_turn, own_edit, require_no_edit, without_writes
 from mesh.core.interruptions import give_back, take
+from mesh.core.open_edit import OpenEdit, in_turn, own_edit, require_no_edit, without_writes
 from mesh.core.reserved_loop import is_reserved, reserve, run_reserved
 from mesh.state.space import Space
 from mesh.transport.errors import Misuse

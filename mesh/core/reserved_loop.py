@@ -11,7 +11,7 @@ from functools import partial
 from queue import SimpleQueue
 from typing import Any
 
-from mesh.base.open_edit import own_edit
+from mesh.core.open_edit import own_edit, serve_call
 from mesh.transport.system import result_of
 from mesh.transport.system_env import LoopThread
 
@@ -60,7 +60,4 @@ def run_reserved(thread: LoopThread, function: Callable[[], Any]) -> Any:
 
 def _serve(calls: Calls) -> None:
     for function, result in iter(calls.get, None):
-        try:
-            result.set_result(function())
-        except BaseException as error:  # noqa: BLE001 - raised in the calling thread
-            result.set_exception(error)
+        serve_call(function, result)

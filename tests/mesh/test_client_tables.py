@@ -175,6 +175,12 @@ def test_only_a_model_without_code_of_its_own_is_left_to_the_member():
     assert [model for model in complete + incomplete if outline_of(model_of(model)).is_complete] == complete
 
 
+def test_a_member_compares_the_dates_of_pydantic():
+    pydantic = pytest.importorskip("pydantic")
+    model = pydantic.create_model("Stay", at=(pydantic.AwareDatetime, ...), day=(pydantic.PastDate, ...))
+    assert [field.type.kind for field in outline_of(model_of(model)).type.fields] == ["datetime", "date"]
+
+
 def test_errors_are_those_of_a_table(world, caplog):
     shop = Shop(world)
     products = shop.products
@@ -184,6 +190,8 @@ def test_errors_are_those_of_a_table(world, caplog):
             shop.run(call)
     with pytest.raises(InvalidValue, match=r"x\.stock"):
         shop.run(products.put("x", Product("tea", "many")))
+    with pytest.raises(InvalidValue, match="reserved"):
+        shop.run(shop.host.node.table("$gossamer/products", Product).put("records", Product("tea")))
     node.counter("visits").increment()
     with pytest.raises(TypeClash):
         shop.run(shop.host.node.table("visits", Product).count())
@@ -231,7 +239,7 @@ def test_a_write_whose_answer_is_lost_is_not_repeated(world, monkeypatch):
     shop.run(shop.products.put("x", Product("tea", 5)))
     with monkeypatch.context() as patch:
         patch.setattr(Channel, "end", lambda channel, *answer: channel.session.close())
-        with pytest.raises(AnswerLost):
+        with pytest.raises(AnswerLost, match="Read the table before"):
             shop.run(shop.products.save("x", Product("tea", 4), base=Product("tea", 5)))
     world.run_for(10.0)
     assert shop.run(shop.products.get("x")).stock == 4

@@ -1,4 +1,4 @@
-"""An ``edit`` that a thread has open stops neither the node nor readers, and still loses no update of this program."""
+"""A short ``edit`` of a thread is atomic. A long one stops neither the node nor readers, only other writers."""
 
 import asyncio
 import threading
@@ -9,7 +9,7 @@ from dataclasses import dataclass
 import pytest
 
 from gossamer import Agent, Closed, Node
-from mesh.base import open_edit
+from mesh.core import open_edit
 from tests.mesh.extensions.tasks.support import start
 
 

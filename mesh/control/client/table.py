@@ -291,7 +291,8 @@ class ClientTable(Generic[Record]):
                         return await channel.answer()
                     except Lost as lost:
                         if lost.was_sent:
-                            raise AnswerLost(member_of(channel), f"{self._key}.{action}") from None
+                            advice = "It may or may not be written. Read the table before you repeat it"
+                            raise AnswerLost(member_of(channel), f"{self._key}.{action}", advice) from None
                         raise
 
     async def _rehearse(self, id: str, write: Callable[[Rows], object]) -> None:

@@ -59,7 +59,8 @@ class ClientTableWatch(AsyncIterator[RecordChange[Record]], Generic[Record]):
         if self._is_closed or not self._connection.is_open:
             raise StopAsyncIteration
         self._holder.cancel()
-        raise AnswerLost(member_of(channel), f"{self._key}.watch")
+        advice = "The watch has ended, and may have missed changes. Watch again, and then read the table anew"
+        raise AnswerLost(member_of(channel), f"{self._key}.watch", advice)
 
     async def aclose(self) -> None:
         """Close the iterator. A pending ``__anext__`` also ends, after the changes that have arrived."""

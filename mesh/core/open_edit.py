@@ -109,10 +109,11 @@ class OpenEdit:
                 call = self._calls.get(timeout=patience_s) if patience_s > 0 else self._calls.get_nowait()
             except Empty:
                 return
-            _serve(*call)
+            serve_call(*call)
 
 
-def _serve(function: Callable[[], Any], result: Future[Any]) -> None:
+def serve_call(function: Callable[[], Any], result: Future[Any]) -> None:
+    """On the loop: call ``function`` for the thread that waits for ``result``."""
     if result.set_running_or_notify_cancel():
         try:
             result.set_result(function())
