@@ -271,8 +271,8 @@ class Journal:
 
     def _on_committed(self, outcome: BaseException | None) -> None:
         batch, self._batch = self._batch, []
+        had_room = self.has_spare_room
         if outcome is None:
-            had_room = self.has_spare_room
             self.backlog -= sum([entry.size for entry in batch])
             self._unasked -= sum([entry.size for entry in batch if entry.can_wait])
             if self._queue:
@@ -293,6 +293,8 @@ class Journal:
         self._schedule_retry()
         self.on_fault()
         _call([partial(entry.lost, fault) for entry in batch if entry.lost is not None])
+        if not had_room and self.has_spare_room:
+            self.on_room()  # a broken journal takes more, and a frame that waits may be the drop that frees the disk
         if is_bug:
             raise outcome  # now that nobody waits for it: let it surface
 

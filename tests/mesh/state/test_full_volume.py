@@ -132,9 +132,10 @@ async def test_a_space_is_dropped_while_more_of_it_waits_for_the_disk(
             await full.space("main").confirm("all")
 
         await succeeds(write)
-        assert shutil.disk_usage(small_disk).free > 7 << 20
-        while "large" in other.spaces():
+        while "large" in other.spaces() or "large" in full.spaces():  # a small write may fit before the drop arrives
             await succeeds(write)
+        await succeeds(write)  # the removal is on disk before this
+        assert shutil.disk_usage(small_disk).free > 7 << 20
 
 
 @pytest.mark.slow

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from mesh.base.state_config import StateConfig
-from mesh.state.disk.journal import BREATH_NS, GIVE_WAY_NS_MAX, LONG_TURN_NS, Journal
+from mesh.state.disk.journal import BREATH_NS, GIVE_WAY_NS_MAX, LONG_TURN_NS, UNASKED_BYTES_MAX, Journal
 from mesh.state.disk.memory import MemoryStorage
 from mesh.transport.base import Cut, Put, StorageFault
 from tests.fake_env import FakeEnv
@@ -304,3 +304,15 @@ def test_pauses_that_overlap_add_up() -> None:
     bench.env.run_for(1.0)
     bench.put(b"own")
     assert [bench.journal.give_way_ns(bench.env.mono() - 1000) for _ in range(3)] == [2000, 4000, 6000]
+
+
+def test_frames_that_wait_for_room_are_let_in_when_the_disk_refuses() -> None:
+    """Otherwise a full node never read the drop of the space that had filled it."""
+    bench = Bench()
+    rooms = []
+    bench.journal.on_room = lambda: rooms.append(bench.journal.has_spare_room)
+    bench.disk.full = True
+    bench.journal.add(("frames", b"a", bytes(UNASKED_BYTES_MAX)), bench.saved.extend, b"a")
+    assert not bench.journal.has_spare_room
+    bench.env.run_for(1.0)
+    assert rooms == [True]
