@@ -48,7 +48,7 @@ def table_keys(doc: Writer) -> set[str]:
 
 def _add_table(export: Export, doc: Writer, key: str, default_records: set[Keys]) -> None:
     contents = {}
-    for id in sorted(ids_in(doc, key)):
+    for id in ids_in(doc, key):
         record = read_record(doc, key, id)
         # A later version may declare another field of a deleted default, which must not bring the record back.
         if record.is_absent and not (record.marks == DELETED and (key, id) in default_records):

@@ -131,7 +131,7 @@ class Index:
             self._ids = _Column("id")
             self._columns = {field: _Column(field) for field in (*self._columns, *fields)}
             self.invalid.clear()
-            self._stale = ids_in(doc, self._key)
+            self._stale = set(ids_in(doc, self._key))
         for id in sorted(self._stale):
             record = self._read(doc, id)
             if record is not None:

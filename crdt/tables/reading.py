@@ -15,8 +15,11 @@ default, or was written through a plain map.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import lru_cache
+from heapq import merge
+from itertools import groupby
 from typing import Any, Literal, NamedTuple, TypeAlias
 
 import msgspec
@@ -58,11 +61,16 @@ _decode_part = msgspec.msgpack.Decoder(Part).decode
 _decode_parts = msgspec.msgpack.Decoder(list[Part]).decode
 
 
-def ids_in(doc: Writer, key: str) -> set[str]:
-    """The ids under which there may be a record."""
+def maps_of(doc: Writer, key: str) -> list[MapStore | None]:
+    """The maps that a table reads. Each has the ids of records as its keys."""
     marks = TABLE_MARKS + key
-    maps = [doc.find(path, MapStore) for path in ((key,), (marks, RECORDS), (marks, PARTS))]
-    return {id for found in maps if found is not None for id in found.children}
+    return [doc.find(path, MapStore) for path in ((key,), (marks, RECORDS), (marks, PARTS))]
+
+
+def ids_in(doc: Writer, key: str) -> Iterator[str]:
+    """The ids under which there may be a record, in their order. The table may change between two of them."""
+    ids = merge(*(found.keys_in_order() for found in maps_of(doc, key) if found is not None))
+    return (id for id, _ in groupby(ids))
 
 
 class Stored:

@@ -92,6 +92,10 @@ class MapStore(Slots, Store):
         """Keys with something live under them, in canonical order."""
         return sorted_keys(key for key in self.children if self.shown(key) is not None)
 
+    def keys_in_order(self) -> Iterator[str]:
+        """All keys, live or not, in the order of Python's strings. The map may change between two of them."""
+        return iter(sorted(self.children))
+
     def is_live(self) -> bool:
         return any(self.shown(key) is not None for key in reversed(self.children))  # old keys are deleted first
 

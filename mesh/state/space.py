@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from datetime import timedelta
 from types import TracebackType
 from typing import Any, Protocol, TypeVar
@@ -284,6 +285,11 @@ class Space(Objects):
         It ends with ``cancel()`` of the result, when the space is closed, or when the node stops.
         """
         return Listener(self._watchable(), callback, path)
+
+    @contextmanager
+    def _frozen(self) -> Iterator[Document]:
+        """The space as it is now, to be read by one thread while the node goes on. Enter and leave it on the loop."""
+        yield Document.load(self._doc.snapshot(), "reader", keep_history=False)
 
     def _watch_table(self, key: str, convert: Callable[[PlainChange], T]) -> PlainWatch[T]:
         """The changes of a table whose model this node does not have."""
