@@ -24,7 +24,7 @@ from crdt.engine.digest import Digest
 from crdt.engine.events import Conflict, Event, conflicts_under, event_at
 from crdt.engine.intake import Intake
 from crdt.engine.join_events import Marks
-from crdt.export.capture import capture
+from crdt.export.capture import Capture
 from crdt.export.decoder import decode
 from crdt.export.encoder import encode
 from crdt.export.restore import Restore, Restored
@@ -330,7 +330,7 @@ class Document(Intake, Objects):
 
         Raises ``InvalidValue`` for an object of a custom type.
         """
-        return encode(capture(self))
+        return "".join(encode(Capture(self)))
 
     def restore(self, text: str | bytes) -> Restored:
         """Make this document equal to the result of an ``export``, and return the keys that have changed.

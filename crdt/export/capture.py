@@ -1,44 +1,81 @@
-"""Copies all that an export has out of a document."""
+"""Reads all that an export has out of a document. A top-level map may be huge, and is read one entry at a time."""
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from collections.abc import Iterator
+from itertools import takewhile
 
 from crdt.core.marks import TABLE_MARKS
-from crdt.defaults.marks import Keys, shown_at
+from crdt.defaults.marks import shown_at
 from crdt.defaults.reconciliation import declared_paths
 from crdt.engine.writer import Writer
 from crdt.export.content import Content, content_of
-from crdt.export.records import DELETED, UNMARKED, Marks, read_record
-from crdt.tables.reading import ids_in
+from crdt.export.records import DELETED, UNMARKED, Marks, Record, read_marks, read_record
+from crdt.tables.reading import ids_in, maps_of
 from crdt.types.map import MapStore
 
 MAIN = "main"  # the space of an export that names none
 
 
-class Export(NamedTuple):
-    """``values`` by key, the marks of records by table and id, and the paths of the declared defaults.
+class Capture:
+    """The content of a document that does not change meanwhile: values, marks of records, and declared defaults.
 
     The marks of expanded defaults are left out: they name operations, which a restore does not repeat.
     """
 
-    values: dict[str, Content]
-    tables: dict[str, dict[str, Marks]]
-    defaults: list[Keys]
-    space: str = MAIN  # only the commands use it, so that equal spaces have equal results of ``export()``
+    def __init__(self, doc: Writer) -> None:
+        self._doc = doc
+        self.defaults = sorted(declared_paths(doc))
+        self._default_records = {path[:2] for path in self.defaults}
+        self.tables = table_keys(doc)
+        self.keys = sorted({*doc._root.live_keys(), *self.tables})
+        self.done = 0  # entries that were read, for reports of progress
 
+    def size(self, key: str) -> int:
+        return estimate_entries(self._doc, key)
 
-def capture(doc: Writer) -> Export:
-    export = Export({}, {}, sorted(declared_paths(doc)))
-    default_records = {path[:2] for path in export.defaults}
-    tables = table_keys(doc)
-    for key in sorted({*doc._root.live_keys(), *tables}):
-        store = shown_at(doc, (key,))
-        if key in tables:
-            _add_table(export, doc, key, default_records)
-        if store is not None and (key not in tables or type(store) is not MapStore):
-            export.values[key] = content_of(store, doc.actors)
-    return export
+    def has_value(self, key: str) -> bool:
+        """A table may have only marks."""
+        return key not in self.tables or not self.is_map(key) or any(self.contents(key))
+
+    def is_map(self, key: str) -> bool:
+        store = shown_at(self._doc, (key,))
+        return store is None or type(store) is MapStore
+
+    def whole(self, key: str) -> Content:
+        """The object at ``key``, which is no map."""
+        return content_of(shown_at(self._doc, (key,)), self._doc.actors)
+
+    def records(self, key: str) -> Iterator[tuple[str, Record]]:
+        """The entries of a table or a plain map."""
+        for id in ids_in(self._doc, key):
+            self.done += 1
+            record = self._record(key, id)
+            if self._is_exported(key, id, record):
+                yield id, record
+
+    def contents(self, key: str) -> Iterator[tuple[str, Content]]:
+        return ((id, record.content) for id, record in self.records(key) if record.content is not None)
+
+    def marks(self, key: str) -> Iterator[tuple[str, Marks]]:
+        """Those of a table's records that have any."""
+        for id in ids_in(self._doc, key):
+            self.done += 1
+            marks = read_marks(self._doc, key, id)
+            if marks != UNMARKED and (marks.has_record or self._is_exported(key, id, self._record(key, id))):
+                yield id, marks
+
+    def has_tag(self, key: str) -> bool:
+        """Whether one of the ``contents`` has an id that begins with ``$``."""
+        early = takewhile(lambda id: id[:1] <= "$", ids_in(self._doc, key))
+        return any(id.startswith("$") and self._record(key, id).content is not None for id in early)
+
+    def _record(self, key: str, id: str) -> Record:
+        return read_record(self._doc, key, id) if key in self.tables else read_entry(self._doc, key, id)
+
+    def _is_exported(self, key: str, id: str, record: Record) -> bool:
+        # A later version may declare another field of a deleted default, which must not bring the record back.
+        return not record.is_absent or (record.marks == DELETED and (key, id) in self._default_records)
 
 
 def table_keys(doc: Writer) -> set[str]:
@@ -46,16 +83,12 @@ def table_keys(doc: Writer) -> set[str]:
     return {key.removeprefix(TABLE_MARKS) for key in doc._root.children if key.startswith(TABLE_MARKS)}
 
 
-def _add_table(export: Export, doc: Writer, key: str, default_records: set[Keys]) -> None:
-    contents = {}
-    for id in ids_in(doc, key):
-        record = read_record(doc, key, id)
-        # A later version may declare another field of a deleted default, which must not bring the record back.
-        if record.is_absent and not (record.marks == DELETED and (key, id) in default_records):
-            continue
-        if record.content is not None:
-            contents[id] = record.content
-        if record.marks != UNMARKED:
-            export.tables.setdefault(key, {})[id] = record.marks
-    if contents:
-        export.values[key] = Content("map", contents)
+def read_entry(doc: Writer, key: str, id: str) -> Record:
+    """Like ``read_record``, for a plain map."""
+    store = shown_at(doc, (key, id))
+    return Record(None if store is None else content_of(store, doc.actors), UNMARKED)
+
+
+def estimate_entries(doc: Writer, key: str) -> int:
+    """About how many ids ``ids_in`` yields, and never more. It takes constant time."""
+    return max((len(store.children) for store in maps_of(doc, key) if store is not None), default=0)

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Iterator
+from typing import Any, TypeAlias
 
 import msgspec
 
@@ -21,6 +22,8 @@ EMPTY_CONTAINERS = {b"\x80": "map", b"\x90": "list"}
 COUNTERS = ("counter", "bounded")
 SETS = ("set", "set-remove-wins")
 FLAGS = ("flag", "flag-disable-wins")
+
+Place: TypeAlias = tuple[str | int, ...]  # keys and indices
 
 
 class Content(msgspec.Struct, frozen=True, gc=False):
@@ -89,3 +92,42 @@ def fingerprint(content: Content | None) -> str:
     else:
         inner = repr(content.value[:1] if content.kind == "multi" else content.value)
     return f"{content.kind}({inner})"
+
+
+def conflicts_in(content: Content, path: Place) -> Iterator[Place]:
+    """The paths of the multi-value registers that have several values."""
+    if content.kind == "multi" and len(content.value) > 1:
+        yield path
+    elif content.kind in ("map", "list"):
+        for step, child in content.value.items() if content.kind == "map" else enumerate(content.value):
+            yield from conflicts_in(child, (*path, step))
+
+
+def pack_content(content: Content) -> bytes:
+    """For ``unpack_content`` in this process. It is no stored format."""
+    return msgspec.msgpack.encode(_to_pair(content))
+
+
+def unpack_content(packed: memoryview) -> Content:
+    return _from_pair(*msgspec.msgpack.decode(packed))
+
+
+def _to_pair(content: Content) -> tuple[str, Any]:
+    value = content.value
+    if content.kind == "map":
+        value = {key: _to_pair(child) for key, child in value.items()}
+    elif content.kind == "list":
+        value = [_to_pair(element) for element in value]
+    elif content.kind in COUNTERS:
+        value = str(value)  # a sum may exceed the 64 bits of MessagePack
+    return content.kind, value
+
+
+def _from_pair(kind: str, value: Any) -> Content:
+    if kind == "map":
+        value = {key: _from_pair(*child) for key, child in value.items()}
+    elif kind == "list":
+        value = [_from_pair(*element) for element in value]
+    elif kind in COUNTERS:
+        value = int(value)
+    return Content(kind, value)

@@ -1,43 +1,55 @@
-"""Reads an export. It checks every limit of a document, so that no write of a restore is refused for its value."""
+"""Reads and checks a whole export. The entries of top-level maps and the marks of tables go to a spool."""
 
 from __future__ import annotations
 
-import base64
-import json
-import math
-from collections import Counter
-from collections.abc import Callable
-from typing import Annotated, Any, NamedTuple, TypeVar
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, field
+from itertools import pairwise
+from typing import Annotated, Any
 
 import msgspec
 
 from crdt.core.errors import InvalidValue
 from crdt.core.marks import TABLE_MARKS, is_reserved
-from crdt.core.value import DEPTH_MAX, Value, canonical, check_key, pack
-from crdt.export.capture import MAIN, Export
-from crdt.export.content import COUNTERS, DEFAULT, FLAGS, PLAIN, SETS, Content
-from crdt.export.encoder import FORMAT, VERSION, has_tag
-from crdt.export.records import Marks
-from crdt.types.counter import AMOUNT_MAX
+from crdt.core.value import check_key
+from crdt.defaults.marks import Keys
+from crdt.export.capture import MAIN
+from crdt.export.content import Content, Place, conflicts_in, pack_content, unpack_content
+from crdt.export.encoder import FORMAT, VERSION
+from crdt.export.entries import Entries, MemorySpool, Runs, Spool, paired
+from crdt.export.records import UNMARKED, Marks, Record
+from crdt.export.scanner import Scanner
+from crdt.export.values import ValueDecoder, check_path, convert, decode_marks, misplaced_tag, repeated_key
+from crdt.export.writes import Steps, finish
 
-T = TypeVar("T")
+_NO_EXPORT = f'this is no export, since it lacks "format": "{FORMAT}". `dump` and `to_json` lose types'
 
-INCREMENTS_MAX = 1 << 16  # for all sums beyond 64 bits; a number with some digits too many would take years to reach
-_JSON_TYPES = {dict: "an object", list: "an array", str: "a string", int: "an integer", bool: "true or false"}
-_SCALARS: dict[str, Callable[[str], Value]] = {
-    "bytes": lambda text: base64.b64decode(text, validate=True),
-    "int": int,
-    "float": float,
-}
+_unpack_marks = msgspec.msgpack.Decoder(Marks).decode
 
 
-class _Duplicate(NamedTuple):
-    """Takes the place of an object that has ``key`` twice, so that the error can name its path."""
+@dataclass(slots=True)
+class Export:
+    """What a file has, by top-level key. Each of the ``keys`` has a value in either ``maps`` or ``objects``."""
 
-    key: str
+    keys: set[str] = field(default_factory=set)
+    maps: dict[str, Entries[Content]] = field(default_factory=dict)
+    objects: dict[str, Content] = field(default_factory=dict)
+    tables: dict[str, Entries[Marks]] = field(default_factory=dict)
+    conflicts: dict[str, list[Place]] = field(default_factory=dict)  # see ``conflicts_in``
+    defaults: list[Keys] = field(default_factory=list)
+    space: str = MAIN
+
+    def records(self, key: str) -> Iterator[tuple[str, Record]]:
+        """The entries of a table or a plain map, in the order of their ids."""
+        for id, content, marks in paired(self.maps.get(key, ()), self.tables.get(key, ())):
+            yield id, Record(content, marks or UNMARKED)
+
+    def size(self, key: str) -> int:
+        """About how many ``records`` it has."""
+        return max(len(self.maps.get(key, ())), len(self.tables.get(key, ())))
 
 
-class _File(msgspec.Struct, forbid_unknown_fields=True):
+class _Fields(msgspec.Struct, forbid_unknown_fields=True):
     format: str
     version: Annotated[int, msgspec.Meta(ge=1)]
     values: Any
@@ -47,197 +59,185 @@ class _File(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def decode(text: str | bytes) -> Export:
-    """The content of an export. Raises ``InvalidValue`` with the line or the path of the first fault."""
-    try:
-        fields = _parse(text)
-        _check_header(fields)
-        file = _convert(fields, _File)
-        root = _Decoder().content(file.values, "register", 0)
-    except RecursionError:
-        raise InvalidValue("the export is nested too deep") from None
-    if root.kind != "map":
-        raise InvalidValue('"values" must be an object with the keys of the space')
-    for key in (*root.value, *file.tables):
-        if is_reserved(key):
-            raise InvalidValue(f"the key {key!r:.80} is reserved")
-    for path in file.defaults:
-        _below("defaults", _check_path, path)
-    return Export(root.value, _below("tables", _tables, file.tables), file.defaults, file.space)
-
-
-def _parse(text: str | bytes) -> Any:
+    """The content of an export. Raises ``InvalidValue`` with the line or the path of a fault."""
     if not isinstance(text, str | bytes):
         raise InvalidValue(f"an export is str or bytes, got {type(text).__name__}: pass the content of the file")
-    try:
-        if isinstance(text, bytes):
-            text = text.decode(json.detect_encoding(text))
-        return json.loads(text.lstrip("\ufeff"), object_pairs_hook=_object)
-    except UnicodeDecodeError as wrong:
-        line = wrong.object.count(b"\n", 0, wrong.start) + 1
-        raise InvalidValue(f"line {line}: the export is neither UTF-8 nor UTF-16; save it as UTF-8") from None
-    except json.JSONDecodeError as wrong:
-        is_cut = not wrong.doc[wrong.pos :].strip() or wrong.msg.startswith("Unterminated")
-        cause = "ends too early" if is_cut else f"is not valid JSON ({wrong.msg.removesuffix(' at')})"
-        raise InvalidValue(f"line {wrong.lineno}, column {wrong.colno}: the export {cause}") from None
-    except ValueError:
-        raise InvalidValue("the export has a number with thousands of digits") from None
+    decoder = Decoder(text, MemorySpool())
+    finish(decoder.steps())
+    return decoder.export
 
 
-def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any] | _Duplicate:
-    entries = dict(pairs)
-    if len(entries) == len(pairs):
-        return entries
-    ((key, _),) = Counter(key for key, _ in pairs).most_common(1)
-    return _Duplicate(key)
+class Decoder:
+    """Like ``decode``, in short steps. After the last one, ``export`` is whole."""
 
+    def __init__(self, source: str | bytes | memoryview, spool: Spool) -> None:
+        self._json = Scanner(source)
+        self._runs = Runs(spool)
+        self._values = ValueDecoder()
+        self._spooled: dict[Keys, Entries[Any]] = {}  # by the path that an error names
+        # The first fault in the content is raised last. It may follow from a broken text or from a later version, and
+        # the version may be at the end of the file.
+        self._fault: InvalidValue | None = None
+        self.export = Export()
+        self.total = len(source)
 
-def _check_header(fields: Any) -> None:
-    _check_unique(fields)
-    if not isinstance(fields, dict) or fields.get("format") != FORMAT:
-        raise InvalidValue(f'this is no export, since it lacks "format": "{FORMAT}". `dump` and `to_json` lose types')
-    version = fields.get("version")
-    if isinstance(version, int) and version > VERSION:
-        raise InvalidValue(f"the export has version {version!r:.40}, and this gossamer reads {VERSION}: upgrade it")
+    @property
+    def done(self) -> int:
+        return self._json.consumed
 
-
-def _convert(node: Any, expected: type[T]) -> T:
-    _check_unique(node)
-    try:
-        return msgspec.convert(node, expected)
-    except (msgspec.ValidationError, UnicodeError) as wrong:
-        raise InvalidValue(str(wrong)) from None
-
-
-def _tables(nodes: dict[str, Any]) -> dict[str, dict[str, Marks]]:
-    for key in nodes:
-        check_key(TABLE_MARKS + key)
-    return {key: _below(key, _table, node) for key, node in nodes.items()}
-
-
-def _table(node: Any) -> dict[str, Marks]:
-    records = {}
-    for id, entry in _convert(node, dict).items():
-        marks = _below(check_key(id), _convert, entry, Marks)
-        for path, _ in marks.parts:
-            _below(id, _check_path, path)
-        records[id] = Marks(marks.state, tuple(sorted(marks.parts)))
-    return records
-
-
-def _check_path(path: tuple[str, ...]) -> None:
-    if len(path) > DEPTH_MAX:
-        raise InvalidValue(f"a path of more than {DEPTH_MAX} keys")
-    for key in path:
-        check_key(key)
-
-
-class _Decoder:
-    def __init__(self) -> None:
-        self._increments = 0
-
-    def content(self, node: Any, plain_kind: str, depth: int) -> Content:
-        """``plain_kind`` is what a value without a tag means in this place."""
-        kind, inner = _untagged(node)
-        if kind is None and isinstance(node, dict | list):
-            kind = "map" if isinstance(node, dict) else "list"
-        elif kind is None or kind in _SCALARS:
-            kind = plain_kind
-            inner = node
-        elif kind == PLAIN:
-            kind = plain_kind
-        if depth > DEPTH_MAX and kind != PLAIN:
-            raise InvalidValue(f"objects nested deeper than {DEPTH_MAX}")
-        return Content(kind, self._value(kind, inner, depth))
-
-    def _value(self, kind: str, node: Any, depth: int) -> Any:
-        if kind in ("register", PLAIN, DEFAULT):
-            return _packed(node)
-        if kind == "map":
-            return self._children(_require(node, dict, kind), depth + 1)
-        if kind == "list":
-            elements = enumerate(_require(node, list, kind))
-            return [_below(index, self.content, element, PLAIN, depth + 1) for index, element in elements]
-        if kind in (*SETS, "multi"):
-            elements = enumerate(_require(node, list, kind))
-            return sorted({_below(index, _packed, element) for index, element in elements})
-        if kind in COUNTERS:
-            return self._total(kind, node)
-        if kind in FLAGS:
-            return _require(node, bool, kind)
-        if kind == "text":
-            canonical(_require(node, str, kind))
-            return node
-        raise InvalidValue(f"{'$' + kind!r:.40} is no known type")
-
-    def _children(self, nodes: dict[str, Any], depth: int) -> dict[str, Content]:
-        children = {}
-        for key in sorted(nodes):
-            check_key(key)
-            child = _below(key, self.content, nodes[key], "register", depth)
-            if not child.is_empty:
-                children[key] = child
-        return children
-
-    def _total(self, kind: str, node: Any) -> int:
-        total = _require(_plain(node), int, kind)
-        if kind == "bounded" and total < 0:
-            raise InvalidValue("a bounded counter cannot be negative")
-        self._increments += abs(total) // AMOUNT_MAX
-        if self._increments > INCREMENTS_MAX:
-            raise InvalidValue(f"a sum of {total.bit_length()} bits: all counters together may have 79")
-        return total
-
-
-def _packed(node: Any) -> bytes:
-    return pack(_plain(node))
-
-
-def _plain(node: Any) -> Value:
-    tag, inner = _untagged(node)
-    if tag in _SCALARS:
-        text = _require(inner, str, tag)
+    def steps(self) -> Steps:
+        fields: dict[str, Any] = {}
         try:
-            return _SCALARS[tag](text)
-        except ValueError:
-            raise InvalidValue(f"{text!r:.40} is not valid for ${tag}") from None
-    if tag not in (None, "dict"):
-        raise InvalidValue(f"{f'${tag}'!r:.40} is no type of a plain value")
-    if isinstance(node, dict):
-        return {key: _below(key, _plain, child) for key, child in _require(inner, dict, "dict").items()}
-    if isinstance(node, list):
-        return [_below(index, _plain, element) for index, element in enumerate(node)]
-    if isinstance(node, float) and math.isinf(node):
-        raise InvalidValue('the number is too large for a float; infinity is {"$float": "inf"}')
-    return node
+            yield from self._read_fields(fields)
+        except RecursionError:
+            raise InvalidValue("the export is nested too deep") from None
+        self._take_fields(fields)
+        self._runs.finish()
+        yield from self._find_repeated_ids()
+        if self._fault is not None:
+            raise self._fault
 
+    def _read_fields(self, fields: dict[str, Any]) -> Steps:
+        json = self._json
+        if json.peek() == "[":  # it may be huge
+            raise InvalidValue(_NO_EXPORT)
+        if json.peek() != "{":
+            json.value()
+            json.end()
+            return
+        for name in json.members():
+            if name in fields:
+                raise repeated_key(name)
+            fields[name] = {}  # stands for an object that is read in steps
+            if name == "values":
+                yield from self._read_values()
+            elif name == "tables" and json.peek() == "{":
+                yield from self._read_tables()
+            elif json.peek() == "{":  # no such field is valid, and this may be a huge dump
+                for _ in json.members():
+                    json.value()
+                    yield
+            else:
+                fields[name] = json.value()
+            yield
+        json.end()
 
-def _untagged(node: Any) -> tuple[str | None, Any]:
-    """The tag without its ``$`` and what it encloses, or None and ``node``."""
-    _check_unique(node)
-    if not isinstance(node, dict) or not has_tag(node):
-        return None, node
-    if len(node) > 1:
-        raise InvalidValue(f"a key that begins with $ names a type and must stand alone, got {list(node)!r:.80}")
-    ((key, inner),) = node.items()
-    _check_unique(inner)
-    return key[1:], inner
+    def _take_fields(self, fields: dict[str, Any]) -> None:
+        if fields.get("format") != FORMAT:
+            raise InvalidValue(_NO_EXPORT)
+        version = fields.get("version")
+        if isinstance(version, int) and version > VERSION:
+            cause = f"the export has version {version!r:.40}, and this gossamer reads {VERSION}"
+            raise InvalidValue(f"{cause}: upgrade it")
+        checked = convert(fields, _Fields)
+        self.export.space = checked.space
+        self.export.defaults = checked.defaults
+        for key in (*sorted(self.export.keys), *self.export.tables):
+            if is_reserved(key):
+                self._refuse((), InvalidValue(f"the key {key!r:.80} is reserved"))
+        for path in checked.defaults:
+            self._attempt(("defaults",), check_path, path)
 
+    def _read_values(self) -> Steps:
+        if not self._is_at_map():
+            self._attempt((), self._values.content, self._json.value(), "register", 0)
+            self._refuse((), InvalidValue('"values" must be an object with the keys of the space'))
+            return
+        seen = set()
+        for key in self._map_keys(()):
+            if key in seen:
+                self._refuse((), repeated_key(key))
+            seen.add(key)
+            self._attempt((), check_key, key)
+            if self._is_at_map():
+                yield from self._read_map(key)
+            elif (content := self._read_content((key,))) is not None:
+                self.export.objects[key] = content
+                self.export.keys.add(key)
+            yield
 
-def _check_unique(node: Any) -> None:
-    if isinstance(node, _Duplicate):
-        raise InvalidValue(f"the key {node.key!r:.80} appears twice")
+    def _read_map(self, key: str) -> Steps:
+        entries = self._spooled[key,] = Entries(self._runs, unpack_content)
+        for id in self._map_keys((key,)):
+            self._attempt((key,), check_key, id)
+            content = self._read_content((key, id))
+            if self._fault is None:
+                entries.add(id, b"" if content is None else pack_content(content))
+            yield
+        entries.flush()
+        if entries:
+            self.export.maps[key] = entries
+            self.export.keys.add(key)
 
+    def _read_content(self, path: Keys) -> Content | None:
+        """None if it is empty, or after a fault."""
+        content: Content | None = self._attempt(path, self._values.content, self._json.value(), "register", len(path))
+        if content is None or content.is_empty:
+            return None
+        for conflict in conflicts_in(content, path):
+            self.export.conflicts.setdefault(path[0], []).append(conflict)
+        return content
 
-def _require(node: Any, expected: type[T], tag: str) -> T:
-    if type(node) is not expected:
-        raise InvalidValue(f"${tag} takes {_JSON_TYPES[expected]}, got {node!r:.40}")
-    return node
+    def _is_at_map(self) -> bool:
+        first = self._json.first_key()
+        return first is not None and (first == "$map" or not first.startswith("$"))
 
+    def _map_keys(self, path: Keys) -> Iterator[str]:
+        """Like ``Scanner.members``, for a map with or without its tag."""
+        json = self._json
+        if json.first_key() != "$map":
+            for key in json.members():
+                if key.startswith("$"):
+                    self._refuse(path, misplaced_tag([key]))
+                yield key
+            return
+        for index, key in enumerate(json.members()):
+            if index > 0:
+                self._refuse(path, misplaced_tag(["$map", key]))
+                json.value()
+            elif json.peek() == "{":
+                yield from json.members()
+            else:
+                self._refuse(path, InvalidValue(f"$map takes an object, got {json.value()!r:.40}"))
 
-def _below(step: str | int, read: Callable[..., T], *arguments: Any) -> T:
-    """Call ``read``, and add ``step`` to the path of its error."""
-    try:
-        return read(*arguments)
-    except InvalidValue as wrong:
-        wrong.below(step)
-        raise
+    def _read_tables(self) -> Steps:
+        for key in self._json.members():
+            if key in self.export.tables:
+                self._refuse(("tables",), repeated_key(key))
+            self._attempt(("tables",), check_key, TABLE_MARKS + key)
+            if self._json.peek() == "{":
+                yield from self._read_table(key)
+            else:
+                self._attempt(("tables", key), convert, self._json.value(), dict)
+            yield
+
+    def _read_table(self, key: str) -> Steps:
+        path = ("tables", key)
+        entries = self.export.tables[key] = self._spooled[path] = Entries(self._runs, _unpack_marks)
+        for id in self._json.members():
+            self._attempt(path, check_key, id)
+            marks = self._attempt((*path, id), decode_marks, self._json.value())
+            if marks is not None:
+                entries.add(id, msgspec.msgpack.encode(marks))
+            yield
+        entries.flush()
+
+    def _find_repeated_ids(self) -> Steps:
+        for path, entries in self._spooled.items():
+            for id, following in pairwise(entries.all_keys()):
+                if id == following:
+                    self._refuse(path, repeated_key(id))
+                yield
+
+    def _attempt(self, path: Keys, read: Callable[..., Any], *arguments: Any) -> Any:
+        """The result of ``read``, or None from the first fault on."""
+        if self._fault is None:
+            try:
+                return read(*arguments)
+            except InvalidValue as wrong:
+                self._refuse(path, wrong)
+        return None
+
+    def _refuse(self, path: Keys, fault: InvalidValue) -> None:
+        if self._fault is None:
+            self._fault = fault.detached(*path)

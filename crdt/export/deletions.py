@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
-import heapq
+from bisect import insort
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from crdt.export.capture import Export
+from crdt.engine.writer import Writer
+from crdt.export.capture import Capture
 from crdt.export.content import SETS, Content, fingerprint
-from crdt.export.records import DELETED
+from crdt.export.decoder import Export
+from crdt.export.entries import paired
+from crdt.export.records import DELETED, Record
+from crdt.export.writes import Steps
 
 EMPTY_MAP = Content("map", {})
 
@@ -25,40 +29,69 @@ class Deletion(NamedTuple):
         return f"{path} ({self.elements} of its elements)" if self.elements else path
 
 
-def describe_deletions(present: Export, wanted: Export, limit: int) -> list[str]:
-    """Name up to ``limit`` entries that only ``present`` has, the outermost first, and then count the others."""
-    found = list(_deletions(_entries(present), _entries(wanted), ()))
-    names = [str(each) for each in heapq.nsmallest(limit, found, key=lambda each: len(each.path))]
-    if len(found) > limit:
-        names.append(f"and {len(found) - limit} more")
-    return names
+class Deletions:
+    """Finds the entries that only ``doc`` has. It must not change during the ``steps``."""
+
+    def __init__(self, doc: Writer, wanted: Export, limit: int) -> None:
+        self._present = Capture(doc)
+        self._wanted = wanted
+        self._limit = limit
+        self._outermost: list[Deletion] = []
+        self._count = 0
+        self.total = sum(map(self._present.size, self._present.keys))
+
+    @property
+    def done(self) -> int:
+        return self._present.done
+
+    def steps(self) -> Steps:
+        for key in self._present.keys:
+            yield from self._compare(key)
+            yield
+
+    def describe(self) -> list[str]:
+        """Name up to ``limit`` of them, the outermost first, and then count the others."""
+        names = [str(deletion) for deletion in self._outermost]
+        if self._count > self._limit:
+            names.append(f"and {self._count - self._limit} more")
+        return names
+
+    def _compare(self, key: str) -> Steps:
+        present = self._present
+        wanted = self._wanted
+        if key not in wanted.keys and not any(_live(wanted.records(key))):
+            if present.has_value(key) or any(_live(present.records(key))):
+                self._note([Deletion((key,))])
+        elif not present.is_map(key):
+            self._note(_deletions(present.whole(key), wanted.objects.get(key, EMPTY_MAP), (key,)))
+        else:
+            kept = () if key in wanted.objects else _live(wanted.records(key))
+            for id, before, after in paired(_live(present.records(key)), kept):
+                if before is not None and before != after:
+                    self._note(_deletions(before, after, (key, id)))
+                yield
+
+    def _note(self, deletions: Iterable[Deletion]) -> None:
+        for deletion in deletions:
+            self._count += 1
+            insort(self._outermost, deletion, key=lambda found: len(found.path))
+            del self._outermost[self._limit :]
 
 
-def _entries(export: Export) -> dict[str, Content]:
-    """Its values as tables read them: a record may have no fields, and a deleted one may have remnants."""
-    values = dict(export.values)
-    for key, marks in export.tables.items():
-        table = values.get(key, EMPTY_MAP)
-        if table.kind == "map":
-            records = dict.fromkeys(marks, EMPTY_MAP) | table.value
-            live = {id: record for id, record in records.items() if marks.get(id) != DELETED}
-            if live or key in values:
-                values[key] = Content("map", live)
-    return values
+def _live(records: Iterable[tuple[str, Record]]) -> Iterator[tuple[str, Content]]:
+    """The values as a table reads them: a record may have no fields, and a deleted one may have remnants."""
+    return ((id, record.content or EMPTY_MAP) for id, record in records if record.marks != DELETED)
 
 
-def _deletions(
-    present: Mapping[str, Content], wanted: Mapping[str, Content], above: tuple[str, ...]
-) -> Iterator[Deletion]:
-    for key, before in present.items():
-        path = (*above, key)
-        after = wanted.get(key)
-        if after is None:
-            yield Deletion(path)
-        elif before.kind == "map":
-            yield from _deletions(before.value, after.value if after.kind == "map" else {}, path)
-        elif missing := _elements(before) - _elements(after):
-            yield Deletion(path, missing.total())
+def _deletions(before: Content, after: Content | None, path: tuple[str, ...]) -> Iterator[Deletion]:
+    if after is None:
+        yield Deletion(path)
+    elif before.kind == "map":
+        kept = after.value if after.kind == "map" else {}
+        for key, child in before.value.items():
+            yield from _deletions(child, kept.get(key), (*path, key))
+    elif missing := _elements(before) - _elements(after):
+        yield Deletion(path, missing.total())
 
 
 def _elements(content: Content) -> Counter[str | bytes]:

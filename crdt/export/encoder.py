@@ -10,38 +10,45 @@ import base64
 import json
 import math
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 import msgspec
 
 from crdt.core.errors import InvalidValue
 from crdt.core.value import Value, unpack
-from crdt.export.capture import MAIN, Export
+from crdt.export.capture import MAIN, Capture
 from crdt.export.content import COUNTERS, FLAGS, PLAIN, SETS, Content
-from crdt.export.records import Marks
 
 FORMAT = "gossamer-export"
 VERSION = 1
 EXACT_INT_MAX = (1 << 53) - 1  # JavaScript and jq round larger ones when they reformat a file
+PART_LENGTH = 64 << 10  # characters: some milliseconds of work
 
 _to_json = json.JSONEncoder(ensure_ascii=False).encode
 _CONTROLS = re.compile("[\x7f-\x9f\u2028-\u202e\u2066-\u2069\ufeff]")  # editors and terminals act on these
 
 
-def encode(export: Export) -> str:
-    """The text of an export. Raises ``InvalidValue`` for a custom type."""
-    fields = [f'"format": "{FORMAT}"', f'"version": {VERSION}']
-    if export.space != MAIN:
-        fields.append(f'"space": {_to_json(export.space)}')
-    fields.append(f'"values": {_map(export.values)}')
-    if export.tables:
-        tables = [f"{_to_json(key)}: {_table(records)}" for key, records in export.tables.items()]
-        fields.append('"tables": ' + _block("{", tables, "}"))
-    if export.defaults:
-        fields.append('"defaults": ' + _block("[", [_to_json(path) for path in export.defaults], "]"))
-    text = _block("{", fields, "}\n")
-    return _CONTROLS.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
+def encode(capture: Capture, space: str = MAIN) -> Iterator[str]:
+    """The text of an export, in parts. Raises ``InvalidValue`` when it reaches a custom type.
+
+    Only the commands name the ``space``, so that equal spaces have equal results of ``export()``.
+    """
+    pieces: list[str] = []
+    length = 0
+    for piece in _object(_fields(capture, space)):
+        pieces.append(piece)
+        length += len(piece)
+        if length >= PART_LENGTH:
+            yield _escaped("".join(pieces))
+            pieces = []
+            length = 0
+    yield _escaped("".join(pieces)) + "\n"
+
+
+def estimate_work(capture: Capture) -> int:
+    """About what ``capture.done`` is after ``encode``, which reads a table once for values and once for marks."""
+    return sum(map(capture.size, (*capture.keys, *capture.tables)))
 
 
 def has_tag(keys: Iterable[str]) -> bool:
@@ -49,9 +56,59 @@ def has_tag(keys: Iterable[str]) -> bool:
     return any(key.startswith("$") for key in keys)
 
 
-def _table(records: dict[str, Marks]) -> str:
-    entries = [f"{_to_json(id)}: {_to_json(msgspec.to_builtins(marks))}" for id, marks in records.items()]
-    return _block("{", entries, "}")
+def _escaped(text: str) -> str:
+    return _CONTROLS.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
+
+
+def _fields(capture: Capture, space: str) -> Iterator[tuple[str, Iterable[str]]]:
+    yield "format", [_to_json(FORMAT)]
+    yield "version", [_to_json(VERSION)]
+    if space != MAIN:
+        yield "space", [_to_json(space)]
+    keys = [key for key in capture.keys if capture.has_value(key)]
+    values = ((key, _top_level(capture, key)) for key in keys)
+    yield "values", _large_map(values, is_tagged=has_tag(keys))
+    if tables := [key for key in sorted(capture.tables) if any(capture.marks(key))]:
+        yield "tables", _object((key, _table(capture, key)) for key in tables)
+    if capture.defaults:
+        yield "defaults", [_block("[", [_to_json(path) for path in capture.defaults], "]")]
+
+
+def _top_level(capture: Capture, key: str) -> Iterator[str]:
+    if not capture.is_map(key):
+        yield _child(key, capture.whole(key), "register")
+        return
+    entries = ((id, [_child(id, content, "register")]) for id, content in capture.contents(key))
+    try:
+        yield from _large_map(entries, is_tagged=capture.has_tag(key))
+    except InvalidValue as wrong:
+        wrong.below(key)
+        raise
+
+
+def _table(capture: Capture, key: str) -> Iterator[str]:
+    return _object((id, [_to_json(msgspec.to_builtins(marks))]) for id, marks in capture.marks(key))
+
+
+def _large_map(entries: Iterable[tuple[str, Iterable[str]]], *, is_tagged: bool) -> Iterator[str]:
+    """Like ``_map``, in pieces."""
+    if is_tagged:
+        yield '{"$map": '
+    yield from _object(entries)
+    if is_tagged:
+        yield "}"
+
+
+def _object(entries: Iterable[tuple[str, Iterable[str]]]) -> Iterator[str]:
+    """Like ``_block``, in pieces. Each entry is a key with the pieces of its value."""
+    yield "{"
+    comma = ""
+    for key, pieces in entries:
+        yield f"{comma}\n  {_to_json(key)}: "
+        for piece in pieces:
+            yield piece.replace("\n", "\n  ")
+        comma = ","
+    yield "\n}" if comma else "}"
 
 
 def _map(children: dict[str, Content]) -> str:

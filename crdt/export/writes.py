@@ -50,10 +50,10 @@ def write_key(parent: Objects, key: str, wanted: Content | None) -> Steps:
 
 def _replace_key(parent: Objects, key: str, wanted: Content | None) -> Steps:
     stores = _live(parent, key)
-    if len(stores) > 1 and content_of(stores[0], parent._doc.actors) == wanted:
+    if len(stores) > 1 and _shows(parent, stores, wanted):
         return
-    if wanted is not None:
-        _forget_copies(parent, key, stores, wanted)
+    if wanted is not None and has_copies(parent, key) and not _shows(parent, stores, wanted):
+        forget_copies(parent, key, wanted.kind)
     if stores:
         shown = _handle(parent, key, stores[0])
         # After a clash of types, the hidden object would appear as soon as the visible one is empty for a moment.
@@ -64,19 +64,31 @@ def _replace_key(parent: Objects, key: str, wanted: Content | None) -> Steps:
     yield
 
 
-def _forget_copies(parent: Objects, key: str, stores: list[Store], wanted: Content) -> None:
+def _shows(parent: Objects, stores: list[Store], wanted: Content | None) -> bool:
+    # The kinds come first, so that a top-level map is not copied.
+    if not stores or wanted is None or stores[0].kind != wanted.store_kind:
+        return False
+    return content_of(stores[0], parent._doc.actors) == wanted
+
+
+def has_copies(parent: Objects, key: str) -> bool:
+    """Whether a default at ``key`` was expanded."""
+    doc = parent._doc
+    path = parent._at(key)
+    if isinstance(path, Route) or doc.find(marks.group_of(path), MapStore) is None:
+        return False
+    return doc.find(marks.mark_of(path, "copies"), RegisterStore) is not None
+
+
+def forget_copies(parent: Objects, key: str, wanted_kind: str) -> None:
     """Keep the merging of an expanded default from moving or removing what is about to be written.
 
     The mark of a single copy stays while its object does, so that a copy that arrives later is still merged.
     """
     doc = parent._doc
     path = parent._at(key)
-    if isinstance(path, Route) or doc.find(marks.group_of(path), MapStore) is None:
-        return
     copies = doc.find(marks.mark_of(path, "copies"), RegisterStore)
-    if copies is None or (stores and content_of(stores[0], doc.actors) == wanted):
-        return
-    if copies.more or wanted.kind == DEFAULT:
+    if copies is not None and (copies.more or wanted_kind == DEFAULT):
         delete(doc, marks.mark_of(path, "copies"))
         delete(doc, marks.mark_of(path, "removed"))
 

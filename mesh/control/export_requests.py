@@ -1,35 +1,58 @@
-"""The control requests that export and import a space. The text travels in parts, and is converted off the loop."""
+"""The control requests that export and import a space.
+
+The text travels in parts, and an import waits in a spool on disk. All work is done in short turns: writes on the loop,
+and the rest on a thread, with a frozen copy of the space. A report of progress has a ``stage``, ``done`` and ``total``.
+"""
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
 from collections.abc import AsyncGenerator, AsyncIterator, Callable
+from contextlib import aclosing, asynccontextmanager
 from functools import partial
-from typing import Any
+from typing import Any, Protocol, TypeAlias, TypeVar
 
-from crdt import Document, Restored
-from crdt.export.capture import Export, capture
-from crdt.export.decoder import decode
-from crdt.export.deletions import describe_deletions
-from crdt.export.encoder import encode
+from crdt import Document
+from crdt.export.capture import Capture
+from crdt.export.decoder import Decoder, Export
+from crdt.export.deletions import Deletions
+from crdt.export.encoder import encode, estimate_work
 from crdt.export.restore import Restore
+from crdt.export.writes import Steps
 from mesh.control.node_requests import Process
 from mesh.control.session import PART_BYTES
 from mesh.control.state_requests import Level, SpaceQuery
-from mesh.core.control_request import ControlStream, ControlUpload, Name, NotSo, Seconds
+from mesh.core.control_request import (
+    ControlExchange,
+    ControlRequest,
+    ControlStream,
+    ControlUpload,
+    Name,
+    NotSo,
+    Seconds,
+)
+from mesh.core.extension import Context
 from mesh.core.node import CoreNode
-from mesh.state.space import Space
+from mesh.transport.base import Thread
+from mesh.transport.offload import offloaded
+from mesh.transport.spool import Bytes
 from mesh.trust.policy import space_need
+
+T = TypeVar("T")
+Answers: TypeAlias = AsyncGenerator[dict[str, Any], None]
 
 EXPORT_BYTES_MAX = 4 << 30  # as for a snapshot
 LOSSES_SHOWN = 20
-TURN_S = 0.05  # guess: far below the time after which peers suspect a node, and above that of a commit
+TURN_S = 0.025  # guess: above the time of a commit, and two in a row stay far below 0.1 s
 
 
 class ExportSpace(SpaceQuery, ControlStream, frozen=True, tag="export"):
-    """The export of a space: a stream of bytes."""
+    """The export of a space: a stream of bytes. With ``progress`` there are reports between them, except from 0.4."""
 
     repeatable = False  # the parts of two members do not fit together
+
+    progress: bool = False
 
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
         context = Process.of(node).context
@@ -37,78 +60,169 @@ class ExportSpace(SpaceQuery, ControlStream, frozen=True, tag="export"):
         if not node._has_space(self.space):
             raise NotSo(f"this node has no space {self.space!r}")
         async with node._borrow(self.space) as space:
-            export = capture(space._doc)._replace(space=self.space)
-        raw = await context.offload(lambda: encode(export).encode())
-        for start in range(0, len(raw), PART_BYTES):
-            yield raw[start : start + PART_BYTES]
+            with space._frozen() as doc:
+                capture = await _off_loop(context, partial(Capture, doc))
+                total = await _off_loop(context, partial(estimate_work, capture))
+                parts = map(str.encode, encode(capture, self.space))
+                while raw := await _off_loop(context, partial(next, parts, b"")):
+                    for start in range(0, len(raw), PART_BYTES):
+                        yield raw[start : start + PART_BYTES]
+                    if self.progress:
+                        yield _report("exporting", capture.done, total)
 
 
-class ImportSpace(ControlUpload, frozen=True, tag="import"):
-    """Make a space equal to the export that follows. Answered with what has changed, once that is durable."""
+class ImportRequest(ControlRequest, frozen=True):
+    """The base class of the requests that make a space equal to the export that follows."""
 
     delays_stop = True
 
     space: Name | None = None  # by default that of the export
     dry_run: bool = False
-    preview: bool = False  # only answer with what it would delete, which is much faster than a dry run
     confirm: Level | None = None
     timeout: Seconds = 10.0
 
+
+class ImportFile(ImportRequest, ControlExchange, frozen=True, tag="import-file"):
+    """Answers with reports, with the ``losses`` before it writes, and with what it has ``restored``, once durable."""
+
+    async def answers(self, node: CoreNode, items: AsyncIterator[Any]) -> Answers:
+        job = _Import(self, node)
+        for stage in (job.check(items), job.find_losses(), job.restore()):
+            async with aclosing(stage):
+                async for answer in stage:
+                    yield answer
+
+
+class ImportSpace(ImportRequest, ControlUpload, frozen=True, tag="import"):
+    """The import of a command of 0.4, which sends the file twice. Answered with what it has restored."""
+
+    preview: bool = False  # only answer with the losses
+
     async def receive(self, node: CoreNode, items: AsyncIterator[Any]) -> Any:
-        context = Process.of(node).context
-        raw = await _joined(items)
-        export = await context.offload(partial(decode, raw))
-        name = export.space if self.space is None else self.space
-        node._protect(name)
-        context.require(space_need(name, "write"), context.id)
+        job = _Import(self, node)
+        await _last(job.check(items))
         if self.preview:
-            return await _losses(node, name, export)
-        if self.dry_run and not node._has_space(name):
-            restored = await context.offload(partial(_restore_copy, Document("empty").snapshot(), export))
-            return {"space": name, **dataclasses.asdict(restored)}
-        async with node._borrow(name) as space:
+            return (await _last(job.find_losses()))["losses"]
+        return (await _last(job.restore()))["restored"]
+
+
+class _Work(Protocol):
+    def steps(self) -> Steps: ...
+
+    @property
+    def done(self) -> int: ...
+
+    @property
+    def total(self) -> int: ...
+
+
+class _Import:
+    """The stages of one import, beginning with ``check``."""
+
+    def __init__(self, request: ImportRequest, node: CoreNode) -> None:
+        self._request = request
+        self._node = node
+        self._context = Process.of(node).context
+        self._export = Export()
+        self._name = ""  # of the space
+        self._size = 0  # of the file
+
+    async def check(self, parts: AsyncIterator[bytes]) -> Answers:
+        context = self._context
+        decoder = Decoder(await _spooled(context, parts), context._env.spool())
+        async for report in self._on_thread("checking", decoder):
+            yield report
+        self._export = decoder.export
+        self._size = decoder.total
+        self._name = self._request.space or self._export.space
+        self._node._protect(self._name)
+        context.require(space_need(self._name, "write"), context.id)
+
+    async def find_losses(self) -> Answers:
+        async with self._copy() as doc:
+            deletions = await _off_loop(self._context, partial(Deletions, doc, self._export, LOSSES_SHOWN))
+            async for report in self._on_thread("comparing", deletions):
+                yield report
+        yield {"losses": deletions.describe()}
+
+    def restore(self) -> Answers:
+        return self._try_out() if self._request.dry_run else self._write()
+
+    async def _try_out(self) -> Answers:
+        async with self._copy() as doc:
+            restore = Restore(doc, self._export, is_dry_run=True)
+            async for report in self._on_thread("dry run", restore):
+                yield report
+        yield self._result(restore)
+
+    async def _write(self) -> Answers:
+        """Like ``Space.restore``, but it waits for the disk between turns, while the node serves its peers."""
+        async with self._node._borrow(self._name) as space:
             # Counts and elements that arrived later would be added to the restored ones.
             await space.ready()
-            if self.dry_run:
-                restored = await context.offload(partial(_restore_copy, space._doc.snapshot(), export))
-            else:
-                space._begin_restore(export, len(raw))
-                restored = await _restore(space, export, context.clock)
-                if self.confirm is not None:
-                    await space.confirm(self.confirm, timeout=self.timeout)
-        return {"space": name, **dataclasses.asdict(restored)}
+            space._begin_restore(self._export, self._size)
+            restore = Restore(space._doc, self._export)
+            steps = restore.steps()
+            is_done = False
+            while not is_done:
+                with space._doc.bulk():
+                    is_done = _take_turn(steps, self._context.clock)
+                await asyncio.sleep(0)  # there is nothing to flush if these records were unchanged
+                await space.flush()
+                yield _report("writing", restore.done, restore.total)
+            if self._request.confirm is not None:
+                await space.confirm(self._request.confirm, timeout=self._request.timeout)
+        yield self._result(restore)
+
+    @asynccontextmanager
+    async def _copy(self) -> AsyncIterator[Document]:
+        """The space as it is now. This does not create it."""
+        if not self._node._has_space(self._name):
+            yield Document("empty")
+            return
+        async with self._node._borrow(self._name) as space:
+            await space.ready()
+            with space._frozen() as doc:
+                yield doc
+
+    async def _on_thread(self, stage: str, work: _Work) -> Answers:
+        """In turns, so that a cancelled import ends soon, and the node's own work for that thread does not wait."""
+        turn = partial(_take_turn, work.steps(), self._context.clock)
+        while not await _off_loop(self._context, turn):
+            yield _report(stage, work.done, work.total)
+
+    def _result(self, restore: Restore) -> dict[str, Any]:
+        return {"restored": {"space": self._name, **dataclasses.asdict(restore.result)}}
 
 
-async def _losses(node: CoreNode, name: str, export: Export) -> list[str]:
-    if not node._has_space(name):
-        return []
-    async with node._borrow(name) as space:
-        await space.ready()
-        present = capture(space._doc)
-    return await Process.of(node).context.offload(partial(describe_deletions, present, export, LOSSES_SHOWN))
-
-
-async def _joined(parts: AsyncIterator[bytes]) -> bytes:
-    raw = bytearray()
+async def _spooled(context: Context, parts: AsyncIterator[bytes]) -> Bytes:
+    spool = context._env.spool()
+    size = 0
     async for part in parts:
-        raw += part
-        if len(raw) > EXPORT_BYTES_MAX:
+        size += len(part)
+        if size > EXPORT_BYTES_MAX:
             raise NotSo(f"an export has at most {EXPORT_BYTES_MAX >> 30} GiB; nothing was changed")
-    return bytes(raw)
+        await context.offload(partial(spool.write, [part]))
+    return await _off_loop(context, spool.finish)
 
 
-def _restore_copy(snapshot: bytes, export: Export) -> Restored:
-    return Restore(Document.load(snapshot, "dry-run", keep_history=False), export).run()
+async def _off_loop(context: Context, work: Callable[[], T]) -> T:
+    """Even if it is cancelled, it waits for ``work``, which may be reading a frozen copy."""
+    return await offloaded(context._env, work, Thread.LONG, to_end=True)
 
 
-async def _restore(space: Space, export: Export, clock: Callable[[], float]) -> Restored:
-    """Like ``Space.restore``, but it waits for the disk between steps, while the node serves its peers."""
-    restore = Restore(space._doc, export)
-    steps = restore.steps()
-    while True:
-        deadline = clock() + TURN_S
-        with space._doc.bulk():
-            is_done = all(clock() < deadline for _ in steps)
-        await space.flush()
-        if is_done:
-            return restore.result
+def _take_turn(steps: Steps, clock: Callable[[], float]) -> bool:
+    """Returns whether the steps have ended."""
+    deadline = clock() + TURN_S
+    return all(clock() < deadline for _ in steps)
+
+
+def _report(stage: str, done: int, total: int) -> dict[str, Any]:
+    return {"stage": stage, "done": min(done, total), "total": total}
+
+
+async def _last(answers: Answers) -> dict[str, Any]:
+    last: dict[str, Any] = {}
+    async for answer in answers:
+        last = answer
+    return last

@@ -13,8 +13,7 @@ from crdt import Conflict, Document, Objects, Restored
 from crdt.compat import Renamed
 from crdt.core.path import Step
 from crdt.core.value import check_key
-from crdt.export.capture import Export
-from crdt.export.decoder import decode
+from crdt.export.decoder import Export, decode
 from crdt.export.restore import Restore
 from crdt.tables.change import PlainChange
 from crdt.tables.table import Record
@@ -241,7 +240,7 @@ class Space(Objects):
         if services.rights is not None and not services.rights.writes(services.identity.id, self.name):
             raise services.rights.denial(services.identity.id, self.name)
         keys = set(self.live_keys())
-        deleted = len(keys - export.values.keys())
+        deleted = len(keys - export.keys)
         losses = [f"keys at the top level: {deleted} deleted, up to {len(keys) - deleted} overwritten"] if keys else []
         services.dangers.begin(Danger("space.imported", {"space": self.name, "bytes": size}, losses))
 

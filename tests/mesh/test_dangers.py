@@ -29,7 +29,7 @@ ORDINARY = """table-put table-add table-delete table-save table-revert table-imp
     trust.cut blob-put blob-upload call call-stream explain-call client-plan client-read client-load client-note
     backup route-dismiss latest-dead-letters"""
 AUDITED_OTHERWISE = """import consensus.lease trust.publish client-submit client-command task-submit task-wish
-    task-answer task-signal task-resolve task-accept task-retry-from task-batch"""
+    task-answer task-signal task-resolve task-accept task-retry-from task-batch import-file"""
 
 CASES = {  # the fields of the request, its entry, and words of its preview
     "drop-space": ({"space": "orders"}, "space.dropped", "'orders' (1 at"),

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import codecs
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import closing
 from functools import partial
 from itertools import tee
 from pathlib import Path
-from typing import Any, Unpack
+from typing import IO, TYPE_CHECKING, Any, Unpack
 
 import click
 from click.core import ParameterSource
@@ -17,9 +18,13 @@ from mesh.base.escaping import escape
 from mesh.cli.commands.state import Done
 from mesh.cli.input.options import PathName, client_of, command, node_options, space_option, write_options
 from mesh.cli.output.printer import Output, complain
+from mesh.cli.output.progress import ProgressLine
 from mesh.cli.output.values import ascii_json
-from mesh.control.errors import ControlError, Misused, NoNode, Refused
+from mesh.control.errors import ControlError, Misused, NoNode, Refused, UnknownRequest
 from mesh.transport.system.console import keeps_unicode
+
+if TYPE_CHECKING:
+    from crdt import Document
 
 IMPORT_WAIT_S = 86_400.0  # for a file of any size
 KEYS_SHOWN = 20
@@ -43,7 +48,22 @@ def export(space: str, data: Path | None, mesh: str | None, as_json: bool) -> No
         _export_directory(stopped_directory(data, mesh, absent), space)
         return
     with client:
-        _print_json(client.stream("export", space=space))
+        _print_export(client.stream("export", space=space, progress=True))
+
+
+def _print_export(items: Iterable[bytes | dict[str, Any]]) -> None:
+    """``items`` are the parts of the text, with reports of progress between them."""
+    with closing(ProgressLine(unit="entries")) as progress:
+        _print_json(_without_reports(items, progress))
+
+
+def _without_reports(items: Iterable[bytes | dict[str, Any]], progress: ProgressLine) -> Iterator[bytes]:
+    shows_progress = not sys.stdout.isatty()  # else the line would be mixed with the text
+    for item in items:
+        if isinstance(item, bytes):
+            yield item
+        elif shows_progress:
+            progress(item["stage"], item["done"], item["total"])
 
 
 def _print_json(parts: Iterable[bytes]) -> None:
@@ -53,8 +73,6 @@ def _print_json(parts: Iterable[bytes]) -> None:
 
 
 def _export_directory(directory: Path, space: str) -> None:
-    from crdt.export.capture import capture
-    from crdt.export.encoder import encode
     from mesh.base.errors import MeshError
     from mesh.core.stopped_node import read_space
     from mesh.transport.base import StorageInUse
@@ -63,7 +81,7 @@ def _export_directory(directory: Path, space: str) -> None:
         stored = read_space(directory, space)
         if stored is None:
             raise NoNode(f"{directory} is no data directory", "give --data the folder that has state.db")
-        text = encode(capture(stored.document)._replace(space=space))
+        _print_export(_exported(stored.document, space))
     except StorageInUse:
         raise ControlError(
             f"the node of {directory} is running without a control socket, as a Node inside a program does",
@@ -71,12 +89,23 @@ def _export_directory(directory: Path, space: str) -> None:
         ) from None
     except MeshError as failed:
         raise ControlError(str(failed)) from None
-    _print_json([text.encode()])
     if not stored.is_whole:
         raise ControlError(
             f"{directory} has damaged records, so this export may be incomplete",
             "prefer another copy: an import deletes what the export lacks",
         )
+
+
+def _exported(doc: Document, space: str) -> Iterator[bytes | dict[str, Any]]:
+    """What a running node would send."""
+    from crdt.export.capture import Capture
+    from crdt.export.encoder import encode, estimate_work
+
+    capture = Capture(doc)
+    total = estimate_work(capture)
+    for part in encode(capture, space):
+        yield part.encode()
+        yield {"stage": "exporting", "done": min(capture.done, total), "total": total}
 
 
 @command("import")
@@ -91,18 +120,13 @@ def import_(file: Path, dry_run: bool, **done: Unpack[Done]) -> None:
 
     The JSON has the keys space, added, changed, deleted, losses, conflicts, durable and confirmed.
     """
-    from mesh.control.session import PART_BYTES
-
     fields = {"space": done["space"], "dry_run": dry_run, "confirm": done["confirm"], "timeout": done["timeout"]}
     if click.get_current_context().get_parameter_source("space") is ParameterSource.DEFAULT:
         del fields["space"]
+    size = 0 if str(file) == "-" else file.stat().st_size  # that of a pipe is unknown
     with click.open_file(str(file), "rb") as source, client_of(done["data"], done["mesh"]) as client:
-        previewed, parts = tee(iter(partial(source.read, PART_BYTES), b""))  # a pipe can be read only once
         try:
-            losses = client.upload("import", previewed, wait=IMPORT_WAIT_S, preview=True, **fields)
-            if losses and not dry_run:
-                complain(f"warning: this deletes {', '.join(losses)}")
-            restored = client.upload("import", parts, wait=IMPORT_WAIT_S, **fields)
+            losses, restored = _import(client, source, size, fields)
         except Refused as refused:
             if refused.kind != "InvalidValue":
                 raise
@@ -114,6 +138,54 @@ def import_(file: Path, dry_run: bool, **done: Unpack[Done]) -> None:
     Output(json=done["as_json"]).value(report, heading + _summary(report, dry_run))
     for path in restored["conflicts"]:
         complain(f"{'/'.join(map(str, path))} has concurrent values in the export", "a node can write only the first")
+
+
+def _import(client: Any, source: IO[bytes], size: int, fields: dict[str, Any]) -> tuple[list[str], dict[str, Any]]:
+    """The losses, and what was restored."""
+    outcome: dict[str, Any] = {}
+    with closing(ProgressLine()) as in_bytes, closing(ProgressLine(unit="entries")) as in_entries:
+        parts = _parts(source, size, in_bytes)
+        try:
+            for answer in client.exchange("import-file", parts, **fields):
+                if answer.get("stage") == "checking":
+                    in_bytes(answer["stage"], answer["done"], answer["total"])
+                    continue
+                in_bytes.close()
+                if "stage" in answer:
+                    in_entries(answer["stage"], answer["done"], answer["total"])
+                    continue
+                in_entries.close()
+                _warn(answer.get("losses", []), fields["dry_run"])
+                outcome |= answer
+        except UnknownRequest:  # it is refused before the first part is read
+            return _import_into_0_4(client, parts, fields, in_bytes)
+    return outcome["losses"], outcome["restored"]
+
+
+def _import_into_0_4(
+    client: Any, parts: Iterable[bytes], fields: dict[str, Any], progress: ProgressLine
+) -> tuple[list[str], dict[str, Any]]:
+    """A node of that release needs the file twice."""
+    previewed, imported = tee(parts)  # a pipe can be read only once
+    losses = client.upload("import", previewed, wait=IMPORT_WAIT_S, preview=True, **fields)
+    progress.close()
+    _warn(losses, fields["dry_run"])
+    return losses, client.upload("import", imported, wait=IMPORT_WAIT_S, **fields)
+
+
+def _parts(source: IO[bytes], size: int, progress: ProgressLine) -> Iterator[bytes]:
+    from mesh.control.session import PART_BYTES
+
+    sent = 0
+    for part in iter(partial(source.read, PART_BYTES), b""):
+        yield part
+        sent += len(part)
+        progress("sending", min(sent, size), size)
+
+
+def _warn(losses: list[str], dry_run: bool) -> None:
+    if losses and not dry_run:
+        complain(f"warning: this deletes {', '.join(losses)}")
 
 
 def _summary(restored: dict[str, Any], dry_run: bool) -> str:

@@ -1,0 +1,175 @@
+"""Makes content and marks from parsed JSON.
+
+It checks every limit of a document, so that no write of a restore is refused for its value.
+"""
+
+from __future__ import annotations
+
+import base64
+import math
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+import msgspec
+
+from crdt.core.errors import InvalidValue
+from crdt.core.value import DEPTH_MAX, Value, canonical, check_key, pack
+from crdt.export.content import COUNTERS, DEFAULT, FLAGS, PLAIN, SETS, Content
+from crdt.export.encoder import has_tag
+from crdt.export.records import Marks
+from crdt.export.scanner import Duplicate
+from crdt.types.counter import AMOUNT_MAX
+
+T = TypeVar("T")
+
+INCREMENTS_MAX = 1 << 16  # for all sums beyond 64 bits; a number with some digits too many would take years to reach
+_JSON_TYPES = {dict: "an object", list: "an array", str: "a string", int: "an integer", bool: "true or false"}
+_SCALARS: dict[str, Callable[[str], Value]] = {
+    "bytes": lambda text: base64.b64decode(text, validate=True),
+    "int": int,
+    "float": float,
+}
+
+
+def convert(node: Any, expected: type[T]) -> T:
+    _check_unique(node)
+    try:
+        return msgspec.convert(node, expected)
+    except (msgspec.ValidationError, UnicodeError) as wrong:
+        raise InvalidValue(str(wrong)) from None
+
+
+def decode_marks(node: Any) -> Marks:
+    marks = convert(node, Marks)
+    for path, _ in marks.parts:
+        check_path(path)
+    return Marks(marks.state, tuple(sorted(marks.parts)))
+
+
+def check_path(path: tuple[str, ...]) -> None:
+    if len(path) > DEPTH_MAX:
+        raise InvalidValue(f"a path of more than {DEPTH_MAX} keys")
+    for key in path:
+        check_key(key)
+
+
+class ValueDecoder:
+    """Decodes the values of one export."""
+
+    def __init__(self) -> None:
+        self._increments = 0
+
+    def content(self, node: Any, plain_kind: str, depth: int) -> Content:
+        """``plain_kind`` is what a value without a tag means in this place."""
+        kind, inner = _untagged(node)
+        if kind is None and isinstance(node, dict | list):
+            kind = "map" if isinstance(node, dict) else "list"
+        elif kind is None or kind in _SCALARS:
+            kind = plain_kind
+            inner = node
+        elif kind == PLAIN:
+            kind = plain_kind
+        if depth > DEPTH_MAX and kind != PLAIN:
+            raise InvalidValue(f"objects nested deeper than {DEPTH_MAX}")
+        return Content(kind, self._value(kind, inner, depth))
+
+    def _value(self, kind: str, node: Any, depth: int) -> Any:
+        if kind in ("register", PLAIN, DEFAULT):
+            return _packed(node)
+        if kind == "map":
+            return self._children(_require(node, dict, kind), depth + 1)
+        if kind == "list":
+            elements = enumerate(_require(node, list, kind))
+            return [_below(index, self.content, element, PLAIN, depth + 1) for index, element in elements]
+        if kind in (*SETS, "multi"):
+            elements = enumerate(_require(node, list, kind))
+            return sorted({_below(index, _packed, element) for index, element in elements})
+        if kind in COUNTERS:
+            return self._total(kind, node)
+        if kind in FLAGS:
+            return _require(node, bool, kind)
+        if kind == "text":
+            canonical(_require(node, str, kind))
+            return node
+        raise InvalidValue(f"{'$' + kind!r:.40} is no known type")
+
+    def _children(self, nodes: dict[str, Any], depth: int) -> dict[str, Content]:
+        children = {}
+        for key in sorted(nodes):
+            check_key(key)
+            child = _below(key, self.content, nodes[key], "register", depth)
+            if not child.is_empty:
+                children[key] = child
+        return children
+
+    def _total(self, kind: str, node: Any) -> int:
+        total = _require(_plain(node), int, kind)
+        if kind == "bounded" and total < 0:
+            raise InvalidValue("a bounded counter cannot be negative")
+        self._increments += abs(total) // AMOUNT_MAX
+        if self._increments > INCREMENTS_MAX:
+            raise InvalidValue(f"a sum of {total.bit_length()} bits: all counters together may have 79")
+        return total
+
+
+def _packed(node: Any) -> bytes:
+    return pack(_plain(node))
+
+
+def _plain(node: Any) -> Value:
+    tag, inner = _untagged(node)
+    if tag in _SCALARS:
+        text = _require(inner, str, tag)
+        try:
+            return _SCALARS[tag](text)
+        except ValueError:
+            raise InvalidValue(f"{text!r:.40} is not valid for ${tag}") from None
+    if tag not in (None, "dict"):
+        raise InvalidValue(f"{f'${tag}'!r:.40} is no type of a plain value")
+    if isinstance(node, dict):
+        return {key: _below(key, _plain, child) for key, child in _require(inner, dict, "dict").items()}
+    if isinstance(node, list):
+        return [_below(index, _plain, element) for index, element in enumerate(node)]
+    if isinstance(node, float) and math.isinf(node):
+        raise InvalidValue('the number is too large for a float; infinity is {"$float": "inf"}')
+    return node
+
+
+def _untagged(node: Any) -> tuple[str | None, Any]:
+    """The tag without its ``$`` and what it encloses, or None and ``node``."""
+    _check_unique(node)
+    if not isinstance(node, dict) or not has_tag(node):
+        return None, node
+    if len(node) > 1:
+        raise misplaced_tag(list(node))
+    ((key, inner),) = node.items()
+    _check_unique(inner)
+    return key[1:], inner
+
+
+def misplaced_tag(keys: list[str]) -> InvalidValue:
+    return InvalidValue(f"a key that begins with $ names a type and must stand alone, got {keys!r:.80}")
+
+
+def repeated_key(key: str) -> InvalidValue:
+    return InvalidValue(f"the key {key!r:.80} appears twice")
+
+
+def _check_unique(node: Any) -> None:
+    if isinstance(node, Duplicate):
+        raise repeated_key(node.key)
+
+
+def _require(node: Any, expected: type[T], tag: str) -> T:
+    if type(node) is not expected:
+        raise InvalidValue(f"${tag} takes {_JSON_TYPES[expected]}, got {node!r:.40}")
+    return node
+
+
+def _below(step: str | int, read: Callable[..., T], *arguments: Any) -> T:
+    """Call ``read``, and add ``step`` to the path of its error."""
+    try:
+        return read(*arguments)
+    except InvalidValue as wrong:
+        wrong.below(step)
+        raise
