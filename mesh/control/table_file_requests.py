@@ -6,7 +6,6 @@ Both work in short turns, between which the node serves its peers.
 from __future__ import annotations
 
 import asyncio
-import heapq
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable
 from contextlib import nullcontext
@@ -17,6 +16,7 @@ import msgspec
 from crdt import Document, InvalidValue
 from crdt.core.marks import TABLE_MARKS
 from crdt.core.value import check_key
+from crdt.export.capture import estimate_entries
 from crdt.tables.outlined_model import outlined_model
 from crdt.tables.reading import ABSENT, Stored, ids_in
 from crdt.tables.rows import Rows
@@ -38,7 +38,6 @@ T = TypeVar("T")
 IMPORT_BYTES_MAX = 1 << 30  # of packed records, which repeat the names and defaults that a file states once or never
 REFUSALS_MAX = 20
 REPORT_INTERVAL_S = 0.2
-SORTED_AT_ONCE = 10_000  # ids: some milliseconds
 TABLES_SHOWN = 20
 
 log = escaping_logger("gossamer.clients")
@@ -47,10 +46,10 @@ _decode_record = msgspec.msgpack.Decoder(tuple[str | None, dict[str, Any]]).deco
 
 
 class ExportTable(SpaceQuery, ControlStream, frozen=True, tag="table-export"):
-    """The records of a table, in the order of their ids. Each is whole, but the table may change between two of them.
+    """The records of a table as it is now, in the order of their ids.
 
-    The first item has the number of ``ids`` and, with ``list_fields``, the ``fields`` of all records. Each further one
-    is a list of packed pairs of an id and a record.
+    The first item has an estimate of the number of ``ids`` and, with ``list_fields``, the ``fields`` of all records.
+    Each further one is a list of packed pairs of an id and a record.
     """
 
     repeatable = False  # the parts of two members do not fit together
@@ -65,25 +64,29 @@ class ExportTable(SpaceQuery, ControlStream, frozen=True, tag="table-export"):
         async with node._borrow(self.space) as space:
             await space._ready_once()
             self._check_exists(space._doc)
-            ids = await _sorted(list(ids_in(space._doc, self.table)), clock)
-            fields: set[str] = set()
-            if self.list_fields:
-                async for id in _in_turns(ids, clock):
-                    if type(plain := Stored(space._doc, self.table, id).value) is dict:
-                        fields.update(plain)
-            yield {"ids": len(ids), "fields": sorted(fields)}
-            part: list[bytes] = []
-            size = 0
-            async for id in _in_turns(ids, clock):
-                if (plain := Stored(space._doc, self.table, id).value) is ABSENT:
-                    continue
-                part.append(msgspec.msgpack.encode((id, plain)))
-                size += len(part[-1])
-                if size >= PART_BYTES:
-                    yield part
-                    part = []
-                    size = 0
-            yield part
+            # In the live table, a record that is added after the first item could have a field that it does not list.
+            with space._frozen() as doc:
+                fields = await self._fields(doc, clock) if self.list_fields else []
+                yield {"ids": estimate_entries(doc, self.table), "fields": fields}
+                part: list[bytes] = []
+                size = 0
+                async for id in _in_turns(ids_in(doc, self.table), clock):
+                    if (plain := Stored(doc, self.table, id).value) is ABSENT:
+                        continue
+                    part.append(msgspec.msgpack.encode((id, plain)))
+                    size += len(part[-1])
+                    if size >= PART_BYTES:
+                        yield part
+                        part = []
+                        size = 0
+                yield part
+
+    async def _fields(self, doc: Document, clock: Callable[[], float]) -> list[str]:
+        fields: set[str] = set()
+        async for id in _in_turns(ids_in(doc, self.table), clock):
+            if type(plain := Stored(doc, self.table, id).value) is dict:
+                fields.update(plain)
+        return sorted(fields)
 
     def _check_exists(self, doc: Document) -> None:
         """A mistyped name must not give an empty file. A table whose records were all deleted still has its marks."""
@@ -248,13 +251,6 @@ async def _received(parts: AsyncIterator[list[bytes]]) -> deque[bytes]:
         if size > IMPORT_BYTES_MAX:
             raise NotSo(f"the records have more than {IMPORT_BYTES_MAX >> 30} GiB; nothing was written. Split the file")
     return packed
-
-
-async def _sorted(ids: list[str], clock: Callable[[], float]) -> list[str]:
-    """Sorting a large table at once would hold the loop, also from a thread."""
-    starts = range(0, len(ids), SORTED_AT_ONCE)
-    runs = [sorted(ids[start : start + SORTED_AT_ONCE]) async for start in _in_turns(starts, clock)]
-    return [id async for id in _in_turns(heapq.merge(*runs), clock)]
 
 
 async def _in_turns(items: Iterable[T], clock: Callable[[], float]) -> AsyncIterator[T]:

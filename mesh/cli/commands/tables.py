@@ -196,7 +196,7 @@ def _with_progress(parts: Iterable[list[bytes]], total: int) -> Iterator[list[by
         for part in parts:
             yield part
             done += len(part)
-            progress("exporting", done, total)
+            progress("exporting", min(done, total), total)
 
 
 add_join_options(export)

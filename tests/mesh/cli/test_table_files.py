@@ -215,7 +215,6 @@ async def test_an_upload_that_breaks_off_writes_nothing() -> None:
 
 async def test_a_table_may_exceed_the_backlog_and_the_window(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("mesh.control.table_file_requests.TURN_S", 0.01)
-    monkeypatch.setattr("mesh.control.table_file_requests.SORTED_AT_ONCE", 30)
     async with serving(config=SMALL_BACKLOG):
         assert await load(b"item,unit_price\n" + (b"x" * 10_000 + b",1\n") * 400) == 0
         capsys.readouterr()
