@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from itertools import takewhile
+from itertools import chain, repeat, takewhile
 
 from crdt.core.marks import TABLE_MARKS
 from crdt.defaults.marks import shown_at
 from crdt.defaults.reconciliation import declared_paths
 from crdt.engine.writer import Writer
 from crdt.export.content import Content, content_of
-from crdt.export.records import DELETED, UNMARKED, Marks, Record, read_marks, read_record
+from crdt.export.records import DELETED, NO_RECORD, UNMARKED, Marks, Record, read_record
 from crdt.tables.reading import ids_in, maps_of
 from crdt.types.map import MapStore
 
 MAIN = "main"  # the space of an export that names none
+UNKNOWN = 255  # in place of a code: the marks have to be read
 
 
 class Capture:
@@ -29,10 +30,12 @@ class Capture:
         self._default_records = {path[:2] for path in self.defaults}
         self.tables = table_keys(doc)
         self.keys = sorted({*doc._root.live_keys(), *self.tables})
-        self.done = 0  # entries that were read, for reports of progress
-
-    def size(self, key: str) -> int:
-        return estimate_entries(self._doc, key)
+        # An export has the marks after all values. Most records have the same ones, so a byte for each id saves
+        # reading the table twice.
+        self._code_of: dict[Marks, int] = {}
+        self._codes: dict[str, bytearray] = {}
+        self.done = 0  # entries of top-level maps, for reports of progress
+        self.total = sum(estimate_entries(doc, key) for key in self.keys)
 
     def has_value(self, key: str) -> bool:
         """A table may have only marks."""
@@ -48,21 +51,25 @@ class Capture:
 
     def records(self, key: str) -> Iterator[tuple[str, Record]]:
         """The entries of a table or a plain map."""
+        codes = bytearray()
         for id in ids_in(self._doc, key):
             self.done += 1
             record = self._record(key, id)
-            if self._is_exported(key, id, record):
+            codes.append(self._code(record.marks))
+            if record != NO_RECORD:
                 yield id, record
+        self._codes[key] = codes
 
     def contents(self, key: str) -> Iterator[tuple[str, Content]]:
         return ((id, record.content) for id, record in self.records(key) if record.content is not None)
 
     def marks(self, key: str) -> Iterator[tuple[str, Marks]]:
         """Those of a table's records that have any."""
-        for id in ids_in(self._doc, key):
-            self.done += 1
-            marks = read_marks(self._doc, key, id)
-            if marks != UNMARKED and (marks.has_record or self._is_exported(key, id, self._record(key, id))):
+        known = list(self._code_of)
+        codes = chain(self._codes.get(key, ()), repeat(UNKNOWN))
+        for id, code in zip(ids_in(self._doc, key), codes, strict=False):
+            marks = self._record(key, id).marks if code == UNKNOWN else known[code]
+            if marks != UNMARKED:
                 yield id, marks
 
     def has_tag(self, key: str) -> bool:
@@ -71,11 +78,18 @@ class Capture:
         return any(id.startswith("$") and self._record(key, id).content is not None for id in early)
 
     def _record(self, key: str, id: str) -> Record:
-        return read_record(self._doc, key, id) if key in self.tables else read_entry(self._doc, key, id)
-
-    def _is_exported(self, key: str, id: str, record: Record) -> bool:
+        if key not in self.tables:
+            return read_entry(self._doc, key, id)
+        record = read_record(self._doc, key, id)
         # A later version may declare another field of a deleted default, which must not bring the record back.
-        return not record.is_absent or (record.marks == DELETED and (key, id) in self._default_records)
+        if record.is_absent and not (record.marks == DELETED and (key, id) in self._default_records):
+            return NO_RECORD
+        return record
+
+    def _code(self, marks: Marks) -> int:
+        if len(self._code_of) < UNKNOWN:
+            self._code_of.setdefault(marks, len(self._code_of))
+        return self._code_of.get(marks, UNKNOWN)
 
 
 def table_keys(doc: Writer) -> set[str]:

@@ -38,7 +38,7 @@ class Deletions:
         self._limit = limit
         self._outermost: list[Deletion] = []
         self._count = 0
-        self.total = sum(map(self._present.size, self._present.keys))
+        self.total = self._present.total
 
     @property
     def done(self) -> int:

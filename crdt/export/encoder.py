@@ -11,6 +11,7 @@ import json
 import math
 import re
 from collections.abc import Iterable, Iterator
+from functools import lru_cache
 from typing import Any
 
 import msgspec
@@ -19,6 +20,8 @@ from crdt.core.errors import InvalidValue
 from crdt.core.value import Value, unpack
 from crdt.export.capture import MAIN, Capture
 from crdt.export.content import COUNTERS, FLAGS, PLAIN, SETS, Content
+from crdt.export.records import Marks
+from crdt.tables.reading import SHAPES_CACHED
 
 FORMAT = "gossamer-export"
 VERSION = 1
@@ -44,11 +47,6 @@ def encode(capture: Capture, space: str = MAIN) -> Iterator[str]:
             pieces = []
             length = 0
     yield _escaped("".join(pieces)) + "\n"
-
-
-def estimate_work(capture: Capture) -> int:
-    """About what ``capture.done`` is after ``encode``, which reads a table once for values and once for marks."""
-    return sum(map(capture.size, (*capture.keys, *capture.tables)))
 
 
 def has_tag(keys: Iterable[str]) -> bool:
@@ -87,7 +85,12 @@ def _top_level(capture: Capture, key: str) -> Iterator[str]:
 
 
 def _table(capture: Capture, key: str) -> Iterator[str]:
-    return _object((id, [_to_json(msgspec.to_builtins(marks))]) for id, marks in capture.marks(key))
+    return _object((id, [_marks(marks)]) for id, marks in capture.marks(key))
+
+
+@lru_cache(SHAPES_CACHED)
+def _marks(marks: Marks) -> str:
+    return _to_json(msgspec.to_builtins(marks))
 
 
 def _large_map(entries: Iterable[tuple[str, Iterable[str]]], *, is_tagged: bool) -> Iterator[str]:

@@ -25,11 +25,6 @@ class Marks(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fiel
     state: Literal["created", "deleted"] | None = None
     parts: tuple[tuple[tuple[str, ...], Kind], ...] = ()
 
-    @property
-    def has_record(self) -> bool:
-        """Whether a table shows the record even if it has no fields."""
-        return () in dict(self.parts)
-
 
 UNMARKED = Marks()
 DELETED = Marks("deleted")
@@ -44,33 +39,27 @@ class Record(NamedTuple):
     @property
     def is_absent(self) -> bool:
         """Whether neither a table nor a plain map shows any of it."""
-        return self.content is None and not self.marks.has_record
+        return self.content is None and () not in dict(self.marks.parts)
+
+
+NO_RECORD = Record(None, UNMARKED)
 
 
 def read_record(doc: Writer, key: str, id: str) -> Record:
     store = shown_at(doc, (key, id))
-    marks, stored = _read_marks(doc, key, id)
-    if stored is not None and type(store) is MapStore:
-        fields = _fields(stored, store, ())
-        return Record(None if fields.is_empty else fields, marks)
-    if stored is None and is_weak(store):
-        store = None  # a default that has come back after the delete
-    return Record(None if store is None else content_of(store, doc.actors), marks)
-
-
-def read_marks(doc: Writer, key: str, id: str) -> Marks:
-    return _read_marks(doc, key, id)[0]
-
-
-def _read_marks(doc: Writer, key: str, id: str) -> tuple[Marks, Stored | None]:
-    """With the record as a table reads it, unless it is deleted."""
     mark = doc.find((TABLE_MARKS + key, RECORDS, id), RegisterStore)
     writes = [] if mark is None else mark.ranked(doc.actors)
-    if writes == [NIL]:
-        return DELETED, None
-    stored = Stored(doc, key, id)
-    parts: list[Any] = sorted((path, kind) for path, kind in stored.parts.items() if kind is not None)
-    return Marks("created" if writes else None, tuple(parts)), stored
+    marks = DELETED
+    if writes != [NIL]:
+        stored = Stored(doc, key, id)
+        parts: list[Any] = sorted((path, kind) for path, kind in stored.parts.items() if kind is not None)
+        marks = Marks("created" if writes else None, tuple(parts))
+        if type(store) is MapStore:
+            fields = _fields(stored, store, ())
+            return Record(None if fields.is_empty else fields, marks)
+    elif is_weak(store):
+        store = None  # a default that has come back after the delete
+    return Record(None if store is None else content_of(store, doc.actors), marks)
 
 
 def _fields(stored: Stored, store: MapStore, above: Keys) -> Content:

@@ -13,14 +13,13 @@ from crdt.export.capture import estimate_entries, read_entry, table_keys
 from crdt.export.content import conflicts_in, content_of
 from crdt.export.decoder import Export
 from crdt.export.entries import paired
-from crdt.export.records import UNMARKED, Record, read_record, write_record
+from crdt.export.records import NO_RECORD, Record, read_record, write_record
 from crdt.export.writes import Steps, delete_key, finish, forget_copies, has_copies, write_key
 from crdt.tables.reading import ids_in
 from crdt.types.map import MapStore
 from crdt.types.objects import Map
 
 DELETED_AT_ONCE_MAX = 1000  # entries of a top-level map: some milliseconds, on each replica
-NO_RECORD = Record(None, UNMARKED)
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,7 +17,7 @@ from crdt import Document
 from crdt.export.capture import Capture
 from crdt.export.decoder import Decoder, Export
 from crdt.export.deletions import Deletions
-from crdt.export.encoder import encode, estimate_work
+from crdt.export.encoder import encode
 from crdt.export.restore import Restore
 from crdt.export.writes import Steps
 from mesh.control.node_requests import Process
@@ -62,13 +62,12 @@ class ExportSpace(SpaceQuery, ControlStream, frozen=True, tag="export"):
         async with node._borrow(self.space) as space:
             with space._frozen() as doc:
                 capture = await _off_loop(context, partial(Capture, doc))
-                total = await _off_loop(context, partial(estimate_work, capture))
                 parts = map(str.encode, encode(capture, self.space))
                 while raw := await _off_loop(context, partial(next, parts, b"")):
                     for start in range(0, len(raw), PART_BYTES):
                         yield raw[start : start + PART_BYTES]
                     if self.progress:
-                        yield _report("exporting", capture.done, total)
+                        yield _report("exporting", capture.done, capture.total)
 
 
 class ImportRequest(ControlRequest, frozen=True):

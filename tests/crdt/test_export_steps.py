@@ -38,6 +38,11 @@ class Sale:
     item: str
 
 
+@dataclass
+class Shelf:
+    boxes: dict[str, list[str]]
+
+
 @pytest.fixture(autouse=True, scope="module")
 def tiny_buffers() -> Iterable[None]:
     with pytest.MonkeyPatch.context() as patch:
@@ -182,6 +187,15 @@ def test_a_part_of_an_export_reads_few_entries() -> None:
         before = capture.done
     fields = json.loads("".join(parts))
     assert len(fields["values"]["prices"]) == len(fields["values"]["sales"]) == len(fields["tables"]["sales"]) == 50
+
+
+def test_records_keep_their_marks_if_each_has_other_ones() -> None:
+    doc = Document("ann")
+    for number in range(300):
+        doc.table("shelves", Shelf)[str(number)] = Shelf({f"box {number}": []})
+    copy = Document("bob")
+    copy.restore(doc.export())
+    assert dict(copy.table("shelves", Shelf)) == dict(doc.table("shelves", Shelf))
 
 
 def test_a_map_with_a_key_like_a_tag_is_tagged() -> None:

@@ -99,13 +99,12 @@ def _export_directory(directory: Path, space: str) -> None:
 def _exported(doc: Document, space: str) -> Iterator[bytes | dict[str, Any]]:
     """What a running node would send."""
     from crdt.export.capture import Capture
-    from crdt.export.encoder import encode, estimate_work
+    from crdt.export.encoder import encode
 
     capture = Capture(doc)
-    total = estimate_work(capture)
     for part in encode(capture, space):
         yield part.encode()
-        yield {"stage": "exporting", "done": min(capture.done, total), "total": total}
+        yield {"stage": "exporting", "done": min(capture.done, capture.total), "total": capture.total}
 
 
 @command("import")
