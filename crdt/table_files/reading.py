@@ -25,8 +25,8 @@ from crdt.table_files.totals import column_of_total
 from crdt.tables.model import model_of
 from crdt.typed.differences import differences
 
-FILE_BYTES_MAX = 64 << 20
-ROWS_MAX = 500_000  # a command and a node hold all of them in memory
+FILE_BYTES_MAX = 256 << 20  # a million rows of seven fields have about 140 MB as JSON Lines
+ROWS_MAX = 1 << 20  # as in a spreadsheet; the command holds all of them in memory, with 1 KB for seven fields
 JSON_SUFFIXES = (".json", ".jsonl", ".ndjson")
 NUMBER_KINDS = ("int", "float", "number", "decimal")
 MODEL_REMEDY = "correct it, or change the model"

@@ -38,8 +38,8 @@ def import_(
 ) -> None:
     """Store the rows of FILE in the table NAME: all of them, or none.
 
-    FILE is CSV, a JSON array of objects, or JSON Lines, with at most 64 MiB and 500,000 rows. It may be - for standard
-    input. It is read as UTF-8 or UTF-16, or else as Windows-1252.
+    FILE is CSV, a JSON array of objects, or JSON Lines, with at most 256 MiB and 1,048,576 rows. It may be - for
+    standard input. It is read as UTF-8 or UTF-16, or else as Windows-1252.
 
     A row replaces the whole record with its id, and other records stay. Without --id, a second run adds all rows again.
     Once the node has begun to write, it finishes without this command. Only its own failure leaves a part of the rows.
