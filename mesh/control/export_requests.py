@@ -48,7 +48,7 @@ TURN_S = 0.025  # guess: above the time of a commit, and two in a row stay far b
 
 
 class ExportSpace(SpaceQuery, ControlStream, frozen=True, tag="export"):
-    """The export of a space: a stream of bytes. With ``progress`` there are reports between them, except from 0.4."""
+    """The export of a space: a stream of bytes. With ``progress`` there may be reports between them."""
 
     repeatable = False  # the parts of two members do not fit together
 
@@ -93,7 +93,7 @@ class ImportFile(ImportRequest, ControlExchange, frozen=True, tag="import-file")
 
 
 class ImportSpace(ImportRequest, ControlUpload, frozen=True, tag="import"):
-    """The import of a command of 0.4, which sends the file twice. Answered with what it has restored."""
+    """For a command that lacks ``ImportFile``, and sends the file twice. Answered with what it has restored."""
 
     preview: bool = False  # only answer with the losses
 

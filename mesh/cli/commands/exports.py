@@ -157,14 +157,14 @@ def _import(client: Any, source: IO[bytes], size: int, fields: dict[str, Any]) -
                 _warn(answer.get("losses", []), fields["dry_run"])
                 outcome |= answer
         except UnknownRequest:  # it is refused before the first part is read
-            return _import_into_0_4(client, parts, fields, in_bytes)
+            return _import_in_two_requests(client, parts, fields, in_bytes)
     return outcome["losses"], outcome["restored"]
 
 
-def _import_into_0_4(
+def _import_in_two_requests(
     client: Any, parts: Iterable[bytes], fields: dict[str, Any], progress: ProgressLine
 ) -> tuple[list[str], dict[str, Any]]:
-    """A node of that release needs the file twice."""
+    """For a node that lacks the request ``import-file``."""
     previewed, imported = tee(parts)  # a pipe can be read only once
     losses = client.upload("import", previewed, wait=IMPORT_WAIT_S, preview=True, **fields)
     progress.close()
