@@ -11,7 +11,7 @@ from crdt.compat import Renamed
 from crdt.core.causal import Store
 from crdt.core.clock import VectorClock
 from crdt.core.errors import ActorReused, HistoryCut, InvalidValue, LogClosed
-from crdt.core.marks import DEFAULT_MARKS
+from crdt.core.marks import DEFAULT_MARKS, subject_of
 from crdt.core.path import Route, Step
 from crdt.core.root_errors import MeshError
 from crdt.core.value import Value
@@ -24,6 +24,7 @@ from crdt.engine.digest import Digest
 from crdt.engine.events import Conflict, Event, conflicts_under, event_at
 from crdt.engine.intake import Intake
 from crdt.engine.join_events import Marks
+from crdt.engine.paging import pageable_maps, trunk_of
 from crdt.export.capture import Capture
 from crdt.export.decoder import decode
 from crdt.export.encoder import encode
@@ -254,6 +255,10 @@ class Document(Intake, Objects):
             raise LogClosed(self.retired, beyond)
         root, counts = theirs.thaw(self.actors, self._root)
         self._tell()
+        if (before_write := self.before_write) is not None:
+            for path, store in (*pageable_maps(self._root), *pageable_maps(root)):
+                for key in store.children:
+                    before_write(subject_of((*path, key)))
         mine = self._clock
         mine += [0] * (len(self.actors) - len(mine))
         marks = Marks(self._root, root, self.actors) if events else None
@@ -354,14 +359,22 @@ class Document(Intake, Objects):
         """
         self._settled()
         kept = (0, 0) if self._history is None else self._history.weight()
+        paged = {path: store.paged for path, store in pageable_maps(self._root) if store.paged is not None}
+        trunk = trunk_of(self._root, list(paged))
+        keys = snapshots.weights(self._root, trunk, self.actors, self._clock)
+        size = len(snapshots.write(trunk, self.actors, self._clock, self.hlc.now))
+        for path, children in paged.items():
+            stored = sum(block.size for block in children.blocks)
+            keys[path[0]]["bytes"] += stored
+            size += stored
         return {
             "actors": sum(1 for count in self._clock if count),
             "operations": sum(self._clock),
             "retired": len(self._root.closed),
             "changes": {"kept": kept[0], "bytes": kept[1]},
             "waiting": len(self._buffer.held),
-            "bytes": len(self.snapshot()),
-            "keys": snapshots.weights(self._root, self.actors, self._clock),
+            "bytes": size,
+            "keys": keys,
         }
 
     def marks(self) -> dict[str, Any]:

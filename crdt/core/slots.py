@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from operator import methodcaller
 from typing import Any, TypeAlias
 
@@ -99,6 +99,10 @@ class Slots(msgspec.Struct, gc=False, eq=False):
             else:
                 yield slot  # type: ignore[misc]
 
+    def notable_keys(self) -> Iterable[Any]:
+        """The places that a search for garbage, conflicts or bounded counters has to look at."""
+        return self.children
+
     def dots(self) -> Iterator[Dot]:
         """All their dots."""
         for store in self.stores():
@@ -155,10 +159,14 @@ class Slots(msgspec.Struct, gc=False, eq=False):
 
     def copy(self) -> Any:
         """Equal objects at the same places, that share nothing which may change."""
-        twin = type(self)(self.names)
-        for key, slot in self.children.items():
-            twin.children[key] = copy_slot(slot)
-        return twin
+        return type(self)(self.names, {key: copy_slot(slot) for key, slot in self.children.items()})
+
+
+def stores_in(slot: Slot | None) -> Iterable[Store]:
+    """The objects of a slot, by name of type."""
+    if type(slot) is dict:
+        return [slot[kind] for kind in sorted(slot)]
+    return () if slot is None else (slot,)  # type: ignore[return-value]
 
 
 def copy_slot(slot: Slot) -> Slot:

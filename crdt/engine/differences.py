@@ -8,6 +8,7 @@ from itertools import repeat
 
 from crdt.core.causal import Store
 from crdt.core.marks import TABLE_MARKS, is_reserved
+from crdt.core.paged import differing_keys
 from crdt.engine.events import Event, event_at
 from crdt.types.map import MapStore
 from crdt.types.register import RegisterStore
@@ -28,7 +29,7 @@ def differences(
             yield None
             continue
         new = current()
-        weight = 0 if (now := new.shown(key)) is None else _weight(now)
+        weight = 0 if (now := new.shown(key)) is None else weight_of(now)
         if now is not None and weight > COMPARED_MAX:  # its value is taken when it is looked at
             yield Event(key, (), now.kind, None, "", False, later=partial(now.value, new.names))
         else:
@@ -55,24 +56,27 @@ def _is_same(before: Store | None, now: Store | None, old: MapStore, new: MapSto
     if before is None or now is None or before.kind != now.kind:
         return before is now
     if isinstance(before, MapStore) and isinstance(now, MapStore):
-        for key in _keys(before, lambda: now):
+        is_paged = before.paged is not None or now.paged is not None
+        for key in differing_keys(before.children, now.children) if is_paged else _keys(before, lambda: now):
             if key is not None and not (yield from _is_same(before.shown(key), now.shown(key), old, new)):
                 return False
             yield None
         return True
-    if (weight := max(_weight(before), _weight(now))) > COMPARED_MAX:
+    if (weight := max(weight_of(before), weight_of(now))) > COMPARED_MAX:
         return False
     yield from repeat(None, weight // STEP_ELEMENTS)
     return bool(before.mark(old.names) == now.mark(new.names))
 
 
-def _weight(store: Store, most: int = COMPARED_MAX) -> int:
+def weight_of(store: Store, most: int = COMPARED_MAX) -> int:
     """About how many elements are in it, at any depth. Counting ends above ``most``."""
     if isinstance(store, RegisterStore):
         return 1 + (len(store.last[2]) // ELEMENT_BYTES if store.last else 0)
+    if isinstance(store, MapStore) and store.paged is not None:
+        return most + 1
     weight = store.size() // (ELEMENT_BYTES if store.kind == "text" else 1)
     for _, below in store.inside() if weight <= most else ():
-        weight += _weight(below, most - weight)
+        weight += weight_of(below, most - weight)
         if weight > most:
             break
     return weight

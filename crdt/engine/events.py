@@ -160,7 +160,8 @@ def conflicts_under(node: Store, names: ActorTable, above: tuple[str | int, ...]
     found: list[Conflict] = []
     places: list[tuple[str | int, list[Store]]] = []
     if isinstance(node, MapStore):
-        places = [(key, node.live(key)) for key in node.live_keys()]
+        keys = node.live_keys() if node.paged is None else node.notable_keys()
+        places = [(key, node.live(key)) for key in keys]
     elif isinstance(node, ListStore):
         places = [(at, node.table().live(name)) for at, (_, name) in enumerate(node.shown()) if name is not None]
     for step, live in places:

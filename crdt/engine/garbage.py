@@ -45,6 +45,7 @@ from crdt.core.path import Step, as_wire, below
 from crdt.core.slots import Slots
 from crdt.engine.retirement import Mark
 from crdt.sequence.nested import ListStore
+from crdt.types.map import MapStore
 from crdt.types.register import RegisterStore
 
 if TYPE_CHECKING:
@@ -53,6 +54,7 @@ if TYPE_CHECKING:
 
 ASK_AGAIN = 8  # attempts after which a mark is made anew: who joined a snapshot does not know that it was asked
 STEP_WORK = 1024  # objects or elements that one step looks at: a few milliseconds
+BLOCK_WORK = 32  # to read an entry of a paged map, for which a block may have to be decoded
 OPERATION_WORK = 4  # to ask an object, or to write an operation, counts as so many
 
 IsEnough: TypeAlias = Callable[[Collection[str]], bool]
@@ -176,7 +178,8 @@ def _forget(doc: Writer, census: Census, counts: Callable[[], bool]) -> Iterator
     """Write what makes everybody forget all in ``census`` that is still as it was, as long as it ``counts``."""
     while census.found and counts():
         _, path, kind, part = census.found[-1]
-        store, work, gone = doc.find(path, kind), OPERATION_WORK, 0
+        store, gone = doc.find(path, kind), 0
+        work = BLOCK_WORK if doc.has_paged_maps else OPERATION_WORK
         if store is not None:
             work += store.size()
             for op, count in store.forgetting(part, census.clock, as_wire(path), doc):
@@ -191,6 +194,11 @@ def _search(place: Store, above: tuple[Step, ...], order: bytes, found: list[Fou
     slots = place.objects if isinstance(place, ListStore) else place
     if not isinstance(slots, Slots):
         return
+    if isinstance(slots, MapStore) and slots.paged is not None:
+        for key in slots.notable_keys():
+            yield from _search_at(slots, key, above, order, found)
+            yield BLOCK_WORK
+        return
     alone = [STEP_WORK] * (len(slots.children) > STEP_WORK)  # a long copy is a step of its own: 20 ms for 300,000
     yield from alone
     steps = tuple(slots.children)
@@ -198,14 +206,18 @@ def _search(place: Store, above: tuple[Step, ...], order: bytes, found: list[Fou
     for at in range(0, len(steps), STEP_WORK):
         some = steps[at : at + STEP_WORK]
         for step in [step for step in some if type(slots.children.get(step)) is not RegisterStore]:  # most are
-            for store in slots.at(step):
-                path, own = below(above, step), order + _order(step, store.kind)
-                for number, part in enumerate(store.garbage()):
-                    if part:
-                        found.append(Found(own, path, type(store), part))
-                    yield STEP_WORK if number else OPERATION_WORK
-                yield from _search(store, path, own, found)
+            yield from _search_at(slots, step, above, order, found)
         yield len(some)
+
+
+def _search_at(slots: Slots, step: Step, above: tuple[Step, ...], order: bytes, found: list[Found]) -> Iterator[int]:
+    for store in slots.at(step):
+        path, own = below(above, step), order + _order(step, store.kind)
+        for number, part in enumerate(store.garbage()):
+            if part:
+                found.append(Found(own, path, type(store), part))
+            yield STEP_WORK if number else OPERATION_WORK
+        yield from _search(store, path, own, found)
 
 
 def _order(step: Step, kind: str) -> bytes:

@@ -57,6 +57,9 @@ class Intake(Writer):
             self._tell()
         if self._transaction is not None or self._buffer.held or not batch:
             return self._apply_each(batch, events, admitted)
+        if self.has_paged_maps or self.before_write is not None:
+            for change in batch:
+                self._prepare(change.what.ops)
         # The fast lanes: the next changes of one other author, all of them ready. One such change of one operation is
         # done right here: every call saved is felt.
         change = batch[0]
@@ -287,6 +290,8 @@ class Intake(Writer):
 
     def _admit(self, change: Change, index: int, out: list[Change] | None) -> None:
         """Perform a change that is ready."""
+        if self.has_paged_maps or self.before_write is not None:
+            self._prepare(change.ops)
         names = change.names
         refs = self._refs_of(names) if names else []
         stamp = change.hlc

@@ -31,7 +31,7 @@ class Additions(msgspec.Struct, array_like=True, gc=False, tag=16):
 
 def packed(ops: Sequence[Op]) -> Sequence[Any]:
     """``ops`` with runs of additions packed."""
-    if len(ops) > UNPACKED_MAX:
+    if len(ops) > UNPACKED_MAX or Put not in map(type, ops):
         return ops
     out: list[Any] = []
     for path, group in groupby(ops, _packs_as):

@@ -8,7 +8,7 @@ past the end of its log, mostly 0. So a past actor costs what its name does not 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from heapq import merge
 from itertools import groupby, islice
@@ -192,15 +192,23 @@ def write_steps(root: Root, table: ActorTable, clock: Sequence[int], hlc: int, *
 
 def _map_steps(store: MapStore, names: Names, live: bool) -> Iterator[bytes | None]:
     """One part for each object. ``None`` ends a step."""
-    keys, runs, count = list(store.children), [], 0
-    for at in range(0, len(keys), SORTED_KEYS):
-        runs.append(sorted_keys(keys[at : at + SORTED_KEYS]))
-        count += sum(len(store.at(key)) for key in runs[-1])
-        if len(keys) > STEP_OBJECTS:
+    keys: Iterable[str]
+    if (paged := store.paged) is not None:
+        keys, count = paged, len(paged)
+        for key in () if live else paged.notable_keys():  # only these can have objects of several types
+            count += len(store.at(key)) - 1
             yield None
+    else:
+        unsorted, runs, count = list(store.children), [], 0
+        for at in range(0, len(unsorted), SORTED_KEYS):
+            runs.append(sorted_keys(unsorted[at : at + SORTED_KEYS]))
+            count += sum(len(store.at(key)) for key in runs[-1])
+            if len(unsorted) > STEP_OBJECTS:
+                yield None
+        keys = merge(*runs, key=_encode)
     if not live:
         yield array_header(count)
-    for key in merge(*runs, key=_encode):
+    for key in keys:
         for each in store.at(key):
             if live and not each.is_live():
                 yield b""
@@ -228,9 +236,9 @@ def _outside(root: Root, table: ActorTable, names: Names, clock: Sequence[int], 
     return VERSION, _write_names(names.names), counts, closed, root.forgets, hlc
 
 
-def weights(root: MapStore, table: ActorTable, clock: Sequence[int]) -> dict[str, dict[str, Any]]:
-    """By key: types under it, elements that show, removed ones that are kept, and bytes in a snapshot."""
-    names = _names(root, table, clock)
+def weights(root: MapStore, trunk: MapStore, table: ActorTable, clock: Sequence[int]) -> dict[str, dict[str, Any]]:
+    """By key: types under it, elements that show, removed ones that are kept, and bytes in a snapshot of ``trunk``."""
+    names = _names(trunk, table, clock)
     found = {}
     for key in sorted_keys(root.children):
         stores = root.at(key)
@@ -238,7 +246,7 @@ def weights(root: MapStore, table: ActorTable, clock: Sequence[int]) -> dict[str
             "type": " ".join(store.kind for store in stores),
             "elements": sum(store.size() for store in stores if store.is_live()),
             "removed": sum(store.removed_count() for store in stores),
-            "bytes": sum(len(_encode((key, store.kind, store.freeze(names, live=False)))) for store in stores),
+            "bytes": sum(len(_encode((key, store.kind, store.freeze(names, live=False)))) for store in trunk.at(key)),
         }
     return found
 

@@ -26,13 +26,27 @@ class Stale:
         self.indexes: dict[str, dict[Any, Index]] = {}
         self.defaults: dict[tuple[str, str], None] = {}
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        """A copy of a document builds its own indexes, since their databases cannot be copied."""
+        return Stale, (), (None, {"defaults": self.defaults})
+
+    def follow(self, former: Stale, doc: Any, former_doc: Any) -> None:
+        """``doc``, whose notes these are, has taken the place of ``former_doc``. It takes over the indexes."""
+        self.indexes = former.indexes
+        for index in self.all_indexes():
+            index.follow(doc, former_doc)
+
+    def all_indexes(self) -> list[Any]:
+        return [index for indexes in self.indexes.values() for index in indexes.values()]
+
     def note(self, ops: Iterable[Op], root: MapStore) -> None:
         """These operations were committed or applied."""
         marks = root.child(DEFAULT_MARKS, MapStore)
+        previous: Any = None
         for op in ops:
-            if not op.shows:
+            if op.path[:2] == previous or not op.shows:  # the fields of a record follow each other
                 continue
-            subject = subject_of(as_keys(op.path))
+            subject = previous = subject_of(as_keys(op.path))
             self.invalidate(subject)
             if marks is not None and subject:
                 self._note_defaults(marks, *subject)

@@ -84,6 +84,8 @@ class Transaction:
             doc.check_op(op)
         if op.store is not None:
             doc.target(op.path, op.store)
+        if doc.has_paged_maps or doc.before_write is not None:
+            doc._prepare((op,))
         if op.path.__class__ is Route:
             op.path = doc.spelled(op.path)
         dot = self._seq + len(self._ops) << INDEX_BITS | doc.index

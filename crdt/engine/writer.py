@@ -12,7 +12,8 @@ from crdt.core.causal import Op, Store
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, SEQ_MAX, Dot
 from crdt.core.errors import ActorReused, ChangeTooLarge, CrdtError, InvalidValue, LogClosed, TransactionOpen
 from crdt.core.hlc import DEFAULT_STAMP, EXPANDED_STAMP, Hlc
-from crdt.core.marks import DEFAULT_MARKS
+from crdt.core.marks import DEFAULT_MARKS, TABLE_MARKS, subject_of
+from crdt.core.paged import Paged, Pager
 from crdt.core.path import Name, Route, Step, WireStep, as_keys, as_wire, is_deep, resolved, whose
 from crdt.engine.change import CHANGE_BYTES_MAX, Change, Item
 from crdt.engine.digest import Digest
@@ -22,6 +23,7 @@ from crdt.engine.retirement import Mark, Retire
 from crdt.engine.stale import Stale
 from crdt.engine.transaction import Transaction
 from crdt.engine.tree import Tree
+from crdt.types.map import MapStore
 from crdt.types.register import RegisterStore, assign, is_weak
 
 if TYPE_CHECKING:
@@ -36,7 +38,7 @@ class Writer(Tree):
 
     Internal: ``bundle_causes``, ``write``, ``seen``, ``refer``, ``upcoming``, ``together``, ``spelled``,
     ``require_open``, ``forgets``, ``check_op``, ``weakly``, ``bulk``, ``stale``, ``reconcile``, ``version``,
-    ``write_weakly``, ``has_emptied``, ``conflicts_below``.
+    ``write_weakly``, ``has_emptied``, ``conflicts_below``, ``pager``, ``has_paged_maps``, ``before_write``.
     """
 
     def __init__(
@@ -55,6 +57,10 @@ class Writer(Tree):
         self._digest: Digest | None = None
         self._census: Census | None = None
         self.stale = Stale()
+        self.pager = Pager(self.actors, self._clock)
+        self.has_paged_maps = False
+        # Receives the table and the record, or the first two keys, that an operation is about to change.
+        self.before_write: Callable[[tuple[Any, ...]], None] | None = None
         self._become(actor)
         self._unread: weakref[Events] | None = None  # the events that were returned last
 
@@ -124,6 +130,9 @@ class Writer(Tree):
             store = op.store
             if store is not None and not checked:
                 self.target(op.path, store)
+            if self.has_paged_maps or self.before_write is not None:
+                self._prepare((op,))
+                found = None
             seq = self._clock[index] + 1
             if op.path.__class__ is Route:
                 op.path = self.spelled(op.path)
@@ -301,6 +310,24 @@ class Writer(Tree):
         if known is not None and (self._clock[known] or known == self.index):
             raise ActorReused(actor, self._clock[known])
         self._become(actor)
+
+    def _prepare(self, ops: Iterable[Op]) -> None:
+        """Load and pin the entries that these will change. If a block cannot be read, nothing has changed yet."""
+        root = self._root
+        previous: Any = None
+        for op in ops:
+            path: Any = op.path
+            if self.before_write is not None and op.shows:
+                self.before_write(subject_of(as_keys(path)))
+            if path.__class__ is str or len(path) < 2 or path[:2] == previous:
+                continue
+            store, key = root.child(path[0], MapStore), path[1]
+            if store is not None and len(path) > 2 and path[0].startswith(TABLE_MARKS) and type(key) is str:
+                store, key = store.child(key, MapStore), path[2]
+            else:
+                previous = path[:2]  # the fields of a record follow each other
+            if store is not None and store.children.__class__ is Paged and type(key) is str:
+                store.children.pin(key)
 
     def _perform(self, op: Op, dot: Dot, refs: Sequence[int], stamp: int) -> None:
         path, store = op.path, op.store

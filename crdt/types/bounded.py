@@ -4,7 +4,7 @@ holds.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 import msgspec
@@ -16,6 +16,7 @@ from crdt.core.errors import BoundExceeded, InvalidBytes, InvalidValue
 from crdt.core.path import Step, below
 from crdt.types.counter import AMOUNT_MAX, whole
 from crdt.types.counter_rows import NOTHING, ForgetRows, Row, RowStore, Sums, narrow, wide
+from crdt.types.map import MapStore
 from crdt.types.number import Number
 
 GRANT_MAX = AMOUNT_MAX << 1  # an amount, and what makes up for a debt; a larger one takes several
@@ -238,7 +239,10 @@ def inherit(counter: Bounded, former: str) -> None:
 
 def bounded_paths(place: Store, above: tuple[Step, ...]) -> Iterator[tuple[Step, ...]]:
     """Yield the path of each bounded counter below ``place``."""
-    for step, store in place.inside():
+    inside: Iterable[tuple[Step, Store]] = place.inside()
+    if isinstance(place, MapStore) and place.paged is not None:
+        inside = ((key, store) for key in place.notable_keys() for store in place.at(key))
+    for step, store in inside:
         if isinstance(store, BoundedStore):
             yield below(above, step)
         else:

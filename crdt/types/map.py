@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Annotated, Any, Literal, TypeAlias
 
 import msgspec
 
 from crdt.core.actors import ActorTable
 from crdt.core.array_parts import PORTION, array_header, fields, runs
-from crdt.core.causal import Names, Needs, Op, Seen, Store, Thaw, enter_operation, register, resolve
+from crdt.core.causal import Clock, Names, Needs, Op, Seen, Store, Thaw, enter_operation, register, resolve
 from crdt.core.clock import INDEX_BITS, INDEX_MASK, Dot
 from crdt.core.errors import InvalidBytes, InvalidValue
 from crdt.core.hlc import HLC_MAX
 from crdt.core.owner import Owner
+from crdt.core.paged import Paged, in_steps
 from crdt.core.path import SHORT_KEY, Step, as_wire, check_path
 from crdt.core.removal import Totals, TotalsPlain, check_totals, latest, read_totals, write_totals
 from crdt.core.slots import Slot, Slots
@@ -78,6 +79,8 @@ class MapStore(Slots, Store):
            with nothing but what it wrote. Two nodes that make the same child make one child.
     Cost   O(1) a key on the way; removal, join and value O(subtree).
     Source Almeida, Shoker, Baquero 2018 (ORMap); riak_dt_map for keys of (name, type).
+
+    The ``children`` of a large map in a space are ``Paged``, which acts as a dict.
     """
 
     kind = "map"
@@ -88,16 +91,35 @@ class MapStore(Slots, Store):
         if forget:
             self.tidy(key)
 
+    @property
+    def paged(self) -> Paged | None:
+        """The children, if they are stored in blocks."""
+        children: object = self.children
+        return children if type(children) is Paged else None
+
     def live_keys(self) -> list[str]:
         """Keys with something live under them, in canonical order."""
+        if (paged := self.paged) is not None:
+            return list(paged.live_keys())
         return sorted_keys(key for key in self.children if self.shown(key) is not None)
 
     def keys_in_order(self) -> Iterator[str]:
         """All keys, live or not, in the order of Python's strings. The map may change between two of them."""
-        return iter(sorted(self.children))
+        return in_steps(list(self.children)) if (paged := self.paged) is None else paged.keys_in_order()
+
+    def notable_keys(self) -> Iterable[str]:
+        return self.children if (paged := self.paged) is None else paged.notable_keys()
+
+    def _notable_stores(self) -> Iterator[Store]:
+        if self.paged is None:
+            return self.stores()
+        return (store for key in self.notable_keys() for store in self.at(key))
 
     def is_live(self) -> bool:
-        return any(self.shown(key) is not None for key in reversed(self.children))  # old keys are deleted first
+        children: Any = self.children
+        if children.__class__ is Paged:
+            return bool(children.has_live_key())
+        return any(self.shown(key) is not None for key in reversed(children))  # old keys are deleted first
 
     def is_bottom(self) -> bool:
         return not self.children
@@ -124,7 +146,22 @@ class MapStore(Slots, Store):
         return marks
 
     def removed_count(self) -> int:
-        return sum(store.removed_count() for store in self.stores())
+        return sum(store.removed_count() for store in self._notable_stores())
+
+    def mentions(self) -> Iterator[int]:
+        for store in self._notable_stores():
+            if type(store).mentions is not Store.mentions:  # most name no actor
+                yield from store.mentions()
+
+    def copy(self) -> Any:
+        if (paged := self.paged) is not None:
+            return MapStore(self.names, paged.copy())  # type: ignore[arg-type]
+        return super().copy()
+
+    def join(self, other: Slots, mine: Clock, theirs: Clock) -> None:
+        if self.paged is not None:  # a space joins such maps by their blocks, and does not come here
+            self.children = dict(self.children)
+        super().join(other, mine, theirs)
 
     def inside(self) -> Iterator[tuple[Step, Store]]:
         for key in sorted_keys(self.children):
@@ -132,7 +169,10 @@ class MapStore(Slots, Store):
                 yield key, store
 
     def reset(self, by: Dot, seen: Seen, totals: Totals, below: tuple[Step, ...]) -> None:
+        paged = self.paged
         for key in list(self.children):
+            if paged is not None:
+                paged.pin(key)
             for store in self.at(key):
                 store.reset(by, seen, totals, (*below, key))
             self.tidy(key)

@@ -204,6 +204,10 @@ class Map(Objects, Container):
     def __len__(self) -> int:
         return len(self.keys())
 
+    def __bool__(self) -> bool:
+        store = self._doc.find(self._path, MapStore)
+        return store is not None and bool(store.is_live())
+
     def keys(self) -> list[str]:
         """Return the keys, in the same order on every replica."""
         store = self._doc.find(self._path, MapStore)

@@ -1,0 +1,249 @@
+"""Stores the entries of a large map in sorted, compressed blocks that are named by their hashes.
+
+    block    [keys, flags, zlib(bodies)], with one byte of flags and one body for each key
+    body     [actors, [[type, content], …]]: the objects under one key as in a snapshot, with ranks into these actors
+
+A body names its own actors, so its bytes depend on nothing around it, and a block is rewritten without decoding them.
+The keys are not compressed, since most look-ups of a new key only need to learn that it is absent.
+
+A block begins at each key whose hash says so. Replicas that have the same entries therefore have the same blocks, in
+whatever steps they got there, and need to exchange only those that differ. Other boundaries are valid too.
+
+Source  content-defined chunking, Muthitacharoen et al. 2001 (LBFS), applied to sorted keys as in Noms' prolly trees.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import zlib
+from bisect import bisect_right
+from collections import OrderedDict
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
+from heapq import merge
+from itertools import groupby
+from operator import attrgetter, itemgetter
+from typing import Annotated, Any, NamedTuple, TypeAlias
+
+import msgspec
+from msgspec import Meta
+
+from crdt.core.errors import InvalidBytes
+
+BLOCK_ENTRIES = 64  # on average. An edit costs its block: about 4 KB on disk and on a link, and 0.5 ms in a fold
+BLOCK_BYTES = 128 << 10  # of bodies; a block that has so many ends there
+COMPRESSED_BYTES_MAX = 4 << 20  # more are stored as they are, so that a small block cannot inflate to any size
+DIGEST_BYTES = 16
+CACHED_MIN = 2  # whatever the limit of a cache: the keys and the bodies of one block
+OBJECT_BYTES = 64  # what a key or a body takes in memory besides its content
+
+LIVE = 1  # the flag of an entry that has a visible value
+NOTABLE = 2  # it has garbage, a conflict or a bounded counter. Searches for those skip all other entries
+
+Read: TypeAlias = Callable[[bytes], bytes]  # returns the block with this digest
+Write: TypeAlias = Callable[[bytes, bytes], None]  # receives the digest and the bytes of a new block
+_Count: TypeAlias = Annotated[int, Meta(ge=0, lt=1 << 32)]
+
+position_of: Callable[[str], bytes] = msgspec.msgpack.Encoder().encode
+"""The bytes by which a key is sorted in snapshots and blocks: shorter keys come first."""
+
+
+class Block(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """What is known of a block without reading it. ``first`` and ``last`` are the positions of its keys."""
+
+    first: bytes
+    last: bytes
+    count: _Count
+    live: _Count
+    is_notable: bool
+    size: _Count
+    digest: Annotated[bytes, Meta(min_length=DIGEST_BYTES, max_length=DIGEST_BYTES)]
+
+
+class Entry(NamedTuple):
+    """The encoded objects under ``key``. An empty ``body`` stands for none."""
+
+    position: bytes
+    key: str
+    flags: int = 0
+    body: bytes = b""
+
+
+class Contents(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=True):
+    """A block that was read, but not inflated."""
+
+    keys: list[str]
+    flags: bytes
+    compressed: bytes
+
+    def bodies(self) -> list[bytes]:
+        """Raises ``zlib.error`` and msgspec's errors."""
+        limit = max(COMPRESSED_BYTES_MAX, len(self.compressed))
+        return _decode_bodies(zlib.decompressobj().decompress(self.compressed, limit))
+
+    def entries(self) -> Iterator[Entry]:
+        return map(Entry, map(position_of, self.keys), self.keys, self.flags, self.bodies())
+
+
+def index_at(blocks: Sequence[Block], position: bytes) -> int:
+    """The index of the last block that begins at or before ``position``, or else 0."""
+    return max(bisect_right(blocks, position, key=_first) - 1, 0)
+
+
+def entries_in(blocks: Iterable[Block], read: Read) -> Iterator[Entry]:
+    for block in blocks:
+        yield from _decode_contents(read(block.digest)).entries()
+
+
+def checked_entries(block: Block, raw: bytes) -> list[Entry]:
+    """The entries of a peer's block. Raises ``InvalidBytes`` unless ``block`` describes ``raw``, and that is one."""
+    try:
+        contents = _decode_contents(raw)
+        bodies = contents.bodies()
+    except (msgspec.MsgspecError, zlib.error, ValueError) as wrong:
+        raise InvalidBytes(f"bytes that are no block: {wrong}") from None
+    positions = [*map(position_of, contents.keys)]
+    if not len(positions) == len(contents.flags) == len(bodies) > 0 or positions != sorted(set(positions)):
+        raise InvalidBytes("a block whose keys are in disorder")
+    entries = [*map(Entry, positions, contents.keys, contents.flags, bodies)]
+    if _describe(entries, contents.flags, raw) != block:
+        raise InvalidBytes("a block that is not the one that was announced")
+    return entries
+
+
+def unshared(blocks: Iterable[Block], others: Iterable[Block]) -> list[Block]:
+    """The ``blocks`` that are not among ``others``."""
+    known = {block.digest for block in others}
+    return [block for block in blocks if block.digest not in known]
+
+
+def side_by_side(ours: Iterator[Entry], theirs: Iterator[Entry]) -> Iterator[tuple[Entry, Entry]]:
+    """Pairs the entries of two sorted streams by key. A side that lacks the key has an entry without a body."""
+    our = next(ours, None)
+    their = next(theirs, None)
+    while our is not None or their is not None:
+        if our is not None and (their is None or our.position < their.position):
+            yield our, Entry(our.position, our.key)
+            our = next(ours, None)
+        elif their is not None and (our is None or their.position < our.position):
+            yield Entry(their.position, their.key), their
+            their = next(theirs, None)
+        else:
+            assert our is not None and their is not None
+            yield our, their
+            our = next(ours, None)
+            their = next(theirs, None)
+
+
+def rewrite(blocks: Sequence[Block], changes: Iterable[Entry], read: Read, write: Write) -> list[Block]:
+    """Return ``blocks`` with the sorted ``changes`` in place of their entries. Other blocks are not read."""
+    cutter = _Cutter(read, write)
+    done = 0
+    for index, group in groupby(changes, lambda change: index_at(blocks, change.position)):
+        cutter.keep(blocks[done:index])
+        done = index + 1
+        # The merge is stable, so a change comes before the entry that it replaces.
+        previous = b""
+        for entry in merge(group, entries_in(blocks[index:done], read), key=itemgetter(0)):
+            if entry.body and entry.position != previous:
+                cutter.add(entry)
+            previous = entry.position
+    cutter.keep(blocks[done:])
+    cutter.cut()
+    return cutter.blocks
+
+
+class _Cutter:
+    """Collects sorted entries, and cuts them into ``blocks``."""
+
+    def __init__(self, read: Read, write: Write) -> None:
+        self.blocks: list[Block] = []
+        self._read = read
+        self._write = write
+        self._entries: list[Entry] = []
+        self._size = 0
+
+    def keep(self, unchanged: Sequence[Block]) -> None:
+        if unchanged:
+            self.cut()
+            self.blocks += unchanged
+
+    def add(self, entry: Entry) -> None:
+        is_boundary = zlib.crc32(entry.position) % BLOCK_ENTRIES == 0
+        if not is_boundary and not self._entries and self.blocks:
+            # The key that began this block was deleted, so the block before it continues.
+            self._entries = list(entries_in([self.blocks.pop()], self._read))
+            self._size = sum(len(earlier.body) for earlier in self._entries)
+        if is_boundary or self._size >= BLOCK_BYTES:
+            self.cut()
+        self._entries.append(entry)
+        self._size += len(entry.body)
+
+    def cut(self) -> None:
+        """End the current block, if it has entries."""
+        if not self._entries:
+            return
+        _, keys, flags, bodies = zip(*self._entries, strict=True)
+        packed = _encode(bodies)
+        compressed = zlib.compress(packed, 1 if len(packed) <= COMPRESSED_BYTES_MAX else 0)
+        raw = _encode((keys, bytes(flags), compressed))
+        block = _describe(self._entries, bytes(flags), raw)
+        self._write(block.digest, raw)
+        self.blocks.append(block)
+        self._entries = []
+        self._size = 0
+
+
+def _describe(entries: list[Entry], flags: bytes, raw: bytes) -> Block:
+    live = sum([flag & LIVE for flag in flags])
+    is_notable = any(flag & NOTABLE for flag in set(flags))
+    digest = hashlib.sha256(raw).digest()[:DIGEST_BYTES]
+    return Block(entries[0].position, entries[-1].position, len(entries), live, is_notable, len(raw), digest)
+
+
+class BlockCache:
+    """Keeps about ``bytes_max`` of decoded blocks. Beyond that, the least recently used are dropped.
+
+    A program may read a space from another thread, so no step here relies on the one before it.
+    """
+
+    def __init__(self, bytes_max: int = 0) -> None:
+        self.size = 0
+        self._bytes_max = bytes_max
+        self._items: OrderedDict[object, tuple[Any, int]] = OrderedDict()
+
+    def contents(self, block: Block, read: Read) -> Contents:
+        contents: Contents | None = self._get(block.digest)
+        if contents is None:
+            contents = _decode_contents(read(block.digest))
+            self._put(block.digest, contents, block.size + OBJECT_BYTES * block.count)
+        return contents
+
+    def bodies(self, block: Block, contents: Contents) -> list[bytes]:
+        bodies: list[bytes] | None = self._get((block.digest,))
+        if bodies is None:
+            bodies = contents.bodies()
+            self._put((block.digest,), bodies, sum(map(len, bodies)) + OBJECT_BYTES * block.count)
+        return bodies
+
+    def _get(self, name: object) -> Any:
+        try:
+            self._items.move_to_end(name)
+            return self._items[name][0]
+        except KeyError:
+            return None
+
+    def _put(self, name: object, value: object, size: int) -> None:
+        item = (value, size)
+        if self._items.setdefault(name, item) is item:
+            self.size += size
+        with suppress(KeyError):
+            while self.size > self._bytes_max and len(self._items) > CACHED_MIN:
+                _, (_, freed) = self._items.popitem(last=False)
+                self.size -= freed
+
+
+_first = attrgetter("first")
+_encode = msgspec.msgpack.Encoder().encode
+_decode_contents = msgspec.msgpack.Decoder(Contents).decode
+_decode_bodies = msgspec.msgpack.Decoder(list[bytes]).decode

@@ -1,0 +1,287 @@
+"""The children of a large map: blocks that are read on demand, and above them the entries that were written since.
+
+An entry is looked up in three layers, as in a log-structured merge tree:
+
+    written  objects that operations change in place. ``pin`` puts an entry here before an operation touches it
+    frozen   what was written before the last checkpoint. A thread encodes it meanwhile, so it is only ever copied
+    blocks   the base of the space
+
+An object that ``get`` returns from a lower layer is a temporary copy. It stays the same object while it is among the
+few that were read last, which is long enough for a handle to find it, write to it and look at it again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, MutableMapping, Sequence
+from heapq import merge
+from itertools import chain, groupby
+from typing import Any, TypeAlias
+
+import msgspec
+
+from crdt.core.actors import ActorTable
+from crdt.core.blocks import (
+    LIVE,
+    NOTABLE,
+    Block,
+    BlockCache,
+    Read,
+    entries_in,
+    index_at,
+    position_of,
+    side_by_side,
+    unshared,
+)
+from crdt.core.causal import Thaw
+from crdt.core.clock import SEQ_MAX
+from crdt.core.slots import Slot, Slots, copy_slot, stores_in
+from crdt.core.value import DEPTH_MAX, KEY_BYTES_MAX
+
+OWN_CACHE_BYTES = 4 << 20  # of a document that is used for one fold or export
+RECENT_MAX = 16  # decoded entries of one map
+SORTED_KEYS = 4096  # in one call, which keeps all other threads waiting
+END = b"\xff"  # a position after all keys
+
+Layer: TypeAlias = "dict[str, Slot | None]"  # None: the key was deleted
+
+_UNKNOWN: Any = object()
+decode_body = msgspec.msgpack.Decoder(tuple[list[str], list[tuple[str, msgspec.Raw]]]).decode
+
+
+def no_blocks(digest: bytes) -> bytes:
+    """The ``Read`` of a state that has no paged maps."""
+    raise KeyError(digest)
+
+
+class Pager:
+    """Reads the blocks of one document, and makes objects of their entries."""
+
+    def __init__(self, names: ActorTable, clock: list[int], read: Read = no_blocks) -> None:
+        self.names = names
+        self.read = read
+        self.cache = BlockCache(OWN_CACHE_BYTES)  # a node gives its live documents one that they share
+        self._clock = clock
+
+    def decode(self, body: bytes, depth: int = DEPTH_MAX, counts: Callable[[str], int] | None = None) -> Slot:
+        """The objects of an entry. Those of a peer must lie within ``depth`` and the ``counts`` of its clock.
+
+        Raises ``InvalidBytes``, ``UnknownOperation`` and msgspec's errors.
+        """
+        actors, objects = decode_body(body)
+        indices = [*map(self.names.intern, actors)]
+        if len(self._clock) < len(self.names):  # a bounded counter can name an actor that has not written
+            self._clock += [0] * (len(self.names) - len(self._clock))
+        thaw = Thaw(indices, [SEQ_MAX] * len(actors) if counts is None else [*map(counts, actors)])
+        holder = Slots(self.names)
+        for kind, content in objects:
+            holder.enter("", kind, content, thaw, depth)
+        return holder.children[""]
+
+
+class Paged(MutableMapping[str, Slot]):
+    """See the module. Its iterators tolerate changes between two keys, also a new base. They may then miss a key that
+    was added, or return one that was deleted. Reading raises what ``Pager.read`` raises."""
+
+    __slots__ = ("_count", "_live", "_recent", "blocks", "frozen", "pager", "written")
+
+    def __init__(self, pager: Pager, blocks: Sequence[Block], written: Layer) -> None:
+        """At most one of ``blocks`` and ``written`` has entries."""
+        self.pager = pager
+        self.blocks = blocks
+        self.frozen: Layer = {}
+        self.written = written
+        self._recent: Layer = {}
+        self._count = len(written) + sum([block.count for block in blocks])
+        self._live = sum([block.live for block in blocks])  # of the blocks alone
+
+    # -- entries -------------------------------------------------------------------------------------------------------
+
+    def get(self, key: Any, default: Any = None) -> Any:
+        slot = self.written.get(key, _UNKNOWN)
+        if slot is _UNKNOWN:
+            slot = self._recent.pop(key, _UNKNOWN)
+            if slot is _UNKNOWN:
+                slot = self._load(key)
+                if len(self._recent) >= RECENT_MAX:
+                    self._recent = dict([*self._recent.items()][RECENT_MAX // 2 :])
+            self._recent[key] = slot
+        return default if slot is None else slot
+
+    def _load(self, key: str) -> Slot | None:
+        frozen = self.frozen
+        if key in frozen:
+            slot = frozen[key]
+            return None if slot is None else copy_slot(slot)
+        body = self._body(key)
+        return None if body is None else self.pager.decode(body)
+
+    def encoded(self, key: str) -> bytes | None:
+        """The body of the entry, for a reader that needs no objects. None: it is absent, or must be read by ``get``."""
+        return None if key in self.written or key in self.frozen else self._body(key)
+
+    def _body(self, key: str) -> bytes | None:
+        blocks = self.blocks
+        try:
+            position = position_of(key)
+        except (TypeError, ValueError, OverflowError):  # no map has such a key
+            return None
+        if not blocks or position > blocks[-1].last:
+            return None
+        block = blocks[index_at(blocks, position)]
+        if not block.first <= position <= block.last:
+            return None
+        cache = self.pager.cache
+        contents = cache.contents(block, self.pager.read)
+        try:
+            at = contents.keys.index(key)
+        except ValueError:
+            return None
+        return cache.bodies(block, contents)[at]
+
+    def pin(self, key: str) -> None:
+        """Keep the objects under ``key`` in memory, since an operation is about to change them."""
+        if key not in self.written:
+            slot = self._recent.pop(key, _UNKNOWN)
+            self.written[key] = self._load(key) if slot is _UNKNOWN else slot
+
+    def __getitem__(self, key: str) -> Slot:
+        slot: Slot | None = self.get(key)
+        if slot is None:
+            raise KeyError(key)
+        return slot
+
+    def __contains__(self, key: object) -> bool:
+        return self.get(key) is not None
+
+    def __setitem__(self, key: str, slot: Slot) -> None:
+        self.pin(key)
+        self._count += self.written[key] is None
+        self.written[key] = slot
+
+    def __delitem__(self, key: str) -> None:
+        self.pin(key)
+        if self.written[key] is None:
+            raise KeyError(key)
+        self._count -= 1
+        self.written[key] = None
+
+    def __len__(self) -> int:
+        return self._count
+
+    # -- keys ----------------------------------------------------------------------------------------------------------
+
+    def __iter__(self) -> Iterator[str]:
+        """In the order of their positions."""
+        return self._merged(self.stored_keys(), in_steps(self.changed_keys(), position_of), position_of)
+
+    def keys_in_order(self) -> Iterator[str]:
+        """In the order of Python's strings. Blocks have one such run for each length of keys."""
+        longest = min(len(self.blocks[-1].last), KEY_BYTES_MAX) if self.blocks else -1
+        starts = [position_of("\0" * length) for length in range(longest + 2)]
+        runs = map(self.stored_keys, starts, starts[1:])
+        return self._merged(merge(*runs), in_steps(self.changed_keys()))
+
+    def live_keys(self) -> Iterator[str]:
+        """Those with a visible value, in the order of their positions."""
+        keys = self._merged(self.stored_keys(flag=LIVE), in_steps(self.changed_keys(), position_of), position_of)
+        return (key for key in keys if not self._is_changed(key) or self._shows(key))
+
+    def notable_keys(self) -> Iterator[str]:
+        """Those that may have garbage, a conflict or a bounded counter, in the order of their positions."""
+        return self._merged(self.stored_keys(flag=NOTABLE), in_steps(self.changed_keys(), position_of), position_of)
+
+    def has_live_key(self) -> bool:
+        if self._live > len(self.written) + len(self.frozen):
+            return True
+        if any(map(self._shows, chain(reversed(self.written), reversed(self.frozen)))):  # old keys are deleted first
+            return True
+        return not all(map(self._is_changed, self.stored_keys(flag=LIVE)))
+
+    def changed_keys(self) -> list[str]:
+        """The keys for which the blocks are out of date. Some may appear twice."""
+        return [*self.written, *self.frozen]
+
+    def stored_keys(self, start: bytes = b"", end: bytes = END, flag: int = 0) -> Iterator[str]:
+        """The keys in the blocks from the position ``start`` to before ``end``. With ``flag``, those that have it."""
+        while (block := self._block_from(start, flag)) is not None and block.first < end:
+            contents = self.pager.cache.contents(block, self.pager.read)
+            keys = contents.keys
+            if flag:
+                keys = [key for key, flags in zip(keys, contents.flags, strict=True) if flags & flag]
+            if block.first < start or block.last >= end:
+                keys = [key for key in keys if start <= position_of(key) < end]
+            yield from keys
+            start = block.last + b"\0"
+
+    def _block_from(self, start: bytes, flag: int) -> Block | None:
+        blocks = self.blocks
+        for index in range(index_at(blocks, start), len(blocks)):
+            block = blocks[index]
+            if block.last >= start and (not flag or (block.live if flag == LIVE else block.is_notable)):
+                return block
+        return None
+
+    def _merged(self, stored: Iterable[str], changed: Iterable[str], order: Any = None) -> Iterator[str]:
+        for key, _ in groupby(merge(stored, changed, key=order)):
+            if self.written.get(key, self.frozen.get(key, _UNKNOWN)) is not None:
+                yield key
+
+    def _is_changed(self, key: str) -> bool:
+        return key in self.written or key in self.frozen
+
+    def _shows(self, key: str) -> bool:
+        return any(store.is_live() for store in stores_in(self.get(key)))
+
+    # -- checkpoints ---------------------------------------------------------------------------------------------------
+
+    def freeze(self) -> None:
+        """Let nothing change the objects that were written so far. ``frozen`` is another dict if it has changed."""
+        if self.written:
+            self.frozen = self.frozen | self.written if self.frozen else self.written
+            self.written = {}
+            self._recent = {}
+
+    def rebase(self, blocks: Sequence[Block], frozen: Layer) -> None:
+        """``blocks`` take the place of the present ones, and include ``frozen``."""
+        self.blocks = blocks
+        self._live = sum([block.live for block in blocks])
+        if self.frozen is frozen:
+            self.frozen = {}
+
+    def copy(self) -> Paged:
+        twin = Paged(self.pager, (), {})
+        twin.blocks = self.blocks
+        twin.frozen = self.frozen
+        twin.written = {key: None if slot is None else copy_slot(slot) for key, slot in self.written.items()}
+        twin._count = self._count
+        twin._live = self._live
+        return twin
+
+
+def in_steps(keys: list[str], order: Any = None) -> Iterator[str]:
+    """``keys`` in their order, sorted by many short calls."""
+    runs = [sorted(keys[at : at + SORTED_KEYS], key=order) for at in range(0, len(keys), SORTED_KEYS)]
+    return iter(runs[0]) if len(runs) == 1 else merge(*runs, key=order)
+
+
+def blocks_of(children: object) -> Sequence[Block]:
+    """The blocks of a map, given its children."""
+    return children.blocks if type(children) is Paged else ()
+
+
+def keys_in_memory(children: Any) -> list[str]:
+    """The keys of a map for which it has no blocks, or only outdated ones."""
+    return children.changed_keys() if type(children) is Paged else list(children)
+
+
+def differing_keys(old: Any, new: Any) -> Iterator[str | None]:
+    """The keys that may differ between the children of two maps, some of them twice. None marks a step of the work.
+
+    It compares both as they are at this call, so their blocks must stay readable.
+    """
+    in_memory = chain(keys_in_memory(old), keys_in_memory(new))
+    streams = [
+        entries_in(unshared(ours.blocks, blocks_of(theirs)), ours.pager.read) if type(ours) is Paged else iter(())
+        for ours, theirs in ((old, new), (new, old))
+    ]
+    return chain(in_memory, (None if before == now else now.key for before, now in side_by_side(*streams)))

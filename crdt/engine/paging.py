@@ -1,0 +1,312 @@
+"""Splits the state of a document into a trunk and the blocks of its large maps, and joins such states.
+
+Large maps are paged at two kinds of places: under a top-level key, and as a section of a table's marks. All else is the
+*trunk*, an ordinary snapshot that has the clock and is read whole. So the paged maps of two states never contain one
+another, and an operation finds its entry by the first steps of its path.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import pairwise
+from typing import TYPE_CHECKING, NamedTuple, TypeAlias
+
+from crdt.core.actors import ActorTable
+from crdt.core.blocks import (
+    Block,
+    Entry,
+    Read,
+    Write,
+    checked_entries,
+    entries_in,
+    position_of,
+    rewrite,
+    side_by_side,
+    unshared,
+)
+from crdt.core.errors import InvalidBytes, InvalidValue
+from crdt.core.marks import DEFAULT_MARKS, TABLE_MARKS
+from crdt.core.paged import Layer, Paged, Pager, decode_body, in_steps
+from crdt.core.slots import Slots
+from crdt.core.value import DEPTH_MAX, check_key
+from crdt.engine import snapshot as snapshots
+from crdt.engine.differences import weight_of
+from crdt.engine.entries import EntryChecker, EntryEncoder
+from crdt.engine.retirement import Root
+from crdt.engine.tree import find
+from crdt.types.map import MapStore
+
+if TYPE_CHECKING:
+    from crdt.engine.writer import Writer
+
+PAGED_MIN = 1024  # entries from which on a map is paged; a smaller one is read whole in about 10 ms
+RELEASED_ENTRIES = 4096  # freed in one step, in a few milliseconds
+
+MapPath: TypeAlias = tuple[str, ...]
+Maps: TypeAlias = Mapping[MapPath, Sequence[Block]]
+
+
+def pageable_maps(root: MapStore) -> Iterator[tuple[MapPath, MapStore]]:
+    """The maps at the places where they are paged if they are large."""
+    for key, slot in root.children.items():
+        store = root.child(key, MapStore) if type(slot) is MapStore or type(slot) is dict else None
+        if store is None or key == DEFAULT_MARKS:
+            continue
+        if not key.startswith(TABLE_MARKS):
+            yield (key,), store
+            continue
+        for section in store.children:
+            if (inner := store.child(section, MapStore)) is not None:
+                yield (key, section), inner
+
+
+def is_large(store: MapStore) -> bool:
+    """Whether the next checkpoint has this map in blocks."""
+    return store.paged is not None or len(store.children) >= PAGED_MIN
+
+
+def has_large_maps(doc: Writer) -> bool:
+    return any(is_large(store) for _, store in pageable_maps(doc._root))
+
+
+def maps_in(doc: Writer) -> Maps:
+    """The blocks that ``doc`` reads from."""
+    stores = pageable_maps(doc._root) if doc.has_paged_maps else ()
+    return {path: store.paged.blocks for path, store in stores if store.paged is not None}
+
+
+def blocks_in(maps: Maps) -> Iterator[Block]:
+    for blocks in maps.values():
+        yield from blocks
+
+
+def attach(doc: Writer, maps: Maps) -> None:
+    """Add the paged maps to a document that was loaded from their trunk."""
+    for path, blocks in maps.items():
+        store = doc.holders(path)[-1].open(path[-1], MapStore)
+        store.children = Paged(doc.pager, blocks, {})
+        doc.has_paged_maps = True
+
+
+def _freeze(doc: Writer) -> dict[MapPath, Paged]:
+    """Page the large maps, and freeze what was written to them."""
+    doc._settled()
+    doc._tell()
+    found = {}
+    for path, store in pageable_maps(doc._root):
+        if not is_large(store):
+            continue
+        paged = store.paged
+        if paged is None:
+            paged = Paged(doc.pager, [], store.children)  # type: ignore[arg-type]
+            store.children = paged  # type: ignore[assignment]
+            doc.has_paged_maps = True
+        paged.freeze()
+        found[path] = paged
+    return found
+
+
+def trunk_of(root: Root, paths: Sequence[MapPath]) -> Root:
+    """``root`` without the maps at ``paths``. It shares all other objects with that."""
+    trunk = Root(root.names, dict(root.children), root.closed, root.forgets)
+    for key in {path[0] for path in paths if len(path) > 1}:
+        marks = root.child(key, MapStore)
+        _put_map(trunk, key, MapStore(root.names, dict(marks.children)))
+    for path in paths:
+        _take_map(trunk, path)
+    return trunk
+
+
+def _put_map(holder: MapStore, key: str, store: MapStore | None) -> None:
+    """Replace or remove the map under ``key``, without changing its slot, which may be shared."""
+    stores = {other.kind: other for other in holder.at(key) if type(other) is not MapStore}
+    if store is not None:
+        stores[store.kind] = store
+    if stores:
+        holder.children[key] = stores if len(stores) > 1 else stores.popitem()[1]
+    else:
+        del holder.children[key]
+
+
+def _take_map(root: MapStore, path: MapPath) -> MapStore | None:
+    """Remove the map at ``path``, and return it."""
+    store: MapStore | None = find(root, path, MapStore)
+    if store is not None:
+        holder = find(root, path[:-1], MapStore)
+        _put_map(holder, path[-1], None)
+        if holder is not root and not holder.children:
+            _put_map(root, path[0], None)
+    return store
+
+
+class _Frozen(NamedTuple):
+    blocks: Sequence[Block]
+    entries: Layer
+
+
+class Checkpoint:
+    """The state of a document at one moment. The document may go on while a thread encodes it.
+
+    Taking it costs the encoding of the trunk, and nothing for the paged maps. ``trunk`` is None if it has more than
+    ``weight_max`` elements: then the caller has to reach the same state in another way.
+    """
+
+    def __init__(self, doc: Writer, weight_max: int | None = None) -> None:
+        self._names = doc.actors
+        self._maps = {path: _Frozen(paged.blocks, paged.frozen) for path, paged in _freeze(doc).items()}
+        trunk = trunk_of(doc._root, list(self._maps))
+        self.trunk: bytes | None = None
+        if weight_max is None or weight_of(trunk, weight_max) <= weight_max:
+            # Each entry names its own actors, so those that only a paged map mentions are not needed here.
+            self.trunk = snapshots.write(trunk, doc.actors, doc._clock, doc.hlc.now)
+
+    def encode_maps(self, read: Read, write: Write) -> dict[MapPath, Sequence[Block]]:
+        """The blocks of the paged maps. Only those with written entries are read, and passed to ``write`` anew."""
+        encoder = EntryEncoder(self._names)
+        maps: dict[MapPath, Sequence[Block]] = {}
+        for path, (blocks, entries) in sorted(self._maps.items()):
+            changes = (encoder.encode(key, entries[key]) for key in in_steps(list(entries), position_of))
+            if rewritten := rewrite(blocks, changes, read, write):
+                maps[path] = rewritten
+        return maps
+
+    def rebase(self, doc: Writer, maps: Maps) -> None:
+        """Let ``doc`` read from ``maps``, which have the state of this checkpoint, and forget what these include."""
+        doc._settled()
+        for path, frozen in self._maps.items():
+            store = find(doc._root, path, MapStore)
+            paged = None if store is None else store.paged
+            if paged is None or paged.blocks is not frozen.blocks:
+                continue  # it was deleted since, so what is there now has no part in these blocks
+            if path in maps:
+                paged.rebase(maps[path], frozen.entries)
+            else:  # a replay has found it small enough for the trunk
+                store.children = dict(paged)
+
+    def release(self, doc: Writer) -> Iterator[None]:
+        """After ``rebase``: free the objects that ``doc`` has forgotten, a few in each step."""
+        in_use = [store.paged.frozen for _, store in pageable_maps(doc._root) if store.paged is not None]
+        for _, entries in self._maps.values():
+            while entries and not any(entries is layer for layer in in_use):
+                for _ in range(min(len(entries), RELEASED_ENTRIES)):
+                    entries.popitem()
+                yield
+
+
+def frozen_copy(doc: Writer, copy: Writer) -> None:
+    """Give ``copy``, a new document of the same actor, the state of ``doc``. It shares their blocks, and another thread
+    may read it while ``doc`` goes on."""
+    _freeze(doc)
+    copy.actors.forget(0)
+    for name in doc.actors.names:
+        copy.actors.intern(name)
+    copy.index = doc.index
+    copy._clock[:] = doc._clock
+    copy.hlc.now = doc.hlc.now
+    copy.pager.read = doc.pager.read
+    copy.has_paged_maps = doc.has_paged_maps
+    copy._root = doc._root.copy()
+    copy._root.closed = dict(doc._root.closed)
+    copy._root.forgets = doc._root.forgets
+    for _, store in pageable_maps(copy._root):
+        if store.paged is not None:
+            store.paged.pager = copy.pager
+
+
+# -- the states of peers -----------------------------------------------------------------------------------------------
+
+
+def check_maps(trunk: Writer, maps: Maps) -> None:
+    """Raise ``InvalidBytes`` unless these can be the paged maps of ``trunk``. No block is read."""
+    for path, blocks in maps.items():
+        try:
+            for key in path:
+                check_key(key)
+        except InvalidValue as wrong:
+            raise InvalidBytes(str(wrong)) from None
+        length = 2 if path and path[0].startswith(TABLE_MARKS) else 1
+        if len(path) != length or path[0] == DEFAULT_MARKS or find(trunk._root, path, MapStore) is not None:
+            raise InvalidBytes("blocks at a place that has none")
+        if not blocks or any(earlier.last >= later.first for earlier, later in pairwise(blocks)):
+            raise InvalidBytes("blocks that are in disorder")
+
+
+def check_blocks(maps: Maps, clock: Mapping[str, int], read: Read) -> None:
+    """Raise ``InvalidBytes`` or ``UnknownOperation`` unless a state with this ``clock`` may have these blocks."""
+    checker = EntryChecker(clock)
+    for path, blocks in maps.items():
+        for block in blocks:
+            for entry in checked_entries(block, read(block.digest)):
+                checker.check(entry, DEPTH_MAX - len(path))
+
+
+class Side(NamedTuple):
+    """One of two states that are joined: a document that was loaded from its trunk, and its paged maps."""
+
+    trunk: Writer
+    maps: Maps
+
+    @property
+    def clock(self) -> dict[str, int]:
+        return dict(zip(self.trunk.actors.names, self.trunk._clock, strict=True))
+
+    def take_entries(self, path: MapPath, other: Side, read: Read) -> Iterator[Entry]:
+        """The entries at ``path``, except those in blocks that ``other`` has too. They leave the trunk."""
+        if path in self.maps:
+            return entries_in(unshared(self.maps[path], other.maps.get(path, ())), read)
+        store = _take_map(self.trunk._root, path)
+        children = {} if store is None else store.children
+        encoder = EntryEncoder(self.trunk.actors)
+        return (encoder.encode(key, children[key]) for key in in_steps(list(children), position_of))
+
+
+def join_maps(ours: Side, theirs: Side, read: Read, write: Write) -> dict[MapPath, Sequence[Block]]:
+    """Join the maps that are paged on either side. The caller joins what is left in the trunks.
+
+    An entry that both sides have is its own join, so the blocks that they share are not read.
+    """
+    maps: dict[MapPath, Sequence[Block]] = {}
+    for path in sorted({*ours.maps, *theirs.maps}):
+        kept, added = (theirs, ours) if path in theirs.maps else (ours, theirs)
+        pairs = side_by_side(kept.take_entries(path, added, read), added.take_entries(path, kept, read))
+        join = _EntryJoin(kept.clock, added.clock)
+        if blocks := rewrite(kept.maps[path], join.changes(pairs), read, write):
+            maps[path] = blocks
+    return maps
+
+
+class _EntryJoin:
+    """Joins the entries of two states with these clocks."""
+
+    def __init__(self, kept: dict[str, int], added: dict[str, int]) -> None:
+        self._is_known = all(count <= kept.get(actor, 0) for actor, count in added.items())
+        self._added = added
+        names = ActorTable()
+        for actor in (*kept, *added):
+            names.intern(actor)
+        self._clocks = [[clock.get(actor, 0) for actor in names.names] for clock in (kept, added)]
+        self._pager = Pager(names, self._clocks[0])
+        self._encoder = EntryEncoder(names)
+
+    def changes(self, pairs: Iterator[tuple[Entry, Entry]]) -> Iterator[Entry]:
+        """What the join changes on the side that is kept."""
+        if self._is_known:
+            return  # the usual case of a member that returns, for which no block is read
+        for kept, added in pairs:
+            if kept == added or (not added.body and self._is_unseen(kept)):
+                continue
+            if (joined := self._join(kept, added)) != kept:
+                yield joined
+
+    def _is_unseen(self, entry: Entry) -> bool:
+        """Whether the other side has seen nothing of its actors, and so cannot have removed any of it."""
+        actors, _ = decode_body(entry.body)
+        return not any(map(self._added.get, actors))
+
+    def _join(self, kept: Entry, added: Entry) -> Entry:
+        ours, theirs = (
+            Slots(self._pager.names, {"": self._pager.decode(entry.body)} if entry.body else {})
+            for entry in (kept, added)
+        )
+        ours.join(theirs, *self._clocks)
+        return self._encoder.encode(kept.key, ours.children.get(""))
