@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Hashable, Iterable, Mapping
 from dataclasses import is_dataclass
-from datetime import date, datetime
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from enum import Enum
 from functools import lru_cache
@@ -29,6 +29,8 @@ from crdt.typed.plain import SCALARS, unchecked_plain
 from crdt.typed.round_trip import changes, refuse_losses
 from crdt.types.placeholders import EMPTY
 
+FLAT_CLASSES = frozenset({*SCALARS, Decimal, date, datetime, time, timedelta})
+
 _STEP = re.compile(r"\[(\d+)\]|\['?([^\]']*)'?\]|\.([^.\[]+)")
 _INTEGER = re.compile(r"-?\d{1,20}")
 
@@ -36,7 +38,7 @@ _INTEGER = re.compile(r"-?\d{1,20}")
 Sources: TypeAlias = dict[int, tuple[Any, Value]]  # an object of the program and its plain dict, by the `id` of that
 
 
-class PlainModel(Protocol):
+class PlainModel(Hashable, Protocol):
     """What a table of plain values needs of a model."""
 
     shape: Shape
@@ -55,6 +57,7 @@ class Model:
         self._converter = converter
         root = self.root = converter.root
         self.cls = root.cls
+        self.all_forms = converter.forms
         self.name = type_name(root.annotation)
         shapes = Shapes(root)
         self.shape = shapes.root
@@ -68,6 +71,10 @@ class Model:
         is_nested = any(part.fields for form in self.forms.values() for part in form.below())
         self._needs_fitting = shapes.has_items or is_particular
         self._needs_walk = shapes.has_items or is_nested
+        # Such a record shares nothing with its plain form, and has no code that could run twice.
+        has_only_scalars = all(without_none(form).cls in FLAT_CLASSES for form in self.forms.values())
+        is_plain = root.kind == "structure" and not hasattr(self.cls, "__post_init__") and not is_particular
+        self._is_flat = has_only_scalars and is_plain and root.is_native
 
     def plain(self, record: Any, sources: Sources) -> Value:
         """The plain form of a record, with all its fields. Adds to ``sources``."""
@@ -106,6 +113,11 @@ class Model:
 
     def record(self, plain: Value) -> Any:
         """Raises ``InvalidValue``."""
+        if self._is_flat and type(plain) is dict:
+            try:
+                return msgspec.convert(plain, self.root.annotation)
+            except msgspec.ValidationError:
+                pass  # the general way has the better error
         plain = _as_value(plain)  # a copy, since the record shares its untyped parts, and the program changes them
         if self._needs_fitting:
             plain = _fitted(self._converter.root, self.shape, plain)
@@ -239,6 +251,8 @@ def _as_value(plain: Any) -> Value:
         return [item if type(item) in SCALARS else _as_value(item) for item in plain]
     if type(plain) is not dict:
         return plain
+    if SCALARS.issuperset(map(type, plain.values())) and int not in map(type, plain):  # a flat record
+        return plain.copy()
     return {
         str(key) if type(key) is int else key: entry if type(entry) in SCALARS else _as_value(entry)
         for key, entry in plain.items()

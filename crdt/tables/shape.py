@@ -36,6 +36,11 @@ class Shape:
         """Whether there may be another model inside this one."""
         return any(field.fields or field.entries is not None for field in self.fields.values())
 
+    @cached_property
+    def is_flat(self) -> bool:
+        """Whether it is a model whose fields are all registers."""
+        return self.entries is None and all(field.kind == "register" for field in self.fields.values())
+
     def at(self, key: str) -> Shape:
         return self.fields.get(key) or self.entries or REGISTER
 

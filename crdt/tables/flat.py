@@ -1,0 +1,144 @@
+"""Reads and creates flat records, whose fields are all registers, in a fifth of the time of the general way.
+
+The results and the operations are those of ``reading`` and ``writing``. Whatever is unusual is left to these.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Literal
+
+import msgspec
+
+from crdt.core.clock import INDEX_BITS, ONE
+from crdt.core.errors import InvalidValue
+from crdt.core.hlc import WEAK_STAMPS
+from crdt.core.marks import DEFAULT_MARKS, RECORDS, TABLE_MARKS
+from crdt.core.paged import Paged
+from crdt.core.path import SHORT_KEY
+from crdt.core.value import Value, pack, unpack
+from crdt.engine.writer import NAMES_UNCHECKED, Writer
+from crdt.tables.reading import PARTS, Stored
+from crdt.types.map import MapStore
+from crdt.types.register import RegisterStore, Write
+
+RECORD_BYTES_MAX = 64 << 10  # of the values of a record whose change surely fits a frame
+FIELDS_MAX = 256  # likewise
+NO_PARTS = pack([])
+
+_UNCHECKED = frozenset({str, int, bool, bytes, type(None)})  # the encoder refuses those that are no values
+_encode = msgspec.msgpack.Encoder().encode
+_OneWrite = tuple[tuple[int, int, int, bytes]]
+_decode_mark = msgspec.msgpack.Decoder(tuple[msgspec.Raw, tuple[tuple[Literal["register"], _OneWrite]]]).decode
+_decode_record = msgspec.msgpack.Decoder(
+    tuple[msgspec.Raw, tuple[tuple[Literal["map"], list[tuple[str, Literal["register"], _OneWrite]]]]]
+).decode
+
+
+def plain_record(doc: Writer, key: str, id: str) -> Value:
+    """The record as plain values, or ``ABSENT``."""
+    if doc.on_access is not None:
+        doc.on_access()
+    table = doc._root.children.get(key)
+    marks = doc._root.children.get(TABLE_MARKS + key)
+    if type(table) is MapStore and type(marks) is MapStore and _has_no_parts(marks, id):
+        try:
+            fields = _fields(table.children, id)
+        except msgspec.ValidationError:
+            fields = None
+        if fields:
+            return fields
+    return Stored(doc, key, id).value
+
+
+def _has_no_parts(marks: MapStore, id: str) -> bool:
+    """Whether one write has created the record without parts, and no edit has added one."""
+    records: Any = marks.children.get(RECORDS)
+    parts: Any = marks.children.get(PARTS)
+    if type(records) is not MapStore or (parts is not None and (type(parts) is not MapStore or id in parts.children)):
+        return False
+    if (body := _encoded(records.children, id)) is None:
+        mark = records.children.get(id)
+        return type(mark) is RegisterStore and not mark.more and mark.last is not None and mark.last[2] == NO_PARTS
+    try:
+        _, ((_, ((_, _, _, raw),)),) = _decode_mark(body)
+    except msgspec.ValidationError:
+        return False
+    return raw == NO_PARTS
+
+
+def _fields(records: Any, id: str) -> dict[str, Value] | None:
+    """None unless each field has one ordinary write. Raises ``ValidationError`` for some of those cases."""
+    fields = {}
+    if (body := _encoded(records, id)) is not None:
+        _, ((_, registers),) = _decode_record(body)
+        for field, _, ((_, _, stamp, raw),) in sorted(registers):
+            if stamp in WEAK_STAMPS:
+                return None
+            fields[field] = unpack(raw)
+        return fields
+    record = records.get(id)
+    for field, slot in sorted(record.children.items()) if type(record) is MapStore else ():
+        if type(slot) is not RegisterStore or slot.more or slot.last is None or slot.last[1] in WEAK_STAMPS:
+            return None
+        fields[field] = unpack(slot.last[2])
+    return fields
+
+
+def _encoded(children: Any, id: str) -> bytes | None:
+    return children.encoded(id) if type(children) is Paged else None
+
+
+def create_flat(doc: Writer, key: str, id: str, fields: dict[str, Value]) -> bool:
+    """Store a record under a new ``id``, as one change. False: it needs the general way, and nothing has changed."""
+    if doc.on_access is not None:
+        doc.on_access()
+    root = doc._root
+    marks_key = TABLE_MARKS + key
+    table = root.children.get(key)
+    marks = root.children.get(marks_key)
+    if type(table) is not MapStore or type(marks) is not MapStore or RECORDS not in marks.children:
+        return False
+    if doc._transaction is not None or doc.check_op is not None or len(doc._news) > NAMES_UNCHECKED:
+        return False
+    if DEFAULT_MARKS in root.children and doc.find((DEFAULT_MARKS, key, id), MapStore) is not None:
+        return False
+    for section in (table, *marks.children.values()):
+        if type(section) is not MapStore or section.children.get(id) is not None:
+            return False
+    raws = packed_fields(fields)
+    if raws is None:
+        return False
+
+    if doc.guard is not None:
+        doc.guard()
+    if root.closed:
+        doc.require_open()
+    doc._tell()
+    if doc.before_write is not None:
+        doc.before_write((key, id))
+    doc._names, doc._refs = {}, []
+    seq = doc._clock[doc.index] + 1
+    stamp = doc.hlc.tick()
+    dot = seq << INDEX_BITS | doc.index
+    ops: list[Any] = []
+    registers: dict[str, Any] = {}
+    for field, raw in zip(fields, raws, strict=True):
+        ops.append(Write((key, id, field), raw, ()))
+        registers[field] = RegisterStore((dot, stamp, raw))
+        dot += ONE
+    ops.append(Write((marks_key, RECORDS, id), NO_PARTS, ()))
+    table.children[id] = MapStore(doc.actors, registers)
+    marks.child(RECORDS, MapStore).children[id] = RegisterStore((dot, stamp, NO_PARTS))
+    doc._commit(ops, seq, stamp)
+    return True
+
+
+def packed_fields(fields: dict[str, Value]) -> list[bytes] | None:
+    """The values of a flat record, packed. None if a limit may be exceeded, for which the general way has the error."""
+    if not 0 < len(fields) <= FIELDS_MAX or max(map(len, fields)) > SHORT_KEY:
+        return None
+    try:
+        raws = [_encode(value) if type(value) in _UNCHECKED else pack(value) for value in fields.values()]
+    except (InvalidValue, OverflowError, UnicodeError):
+        return None
+    return raws if sum(map(len, raws)) <= RECORD_BYTES_MAX else None
