@@ -1,237 +1,378 @@
-"""Which records of a table fit its model, and their ids by the values of some fields. It is local, and in memory."""
+"""Which records of a table fit its model, and their order by some fields. An index is derived, local data.
+
+A write only notes the id of its record. The next query reads the noted records again, unless a node has done that in
+the meantime, a few in each turn of its loop.
+
+A node keeps the index of a large table in a file, together with the list of blocks that the table had then, and the ids
+for which these blocks were out of date. Blocks are named by their content. So whatever has happened since, be it a
+crash, a snapshot or a restored backup, only those ids and the blocks that differ have to be read again.
+"""
 
 from __future__ import annotations
 
-from bisect import bisect_left, insort
-from collections.abc import Collection, Hashable, Iterator, Sequence
-from dataclasses import dataclass
-from functools import lru_cache
-from itertools import islice
-from typing import Any, TypeAlias
+from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
+from heapq import merge
+from itertools import groupby, islice
+from operator import is_
+from threading import RLock
+from typing import TYPE_CHECKING, Any, TypeVar
 
+import msgspec
+
+from crdt.core.blocks import Block, position_of, unshared
 from crdt.core.errors import InvalidValue
+from crdt.core.marks import DEFAULT_MARKS
+from crdt.core.paged import blocks_of, keys_in_memory
+from crdt.engine.paging import is_large
 from crdt.engine.writer import Writer
+from crdt.tables import index_keys
+from crdt.tables.flat import plain_record
 from crdt.tables.model import PlainModel
-from crdt.tables.query import NO_VALUE, UNORDERED, Getter, Query, Range, require_one_kind, sort_key
-from crdt.tables.reading import ABSENT, Stored, ids_in
+from crdt.tables.planner import Plan, amount_of
+from crdt.tables.query import Query
+from crdt.tables.reading import ABSENT, maps_of
 from crdt.tables.unfit import UnfitLog
+from crdt.types.map import MapStore
+
+if TYPE_CHECKING:
+    from crdt.tables.index_database import Connection, IndexDatabase, Row
+
+T = TypeVar("T")
 
 MODELS_MAX = 4  # with an index on one table. A notebook defines a new class in each run; the oldest index is dropped.
+STEP_RECORDS = 64  # read in one step: a millisecond, or 20 if each is in another block
+STALE_MAX = 1024  # noted ids beyond which a local write updates the index, so that a bulk load cannot outrun it
+EXAMPLES_MAX = 100  # of the invalid records in a file, which are read again for the warnings
 
-Entry: TypeAlias = tuple[str, Any, str]  # a sort key and an id
-
-
-@dataclass(frozen=True, slots=True)
-class _Span:
-    """The ids of some neighbouring entries. It is valid until the next change."""
-
-    entries: Sequence[Entry]
-    start: int
-    stop: int
-
-    def __len__(self) -> int:
-        return self.stop - self.start
-
-    def __iter__(self) -> Iterator[str]:
-        return (self.entries[at][2] for at in range(self.start, self.stop))
-
-    def descending(self) -> Iterator[str]:
-        """From the highest value to the lowest. Equal values keep the order of their ids."""
-        stop = self.stop
-        while stop > self.start:
-            start = bisect_left(self.entries, self.entries[stop - 1][:2], self.start, stop)
-            yield from _Span(self.entries, start, stop)
-            stop = start
-
-
-class _Column:
-    """The ``values`` of one field by id. Each way to search them is built at its first use, and then kept current."""
-
-    def __init__(self, field: str) -> None:
-        self.values: dict[str, Any] = {}
-        self._field = field
-        self._ids: dict[Hashable, set[str]] | None = None  # by value
-        self._entries: list[Entry] | None = None  # sorted
-
-    def put(self, id: str, value: Any) -> None:
-        if id in self.values:
-            key = sort_key(value)
-            if key[0] != UNORDERED and key == sort_key(self.values[id]):
-                self.values[id] = value  # most edits change other fields, and need not move it
-                return
-            self.remove(id)
-        self.values[id] = value
-        if self._ids is not None:
-            self._ids.setdefault(_hashable(value), set()).add(id)
-        if self._entries is not None:
-            insort(self._entries, (*sort_key(value), id))
-
-    def remove(self, id: str) -> None:
-        value = self.values.pop(id)
-        if self._ids is not None:
-            ids = self._ids[_hashable(value)]
-            ids.remove(id)
-            if not ids:
-                del self._ids[_hashable(value)]
-        if self._entries is not None:
-            del self._entries[bisect_left(self._entries, (*sort_key(value), id))]
-
-    def equal(self, wanted: Any) -> set[str]:
-        """The ids of the records that have this value."""
-        if self._ids is None:
-            self._ids = {}
-            for id, value in self.values.items():
-                self._ids.setdefault(_hashable(value), set()).add(id)
-        ids = self._ids.get(_hashable(wanted), set())
-        return {id for id in ids if self.values[id] == wanted} if _hashable(wanted) is _UNHASHABLE else ids
-
-    def span(self, wanted: Range | None) -> _Span:
-        """The records with a value in this range, or all, in their order. Raises ``InvalidValue``."""
-        if self._entries is None:
-            self._entries = sorted((*sort_key(value), id) for id, value in self.values.items())
-        entries = self._entries
-        start = bisect_left(entries, (NO_VALUE, 1))  # behind those without a value
-        stop = len(entries)
-        ends = (entries[start], entries[-1]) if start < stop else ()
-        require_one_kind(self._field, {kind: id for kind, _, id in ends}, wanted)
-        if wanted is None:
-            return _Span(entries, 0, stop)
-        if wanted.low is not None:
-            start = bisect_left(entries, sort_key(wanted.low), start)
-        if wanted.high is not None:
-            stop = bisect_left(entries, sort_key(wanted.high), start)
-        return _Span(entries, start, stop)
+Blocks = list[Sequence[Block]]  # of each map that the table reads
+Positions = tuple[bytes, bytes]  # from the first to before the second
 
 
 class Index:
-    """A write only notes the id of its record. The next query reads the noted records again."""
+    """Of the table at ``key``. Its queries raise ``InvalidValue``, and what reading a block raises."""
 
     def __init__(self, key: str, model: PlainModel) -> None:
-        self._key = key
-        self._model = model
-        self._stale: set[str] | None = None  # None: all
-        self._ids = _Column("id")  # of the records that fit
-        self._columns: dict[str, _Column] = {}
-        self.invalid: dict[str, InvalidValue] = {}  # by id
+        self.key = key
+        self.model = model
         self.unfit = UnfitLog(key)
+        self.on_behind: Callable[[], None] | None = None  # there is a step's worth of work
+        self.on_failure: Callable[[Exception], None] | None = None  # set while it is in a file, which has now failed
+        self._fields: dict[str, None] = {}
+        self._database: IndexDatabase | None = None
+        self._is_all_stale = True
+        self._stale: dict[str, None] = {}
+        self._stale_ranges: list[Positions] = []  # the next one last
+        self._saved_blocks: Blocks | None = None
+        self._definition = b""
+        self._lock = RLock()  # a program may query on one of its threads while the node works on the index
 
-    @property
-    def valid(self) -> Collection[str]:
-        """The ids of the records that fit the model."""
-        return self._ids.values.keys()
+    def add_fields(self, fields: Collection[str]) -> None:
+        for field in fields:
+            self._fields[field] = None
+
+    # -- following the table -------------------------------------------------------------------------------------------
 
     def invalidate(self, id: str | None) -> None:
-        if id is None or self._stale is None or len(self._stale) > len(self._ids.values):
-            self._stale = None
+        if self._database is None:
+            return
+        if id is None:
+            self._is_all_stale = True
         else:
-            self._stale.add(id)
+            self._stale[id] = None
+        if self.on_behind is not None and (id is None or len(self._stale) == STEP_RECORDS):
+            self.on_behind()
 
-    def refresh(self, doc: Writer, fields: Collection[str]) -> None:
-        if self._stale is None or any(field not in self._columns for field in fields):
-            self._ids = _Column("id")
-            self._columns = {field: _Column(field) for field in (*self._columns, *fields)}
-            self.invalid.clear()
-            self._stale = set(ids_in(doc, self._key))
-        for id in sorted(self._stale):
-            record = self._read(doc, id)
-            if record is not None:
-                self._ids.put(id, id)
-                for field, column in self._columns.items():
-                    column.put(id, getattr(record, field))
-            elif id in self._ids.values:
-                for column in (self._ids, *self._columns.values()):
-                    column.remove(id)
-        self._stale = set()
+    def follow(self, doc: Writer, former: Writer) -> None:
+        """``doc`` has taken the place of ``former``."""
+        with self._lock:
+            if self._database is not None:
+                self._note_differences(doc, _blocks(former, self.key), _ids_in_memory(former, self.key))
 
-    def _read(self, doc: Writer, id: str) -> Any:
-        """The record, or None if it is absent or does not fit. Keeps ``invalid`` current."""
-        self.invalid.pop(id, None)
-        plain = Stored(doc, self._key, id).value
+    def _note_differences(self, doc: Writer, blocks: Blocks, ids: list[str]) -> None:
+        """The rows are those of ``blocks``, except for ``ids``."""
+        self._stale.update(dict.fromkeys((*ids, *_ids_in_memory(doc, self.key))))
+        ranges = self._stale_ranges
+        for before, now in zip(blocks, _blocks(doc, self.key), strict=True):
+            if before is not now:
+                differing = (*unshared(before, now), *unshared(now, before))
+                ranges += [(block.first, block.last + b"\0") for block in differing]
+        self._stale_ranges = _joined(ranges)[::-1]
+
+    def is_large(self, doc: Writer) -> bool:
+        """Whether its table is, so that no query should have to build the index."""
+        return any(store is not None and is_large(store) for store in maps_of(doc, self.key))
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether the next query would have more than one step to do."""
+        return self._is_all_stale or self._lacks_fields or len(self._stale) >= STEP_RECORDS or bool(self._stale_ranges)
+
+    @property
+    def _lacks_fields(self) -> bool:
+        return self._database is None or not self._fields.keys() <= set(self._database.totals.fields)
+
+    def keep_up(self, doc: Writer) -> None:
+        """After a local write: do as many steps as the writes before it have caused."""
+        if len(self._stale) > STALE_MAX and doc._transaction is None and self._lock.acquire(blocking=False):
+            try:
+                self.step(doc)
+            finally:
+                self._lock.release()
+
+    def step(self, doc: Writer) -> None:
+        """Read some of the records that may have changed."""
+        self._guarded(lambda: self._step(doc))
+
+    def _step(self, doc: Writer) -> bool:
+        """Returns False if there were none."""
+        database = self._opened()
+        if self._lacks_fields:
+            database.clear(list(dict.fromkeys((*database.totals.fields, *self._fields))))
+            self._saved_blocks = None
+            self._is_all_stale = True
+        if self._is_all_stale:
+            self._is_all_stale = False
+            self._stale = dict.fromkeys(reversed(_ids_in_memory(doc, self.key)))
+            # It ends here, since the records that are added from now on are noted one by one.
+            lasts = [blocks[-1].last for blocks in _blocks(doc, self.key) if blocks]
+            self._stale_ranges = [(b"", max([database.last_position(), *lasts]) + b"\0")]
+        if not self._stale and self._stale_ranges:
+            self._take_from_range(doc, database)
+            return True
+        ids = sorted(self._stale.popitem()[0] for _ in range(min(len(self._stale), STEP_RECORDS)))
+        if not ids:
+            return False
         try:
-            return None if plain is ABSENT else self._model.record(plain)
-        except InvalidValue as wrong:
-            self.invalid[id] = wrong.detached()
-            self.unfit.note(id, wrong)
+            rows = [row for id in ids if (row := self._row(doc, id, database.totals.fields)) is not None]
+        except BaseException:
+            self._stale.update(dict.fromkeys(ids))
+            raise
+        try:
+            database.replace(ids, rows)
+        except BaseException:
+            self._forget()  # its totals may not match its rows
+            raise
+        return True
+
+    def _take_from_range(self, doc: Writer, database: IndexDatabase) -> None:
+        """Note the first ids of a stale range: those in the table, and those that only the index still has."""
+        start, end = self._stale_ranges[-1]
+        stores = [store.paged for store in maps_of(doc, self.key) if store is not None]
+        stored = [paged.stored_keys(start, end) for paged in stores if paged is not None]
+        merged = merge(database.ids_between(start, end, STEP_RECORDS), *stored, key=position_of)
+        ids = [id for id, _ in islice(groupby(merged), STEP_RECORDS)]
+        self._stale.update(dict.fromkeys(ids))
+        if len(ids) < STEP_RECORDS:
+            self._stale_ranges.pop()
+        else:
+            self._stale_ranges[-1] = (position_of(ids[-1]) + b"\0", end)
+
+    def _row(self, doc: Writer, id: str, fields: Sequence[str]) -> Row | None:
+        plain = plain_record(doc, self.key, id)
+        if plain is ABSENT:
             return None
+        try:
+            record = self.model.record(plain)
+        except InvalidValue as wrong:
+            self.unfit.note(id, wrong)
+            return (id, position_of(id), 0, *(None, None) * len(fields))
+        row = [id, position_of(id), 1]
+        for field in fields:
+            value = getattr(record, field)
+            row += (index_keys.key_of(value), amount_of(value))
+        return tuple(row)
 
     # -- queries -------------------------------------------------------------------------------------------------------
 
     def select(self, doc: Writer, query: Query) -> list[str]:
-        """The ids of the result, in its order. Raises ``InvalidValue``."""
-        value_of = self.getter(doc)
-        candidates = self._candidates(query)
-        ids = self._first_in_order(query, value_of, steps_max=len(candidates))
-        if ids is None:
-            ids = query.arranged((id for id in candidates if query.matches(id, value_of)), value_of)
-        return ids
+        """The ids of the result, in its order."""
+        return self._asked(doc, lambda database: self._plan(doc, database, query).ids())
 
     def count(self, doc: Writer, query: Query) -> int:
-        """The number of records that match. Raises ``InvalidValue``."""
-        candidates = self._candidates(query)
-        if len(query.conditions) <= 1 and query.conditions.keys() <= self._columns.keys():
-            return len(candidates)
-        value_of = self.getter(doc)
-        return sum(query.matches(id, value_of) for id in candidates)
+        """The number of records that match."""
+        if not query.conditions:
+            return self._asked(doc, lambda database: database.totals.valid)
+        return self._asked(doc, lambda database: self._plan(doc, database, query).count())
 
     def values(self, doc: Writer, query: Query, field: str) -> list[Any]:
-        """The values of ``field`` in the records that match, in the order of their ids. Raises ``InvalidValue``."""
-        value_of = self.getter(doc)
-        return [value_of(id, field) for id in sorted(self._candidates(query)) if query.matches(id, value_of)]
+        """The values of ``field`` in the records that match, in the order of their ids."""
+        return self._asked(doc, lambda database: self._plan(doc, database, query).values(field))
 
-    def getter(self, doc: Writer) -> Getter:
-        """Reads a field from its column, and decodes the record only if there is none."""
+    def count_invalid(self, doc: Writer) -> int:
+        return self._asked(doc, lambda database: database.totals.invalid)
 
-        @lru_cache(1)
-        def record(id: str) -> Any:
-            return self._model.record(Stored(doc, self._key, id).value)
+    def invalid(self, doc: Writer, limit: int | None = None) -> dict[str, InvalidValue]:
+        """The first records that do not fit the model, each with its error, by id."""
 
-        def value_of(id: str, field: str) -> Any:
-            column = self._columns.get(field)
-            return getattr(record(id), field) if column is None else column.values[id]
+        def first(database: IndexDatabase) -> list[str]:
+            return list(islice(database.invalid_ids(), limit)) if database.totals.invalid else []
 
-        return value_of
+        errors = {}
+        for id in self._asked(doc, first):
+            try:
+                self.model.record(plain_record(doc, self.key, id))
+            except InvalidValue as wrong:
+                errors[id] = wrong.detached()
+            else:  # its validator depends on something else, such as the time
+                self.invalidate(id)
+        return errors
 
-    def _candidates(self, query: Query) -> Collection[str] | _Span:
-        """The records that meet the narrowest condition with an index."""
-        found: list[Collection[str] | _Span] = [self.valid]
-        for field, wanted in query.conditions.items():
-            if (column := self._columns.get(field)) is not None:
-                found.append(column.span(wanted) if type(wanted) is Range else column.equal(wanted))
-        return min(found, key=len)
+    def _plan(self, doc: Writer, database: IndexDatabase, query: Query) -> Plan:
+        return Plan(database, query, lambda id: self.model.record(plain_record(doc, self.key, id)))
 
-    def _first_in_order(self, query: Query, value_of: Getter, steps_max: int) -> list[str] | None:
-        """Walk along the column of the order until the result is complete.
+    def _asked(self, doc: Writer, question: Callable[[IndexDatabase], T]) -> T:
+        def answer() -> T:
+            while (self._stale or self.is_behind) and self._step(doc):
+                pass
+            return question(self._opened())
 
-        Returns None after ``steps_max`` records, since it is quicker then to sort those that match.
+        if doc.on_access is not None:
+            doc.on_access()
+        return self._guarded(answer)
+
+    # -- its database --------------------------------------------------------------------------------------------------
+
+    def _opened(self) -> IndexDatabase:
+        if self._database is None:
+            # Late, since a program without tables does not load SQLite.
+            from crdt.tables.index_database import Connection, IndexDatabase
+
+            self._database = IndexDatabase(Connection())
+            self._is_all_stale = True
+        return self._database
+
+    def _guarded(self, work: Callable[[], T]) -> T:
+        """Do ``work``. If the file of the index fails, report that, and do it again with an index in memory."""
+        with self._lock:
+            if (on_failure := self.on_failure) is None:
+                return work()
+            from crdt.tables.index_database import Failure
+
+            try:
+                return work()
+            except Failure as failure:
+                self._forget()
+                on_failure(failure)
+                return work()
+
+    def _forget(self) -> None:
+        database, self._database = self._database, None
+        self.on_failure = None
+        self._saved_blocks = None
+        self._is_all_stale = True
+        self._stale = {}
+        if database is not None:
+            database.connection.close()
+
+    def close(self) -> None:
+        """Close its file, without saving. A further query builds it again in memory."""
+        with self._lock:
+            self._forget()
+
+    @property
+    def is_in_file(self) -> bool:
+        return self.on_failure is not None
+
+    def move_to(
+        self, doc: Writer, connection: Connection, definition: bytes, on_failure: Callable[[Exception], None]
+    ) -> None:
+        """Continue in the file of ``connection``. What that has is used if it has this ``definition`` of the model.
+
+        Raises ``Failure`` and msgspec's errors, and the index stays in memory then.
         """
-        column = self._ids if query.order is None else self._columns.get(query.order)
-        if column is None or query.end is None:
-            return None
-        wanted = None if query.order is None else query.conditions.get(query.order)
-        span = column.span(wanted if type(wanted) is Range else None)
-        walk = islice(span.descending() if query.is_descending else span, steps_max)
-        ids = list(islice((id for id in walk if query.matches(id, value_of)), query.end))
-        is_complete = len(ids) == query.end or len(span) <= steps_max
-        return ids[query.offset :] if is_complete else None
+        from crdt.tables.index_database import IndexDatabase
+
+        with self._lock:
+            if self._database is not None:
+                self._database.commit({})
+                self._database.connection.backup(connection)
+            database = IndexDatabase(connection)
+            if self._database is None:
+                self._resume(doc, database, definition)
+            self._database = database
+            self._definition = definition
+            self.on_failure = on_failure
+
+    def _resume(self, doc: Writer, database: IndexDatabase, definition: bytes) -> None:
+        hashed = (index_keys.HASHED, index_keys.UNHASHABLE)
+        has_hashes = any(database.size_of(index_keys.Span(at, *hashed)) for at in range(len(database.totals.fields)))
+        if database.note("definition") != definition or has_hashes:
+            database.clear(list(self._fields))
+            return
+        ids, self._stale_ranges = _decode_stale(database.note("stale") or b"")
+        blocks = _blocks(doc, self.key)
+        if (stored := database.note("blocks")) != _encode(blocks):
+            blocks = _decode_blocks(stored or b"")
+        self._note_differences(doc, blocks, [*ids, *islice(database.invalid_ids(), EXAMPLES_MAX)])
+        self._saved_blocks = blocks
+        self._is_all_stale = False
+
+    def has_unsaved(self, doc: Writer, records_min: int) -> bool:
+        """Whether its file lacks ``records_min`` records, or the present blocks of the table."""
+        if self._database is None or not self.is_in_file or self._is_all_stale:
+            return False
+        return self._database.uncommitted >= records_min or not self._has_saved(_blocks(doc, self.key))
+
+    def _has_saved(self, blocks: Blocks) -> bool:
+        return self._saved_blocks is not None and all(map(is_, blocks, self._saved_blocks))
+
+    def save(self, doc: Writer) -> None:
+        """Commit it to its file, with the work that is left. ``doc`` must have no open transaction."""
+
+        def commit() -> None:
+            if self._database is None or not self.is_in_file or self._is_all_stale:
+                return
+            ids = list(dict.fromkeys((*self._stale, *_ids_in_memory(doc, self.key))))
+            notes = {"definition": self._definition, "stale": _encode((ids, self._stale_ranges))}
+            blocks = _blocks(doc, self.key)
+            if not self._has_saved(blocks):
+                notes["blocks"] = _encode(blocks)
+            self._database.commit(notes)
+            self._saved_blocks = blocks
+
+        self._guarded(commit)
+
+    def sync(self) -> None:
+        """After ``save``: move the log of its file into that. It waits for the disk, and so do queries meanwhile."""
+        from crdt.tables.index_database import Failure
+
+        with self._lock, suppress(Failure):  # a query has begun the next transaction; the log waits for the next time
+            if self._database is not None:
+                self._database.connection.execute("PRAGMA wal_checkpoint")
 
 
 def index_of(doc: Writer, key: str, model: PlainModel) -> Index:
-    """The index, which may need a ``refresh``. The document keeps it, so that a table can be opened for each use."""
+    """The document keeps the index, so that a table can be opened for each use."""
     indexes: dict[Any, Any] = doc.stale.indexes.setdefault(key, {})
     index: Index = indexes.pop(model, None) or Index(key, model)
     indexes[model] = index
     if len(indexes) > MODELS_MAX:
-        del indexes[next(iter(indexes))]
+        indexes.pop(next(iter(indexes))).close()
     return index
 
 
-_UNHASHABLE = object()
+def _blocks(doc: Writer, key: str) -> Blocks:
+    return [() if store is None else blocks_of(store.children) for store in maps_of(doc, key)]
 
 
-def _hashable(value: Any) -> Any:
-    """Values without a hash share one entry."""
-    try:
-        hash(value)
-    except TypeError:
-        return _UNHASHABLE
-    return value
+def _ids_in_memory(doc: Writer, key: str) -> list[str]:
+    """The ids of the records that do not follow from the blocks alone."""
+    stores = (*maps_of(doc, key), doc.find((DEFAULT_MARKS, key), MapStore))
+    return [id for store in stores if store is not None for id in keys_in_memory(store.children)]
+
+
+def _joined(ranges: list[Positions]) -> list[Positions]:
+    """Sorted, and with those that overlap as one."""
+    joined: list[Positions] = []
+    for start, end in sorted(ranges):
+        if joined and start <= joined[-1][1]:
+            joined[-1] = (joined[-1][0], max(end, joined[-1][1]))
+        else:
+            joined.append((start, end))
+    return joined
+
+
+_encode = msgspec.msgpack.Encoder().encode
+_decode_blocks: Callable[[bytes], Any] = msgspec.msgpack.Decoder(list[list[Block]]).decode
+_decode_stale = msgspec.msgpack.Decoder(tuple[list[str], list[Positions]]).decode

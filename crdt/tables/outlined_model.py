@@ -22,6 +22,7 @@ class OutlinedModel:
     """The ``PlainModel`` of an outline. Its records have only the scalar fields, which are the ``columns``."""
 
     def __init__(self, outline: Outline) -> None:
+        self.outline = outline
         self.shape = _shape_of(outline.shapes)
         self.columns = {field.name: field for field in outline.type.fields if field.type.is_scalar}
         self._type = outline.type

@@ -76,6 +76,9 @@ class Query:
         return sorted(keys, key=keys.__getitem__, reverse=self.is_descending)[self.offset : self.end]
 
 
+ALL = Query({})
+
+
 def sort_key(value: Any) -> SortKey:
     """Keys of any two values can be compared, so one odd record cannot break an index."""
     if value is None:

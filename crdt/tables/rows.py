@@ -6,6 +6,7 @@ import base64
 import hashlib
 from collections.abc import Collection, Mapping
 from contextlib import suppress
+from typing import Any
 
 from crdt.core.errors import InvalidValue
 from crdt.core.marks import TABLE_MARKS
@@ -13,6 +14,7 @@ from crdt.core.value import Value, canonical, check_key
 from crdt.engine.writer import Writer
 from crdt.tables.authors import Author, authors_of
 from crdt.tables.edits import Origin
+from crdt.tables.flat import create_flat, packed_fields, plain_record
 from crdt.tables.index import Index, index_of
 from crdt.tables.model import PlainModel
 from crdt.tables.reading import ABSENT, Stored
@@ -36,7 +38,7 @@ class Rows:
 
     def get(self, id: str) -> Value:
         """The record, or ``ABSENT``."""
-        return Stored(self.doc, self.key, id).value
+        return plain_record(self.doc, self.key, id)
 
     def existing(self, id: str) -> Stored:
         """Raises ``KeyError``."""
@@ -46,11 +48,8 @@ class Rows:
         return stored
 
     def index(self) -> Index:
-        """The current index."""
-        if self.doc.on_access is not None:
-            self.doc.on_access()
         index = index_of(self.doc, self.key, self._model)
-        index.refresh(self.doc, self._indexed)
+        index.add_fields(self._indexed)
         return index
 
     def authors(self, id: str) -> dict[str, Author]:
@@ -60,7 +59,15 @@ class Rows:
 
     def put(self, id: str, plain: Value) -> None:
         """Make the record equal to ``plain``."""
-        stored = Stored(self.doc, self.key, check_key(id))
+        check_key(id)
+        if not (self._model.shape.is_flat and create_flat(self.doc, self.key, id, plain)):
+            self._put(id, plain)
+        index: Any
+        for index in self.doc.stale.indexes.get(self.key, {}).values():
+            index.keep_up(self.doc)
+
+    def _put(self, id: str, plain: Value) -> None:
+        stored = Stored(self.doc, self.key, id)
         writer = RecordWriter(stored, self._model.shape)
         if type(stored.value) is not dict:
             writer.create(plain)
@@ -88,6 +95,8 @@ class Rows:
     def try_out(self, id: str, plain: Value) -> None:
         """Raise what the limits of a document would raise for this record."""
         check_key(id)
+        if self._model.shape.is_flat and packed_fields(plain) is not None:
+            return
         try:
             if len(canonical(plain)) > SMALL_RECORD_BYTES:
                 scratch = type(self.doc)(self.doc.actor, None, None, keep_history=False)

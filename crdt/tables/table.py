@@ -16,8 +16,8 @@ from crdt.tables.change import Record as Record
 from crdt.tables.edits import Origin
 from crdt.tables.index import Index
 from crdt.tables.model import Sources, model_of
-from crdt.tables.query import total
-from crdt.tables.reading import ABSENT
+from crdt.tables.query import ALL, total
+from crdt.tables.reading import ABSENT, ids_in
 from crdt.tables.rows import Rows
 from crdt.tables.versions import reverted_versions, saved_versions
 from crdt.tables.writing import RecordWriter, delete_record
@@ -48,7 +48,10 @@ class Table(Mapping[str, Record], Generic[Record]):
     # -- reading -----------------------------------------------------------------------------------------------------
 
     def __getitem__(self, id: str) -> Record:
-        return self._record(id, self._rows.existing(id).value)
+        plain = self._rows.get(id)
+        if plain is ABSENT:
+            raise KeyError(id)
+        return self._record(id, plain)
 
     @overload
     def get(self, id: str, /) -> Record | None: ...
@@ -63,17 +66,17 @@ class Table(Mapping[str, Record], Generic[Record]):
         return isinstance(id, str) and self._rows.get(id) is not ABSENT
 
     def __len__(self) -> int:
-        return len(self._index().valid)
+        return self._index().count(self._doc, ALL)
 
     def __iter__(self) -> Iterator[str]:
         return iter(self.keys())
 
     def __reversed__(self) -> Iterator[str]:
-        return iter(sorted(self._index().valid, reverse=True))
+        return reversed(self._index().select(self._doc, ALL))
 
     def keys(self) -> KeysView[str]:
         """Return the ids in their order. Like ``values`` and ``items``, it does not follow later changes."""
-        return dict.fromkeys(sorted(self._index().valid)).keys()
+        return dict.fromkeys(self._index().select(self._doc, ALL)).keys()
 
     def values(self) -> ValuesView[Record]:
         """Return the records, in the order of their ids."""
@@ -102,7 +105,8 @@ class Table(Mapping[str, Record], Generic[Record]):
         field. The result skips ``offset`` records, and has at most ``limit``.
 
         With an index on the fields of the query, its cost follows the size of the result. Without one, it reads all
-        records. An index is local and in memory. The first query after a start or a snapshot builds it.
+        records. An index is local. A node builds that of a large table in the background and keeps it on its disk; a
+        query before ``space.ready()`` has returned finishes it at once.
 
         Raises ``InvalidValue`` for values that cannot be compared, such as datetimes with and without a time zone.
         """
@@ -130,8 +134,7 @@ class Table(Mapping[str, Record], Generic[Record]):
 
     def invalid(self) -> dict[str, str]:
         """Return the ids of the stored records that do not fit the model, each with the reason."""
-        invalid = self._rows.index().invalid
-        return {id: str(invalid[id]) for id in sorted(invalid)}
+        return {id: str(error) for id, error in self._rows.index().invalid(self._doc).items()}
 
     # -- writing -----------------------------------------------------------------------------------------------------
 
@@ -210,9 +213,9 @@ class Table(Mapping[str, Record], Generic[Record]):
 
     def clear(self) -> None:
         """Delete all records, also the invalid ones, each as one change."""
-        index = self._rows.index()
+        ids = [id for id in ids_in(self._doc, self._key) if id in self]
         with self._doc.bulk():
-            for id in sorted([*index.valid, *index.invalid]):
+            for id in ids:
                 delete_record(self._doc, self._key, id)
 
     def __repr__(self) -> str:
@@ -221,10 +224,10 @@ class Table(Mapping[str, Record], Generic[Record]):
     def _index(self) -> Index:
         """The index for a query, which must not leave out a record in silence."""
         index = self._rows.index()
-        if index.invalid:
-            if self._is_strict:
-                id = min(index.invalid)
-                raise index.invalid[id].detached(self._key, id)
+        if self._is_strict:
+            for id, error in index.invalid(self._doc, limit=1).items():
+                raise error.detached(self._key, id)
+        elif index.count_invalid(self._doc):
             index.unfit.report()
         return index
 

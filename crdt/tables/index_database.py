@@ -1,0 +1,255 @@
+"""The SQLite database of one index: a row for each record, and an SQLite index for each indexed field.
+
+    records  id, position (as in blocks), whether it fits the model, and for each field its key and its amount
+    notes    what is needed to continue after a restart, by name
+
+SQLite counts a range by walking it. So each column also has *buckets* in memory: ranges of keys with their numbers of
+rows. A count adds up whole buckets, and walks only those at its two ends.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from bisect import bisect_right
+from collections.abc import Iterator, Sequence
+from itertools import groupby
+from operator import itemgetter
+from typing import Any, TypeAlias
+
+import msgspec
+
+from crdt.tables.index_keys import END, Span
+
+BUCKET_ROWS_MAX = 512  # walked in about 20 us; a bucket with more is split, unless all of them have one key
+ROWS_TOGETHER = 64  # fetched by one statement of a walk downwards
+
+Row: TypeAlias = tuple[Any, ...]  # the columns of `records`
+Failure = sqlite3.Error
+
+
+class Buckets(msgspec.Struct, array_like=True):
+    """Each begins at its key in ``starts``, and ends at the next."""
+
+    starts: list[bytes] = msgspec.field(default_factory=lambda: [b""])
+    counts: list[int] = msgspec.field(default_factory=lambda: [0])
+
+    def span(self, column: int, at: int) -> Span:
+        return Span(column, self.starts[at], self.starts[at + 1] if at + 1 < len(self.starts) else END)
+
+    def drop_empty(self) -> None:
+        """Of several empty buckets in a row the first stays, since it ends the one before it."""
+        kept = [at for at, count in enumerate(self.counts) if not at or count or self.counts[at - 1]]
+        self.starts = [self.starts[at] for at in kept]
+        self.counts = [self.counts[at] for at in kept]
+
+
+class Totals(msgspec.Struct, array_like=True):
+    fields: tuple[str, ...]
+    buckets: list[Buckets]
+    valid: int = 0
+    invalid: int = 0
+
+
+class Connection(sqlite3.Connection):
+    """It closes itself, since a document has no ``close``."""
+
+    def __init__(self, path: str = ":memory:") -> None:
+        super().__init__(path, isolation_level=None, check_same_thread=False)
+
+    def __del__(self) -> None:
+        try:
+            self.close()
+        except sqlite3.ProgrammingError:  # it could not be opened
+            return
+
+
+class IndexDatabase:
+    """All changes are one transaction until ``commit``. Its methods raise ``Failure``."""
+
+    def __init__(self, connection: Connection) -> None:
+        self.connection = connection
+        connection.execute("CREATE TABLE IF NOT EXISTS notes (name TEXT PRIMARY KEY, value BLOB)")
+        raw = self.note("totals")
+        self.totals = Totals((), []) if raw is None else msgspec.msgpack.decode(raw, type=Totals)
+        self.uncommitted = 0  # rows
+        if raw is None:
+            self.clear(())
+
+    def clear(self, fields: Sequence[str]) -> None:
+        """Begin again, with a column for each of ``fields``."""
+        self._begin()
+        columns = "".join(f", k{column}, a{column}" for column in range(len(fields)))
+        for statement in (
+            "DELETE FROM notes",
+            "DROP TABLE IF EXISTS records",
+            f"CREATE TABLE records (id PRIMARY KEY, position, fits{columns}) WITHOUT ROWID",
+            "CREATE INDEX positions ON records (position)",
+            "CREATE INDEX invalid ON records (id) WHERE NOT fits",
+            *(f"CREATE INDEX by{column} ON records (k{column})" for column in range(len(fields))),
+        ):
+            self.connection.execute(statement)
+        self.totals = Totals(tuple(fields), [Buckets() for _ in fields])
+
+    def _begin(self) -> None:
+        if not self.connection.in_transaction:
+            self.connection.execute("BEGIN")
+
+    def note(self, name: str) -> bytes | None:
+        row = self.connection.execute("SELECT value FROM notes WHERE name = ?", (name,)).fetchone()
+        return None if row is None else bytes(row[0])
+
+    def commit(self, notes: dict[str, bytes]) -> None:
+        for buckets in self.totals.buckets:
+            buckets.drop_empty()
+        self._begin()
+        rows = [*notes.items(), ("totals", msgspec.msgpack.encode(self.totals))]
+        self.connection.executemany("INSERT OR REPLACE INTO notes VALUES (?, ?)", rows)
+        self.connection.execute("COMMIT")
+        self.uncommitted = 0
+
+    # -- writing -------------------------------------------------------------------------------------------------------
+
+    def replace(self, ids: Sequence[str], rows: list[Row]) -> None:
+        """Let ``rows`` be all rows that these ``ids`` have."""
+        execute = self.connection.execute
+        found = execute(f"SELECT * FROM records WHERE id IN ({_marks(len(ids))})", ids).fetchall()
+        if found:
+            # Most edits change no indexed field. The amounts 1 and 1.0 are equal, but their sums differ.
+            unchanged = {*map(repr, found)} & {*map(repr, rows)}
+            found = [row for row in found if repr(row) not in unchanged]
+            rows = [row for row in rows if repr(row) not in unchanged]
+        if not found and not rows:
+            return
+        self._begin()
+        if found:
+            execute(f"DELETE FROM records WHERE id IN ({_marks(len(found))})", [row[0] for row in found])
+        if rows:
+            self.connection.executemany(f"INSERT INTO records VALUES ({_marks(len(rows[0]))})", rows)
+        self.uncommitted += max(len(found), len(rows))
+        self._count(found, -1)
+        self._count(rows, 1)
+
+    def _count(self, rows: list[Row], step: int) -> None:
+        valid = [row for row in rows if row[2]]
+        self.totals.valid += step * len(valid)
+        self.totals.invalid += step * (len(rows) - len(valid))
+        for column, buckets in enumerate(self.totals.buckets):
+            starts, counts = buckets.starts, buckets.counts
+            touched = [bisect_right(starts, row[3 + 2 * column]) - 1 for row in valid]
+            for at in touched:
+                counts[at] += step
+            # A split reads the rows, so it waits until all are counted. It moves the buckets behind it.
+            for at in sorted(set(touched), reverse=True) if step > 0 else ():
+                if counts[at] > BUCKET_ROWS_MAX and not (span := buckets.span(column, at)).has_one_key:
+                    self._split(buckets, at, span)
+
+    def _split(self, buckets: Buckets, at: int, span: Span) -> None:
+        """The key in the middle gets a bucket of its own if it is frequent, so that its rows are never walked."""
+        count = buckets.counts[at]
+        key = f"k{span.column}"
+        select = f"SELECT {key} FROM records WHERE {key} >= ? ORDER BY {key} LIMIT 1 OFFSET ?"
+        (middle,) = self.connection.execute(select, (span.low, count // 2)).fetchone()
+        below = self._walked(Span(span.column, span.low, middle))
+        equal = self._walked(Span(span.column, middle, middle + b"\0"))
+        parts = {span.low: below}
+        if equal > BUCKET_ROWS_MAX // 4:
+            parts |= {middle: equal, middle + b"\0": count - below - equal}
+        else:
+            parts[middle] = count - below
+        parts.pop(span.high, None)
+        buckets.starts[at : at + 1] = parts.keys()
+        buckets.counts[at : at + 1] = parts.values()
+
+    # -- reading -------------------------------------------------------------------------------------------------------
+
+    def size_of(self, span: Span) -> int:
+        """The number of its rows."""
+        if span.low >= span.high:
+            return 0
+        buckets = self.totals.buckets[span.column]
+        first = bisect_right(buckets.starts, span.low) - 1
+        last = bisect_right(buckets.starts, span.high) - 1
+        if first == last:
+            return self._walked(span)
+        before = self._walked(Span(span.column, buckets.starts[first], span.low))
+        return sum(buckets.counts[first:last]) - before + self._walked(span._replace(low=buckets.starts[last]))
+
+    def _walked(self, span: Span) -> int:
+        return 0 if span.low == span.high else self.count([span])
+
+    def count(self, spans: Sequence[Span]) -> int:
+        """The number of rows that are in all ``spans``. It walks the first."""
+        (count,) = self._select("count(*)", spans).fetchone()
+        return int(count)
+
+    def ends(self, span: Span) -> list[tuple[bytes, str]]:
+        """The key and the id of its first and its last row."""
+        key = f"k{span.column}"
+        orders = (f"ORDER BY {key} LIMIT 1", f"ORDER BY {key} DESC LIMIT 1")
+        return [row for order in orders for row in self._select(f"{key}, id", [span], order)]
+
+    def ids(self, spans: Sequence[Span], column: int | None = None, is_descending: bool = False) -> Iterator[str]:
+        """Those in all ``spans``, ordered by ``column`` and then by id. It walks the first span."""
+        direction = " DESC" * is_descending
+        order = f"id{direction}" if column is None else f"k{column}{direction}, id"
+        return map(itemgetter(0), self._select("id", spans, f"ORDER BY {order}"))
+
+    def amounts(self, spans: Sequence[Span], column: int) -> Iterator[tuple[str, Any]]:
+        """The id and the amount of each row in all ``spans``, by id."""
+        return self._select(f"id, a{column}", spans, "ORDER BY id")
+
+    def walk(self, span: Span | None, others: Sequence[Span], is_descending: bool) -> Iterator[tuple[Any, ...]]:
+        """The rows of ``span``, or all by id, in their order, without sorting. Equal keys are ordered by id.
+
+        Each begins with its id, and with whether it is in all ``others``.
+        """
+        conditions, keys = _conditions(others)
+        wanted = f"id, {conditions}"
+        if span is None:
+            return self._select(wanted, [], "ORDER BY id" + " DESC" * is_descending, keys)
+        if is_descending:
+            return self._walk_down(span, wanted, keys)
+        return self._select(wanted, [span], f"ORDER BY k{span.column}, id", keys)
+
+    def _walk_down(self, span: Span, wanted: str, keys: list[bytes]) -> Iterator[tuple[Any, ...]]:
+        """SQLite would sort all rows of a key before it returns the first."""
+        key = f"k{span.column}"
+        downwards = f"ORDER BY {key} DESC, id DESC LIMIT {ROWS_TOGETHER}"
+        while rows := self._select(f"{wanted}, {key}", [span], downwards, keys).fetchall():
+            *whole, (lowest, _) = [(found, list(group)) for found, group in groupby(rows, itemgetter(2))]
+            for _, group in whole:
+                yield from reversed(group)
+            yield from self._select(wanted, [Span(span.column, lowest, lowest + b"\0")], "ORDER BY id", keys)
+            span = span._replace(high=lowest)
+
+    def _select(self, wanted: str, spans: Sequence[Span], rest: str = "", keys: Sequence[bytes] = ()) -> sqlite3.Cursor:
+        conditions, more_keys = _conditions(spans)
+        source = f"INDEXED BY by{spans[0].column} WHERE {conditions}" if spans else "WHERE fits"
+        return self.connection.execute(f"SELECT {wanted} FROM records {source} {rest}", [*keys, *more_keys])
+
+    def invalid_ids(self) -> Iterator[str]:
+        return map(itemgetter(0), self.connection.execute("SELECT id FROM records WHERE NOT fits ORDER BY id"))
+
+    def last_position(self) -> bytes:
+        (position,) = self.connection.execute("SELECT max(position) FROM records").fetchone()
+        return position or b""
+
+    def ids_between(self, start: bytes, end: bytes, limit: int) -> list[str]:
+        """The first ids from the position ``start`` to before ``end``, valid or not."""
+        select = "SELECT id FROM records WHERE position >= ? AND position < ? ORDER BY position LIMIT ?"
+        return [id for (id,) in self.connection.execute(select, (start, end, limit))]
+
+
+def _conditions(spans: Sequence[Span]) -> tuple[str, list[bytes]]:
+    terms = []
+    keys = []
+    for span in spans:
+        key = f"k{span.column}"
+        # With an equality, SQLite knows that the rows are in the order of their ids.
+        terms.append(f"{key} = ?" if span.has_one_key else f"{key} >= ? AND {key} < ?")
+        keys += [span.low] if span.has_one_key else [span.low, span.high]
+    return " AND ".join(terms) or "1", keys
+
+
+def _marks(count: int) -> str:
+    return ", ".join("?" * count)
