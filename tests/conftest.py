@@ -15,6 +15,7 @@ from collections.abc import Iterator
 import pytest
 from hypothesis import HealthCheck, settings
 
+from crdt.core.blocks import BlockCache
 from tests import inside
 
 # How long an example takes says nothing of what we test. CI tries the same examples each time, so that a failure is the
@@ -102,3 +103,28 @@ def no_world_stays_open() -> Iterator[None]:
 def _open_worlds() -> int:
     ambient = sys.modules.get("sim.machine.ambient")
     return 0 if ambient is None else inside.users(ambient.REPLACEMENTS)
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--small-blocks", action="store_true", help="run every test with the fixture `small_blocks`")
+
+
+@pytest.fixture
+def small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Maps are paged from four entries on, in blocks of about four, and a cache holds two."""
+    monkeypatch.setattr("crdt.engine.paging.PAGED_MIN", 4)
+    monkeypatch.setattr("crdt.core.blocks.BLOCK_ENTRIES", 4)
+    monkeypatch.setattr("crdt.core.blocks.BlockCache.__init__", _without_room(BlockCache.__init__))
+    monkeypatch.setattr("crdt.tables.index.STEP_RECORDS", 3)
+    monkeypatch.setattr("crdt.tables.index_database.BUCKET_ROWS_MAX", 4)
+    monkeypatch.setattr("crdt.tables.index_database.ROWS_TOGETHER", 3)
+
+
+def _without_room(init):
+    return lambda cache, bytes_max=0: init(cache, 0)
+
+
+@pytest.fixture(autouse=True)
+def small_blocks_by_option(request: pytest.FixtureRequest) -> None:
+    if request.config.getoption("--small-blocks"):
+        request.getfixturevalue("small_blocks")

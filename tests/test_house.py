@@ -87,6 +87,7 @@ CORES = (
     *(f"mesh/state/replica/{each}.py" for each in ("state", "actions", "log", "fork_proof", "snapshot", "replay")),
     *(f"mesh/state/replica/{each}.py" for each in ("forks", "backup", "own_log", "retirement", "rejected_writes")),
     *(f"mesh/state/replica/{each}.py" for each in ("base", "folding", "bridge", "spooled_logs")),
+    *(f"mesh/state/replica/{each}.py" for each in ("bundle", "stored_blocks", "checkpoints", "offers")),
     *(f"mesh/state/replica/{each}.py" for each in ("new_document", "joining", "rebuilding", "divergence")),
     "mesh/core/diagnosis.py", "mesh/cli/output/values.py", "mesh/base/escaping.py", "mesh/base/error_texts.py",
 )  # fmt: skip
@@ -105,6 +106,8 @@ DOORS = (
     "mesh/core/reserved_loop.py", "mesh/core/open_edit.py",  # for threads of the program
     "mesh/client.py", "mesh/control/client/background.py",  # the same
     "mesh/compat/hook_guess.py",  # recognises thread-locals, and starts no thread
+    "crdt/tables/index.py", "mesh/state/disk/sqlite.py",  # lock a connection, and start no thread
+    "mesh/state/disk/index_files.py",  # only for a real disk
     "mesh/cli/process/stopping.py",  # the time between two signals, also while the loop is blocked
     "mesh/cli/output/logs.py", "mesh/cli/output/json_logs.py",  # which thread of the program prints, or has crashed
     "mesh/cli/output/thread.py",  # how long a real reader is waited for
@@ -232,6 +235,8 @@ def test_cores_are_pure() -> None:
         for line, name in imports(path):
             # A document without a node has no shell that could log for it.
             is_allowed = (path.name, path.parent.name, name) == ("unfit.py", "tables", "logging")
+            # A program may query on one of its threads, which an SQLite connection must not do beside another.
+            is_allowed |= (path.name, path.parent.name, name.split(".")[0]) == ("index.py", "tables", "threading")
             if name.split(".")[0] in CORE_NEVER and not is_allowed:
                 wrong.append(located(path, line, f"imports {name}"))
             if name.split(".")[0] == "random" and name not in {"random", "random.Random"}:

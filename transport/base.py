@@ -213,7 +213,8 @@ class Records(Protocol):
 
 class Storage(Records, Protocol):
     """Records that can be written. ``commit`` is all or nothing, and durable when it returns. Raises ``StorageFault``,
-    after which nothing of the batch is there. Read it on the loop; elsewhere what ``reader`` gives."""
+    after which nothing of the batch is there. ``get`` may be called on any thread. Scan it on the loop; elsewhere what
+    ``reader`` gives."""
 
     def commit(self, puts: Sequence[Put], cuts: Sequence[Cut] = ()) -> None:
         """First the cuts, then the puts. Blocks: call it through ``Env.offload``, on ``Thread.DISK``. One at a time."""

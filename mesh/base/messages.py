@@ -228,7 +228,10 @@ class Want(LinkMessage, frozen=True, tag=26):
 
 
 class SnapshotPart(LinkMessage, frozen=True, tag=27):
-    """One part of a stream's signed snapshot; ``mesh.state`` says what is in the whole."""
+    """One part of a stream's signed snapshot; ``mesh.state`` says what is in the whole.
+
+    With ``blocks_of``, the whole is the answer to a ``BlocksWant`` for the snapshot with that signature.
+    """
 
     lane = Lane.SYNC
     purpose = "write"
@@ -238,6 +241,15 @@ class SnapshotPart(LinkMessage, frozen=True, tag=27):
     part: Annotated[int, Meta(ge=0, lt=65536)]
     parts: Annotated[int, Meta(ge=1, le=65536)]
     data: Annotated[bytes, Meta(max_length=CHUNK_BYTES_MAX)]
+    blocks_of: Annotated[bytes, Meta(max_length=64)] = b""
+
+
+class BlocksWant(LinkMessage, frozen=True, tag=39):
+    """Send me these blocks of the snapshot with ``signature``, which you have just sent: a bit for each block."""
+
+    stream: STREAM
+    signature: Annotated[bytes, Meta(min_length=64, max_length=64)]
+    wanted: Annotated[bytes, Meta(max_length=CHUNK_BYTES_MAX)]
 
 
 class SnapshotPull(LinkMessage, frozen=True, tag=34):

@@ -45,7 +45,7 @@ class StateConfig:
     # that have been offline for longer than `lease_s`.
     fold_frames: int = 1024
     # It is also compacted once those frames have this many bytes. In both cases they must be at least as large as the
-    # last snapshot.
+    # last snapshot, not counting the records of large tables and maps.
     fold_bytes: int = 1 << 20
     # Bytes of a space's log beyond which compaction does not wait for offline members. They get a snapshot when they
     # return. The default is between two and three times the size of `fold_frames` small frames.
@@ -53,6 +53,9 @@ class StateConfig:
     # A received snapshot is merged on the event loop if it and the local snapshot have at most this many bytes. Larger
     # ones are merged off the loop.
     join_inline_bytes: int = 128 << 10
+    # Bytes of memory for the parts of large tables and maps that were read lately, in all spaces. The least recently
+    # used are dropped first, and read from disk again. The index of each large table may take an eighth of it more.
+    cache_bytes_max: int = 32 << 20
     # The largest snapshot that is accepted from a peer, in bytes. The format allows 4 GiB.
     snapshot_bytes_max: int = 1 << 30
     # Seconds between requests to a member for what is on its disk, while compaction waits for that.
@@ -97,6 +100,8 @@ class StateConfig:
             raise ValueError(f"need 1 <= seal_items <= 4096 and seal_after_ms <= seal_after_behind_ms, got {self}")
         if min(self.backlog_bytes_max, self.pending_frames_bytes_max, self.commit_bytes_max) < 1 << 21:
             raise ValueError(f"need a backlog of at least two frames of 1 MiB, got {self}")
+        if self.cache_bytes_max < 0:
+            raise ValueError(f"need cache_bytes_max >= 0, got {self}")
         if not 0 <= self.commit_interval_s <= 3600:
             raise ValueError(f"need 0 <= commit_interval_s <= 3600, got {self}")
         if not (self.finished_tasks_bytes_max >= 1 and self.failed_tasks_max >= 1):

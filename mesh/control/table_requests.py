@@ -96,10 +96,14 @@ class TableRead(ControlQuery, frozen=True, kw_only=True):
         """The answer. An unknown space is None, and has no records."""
         raise NotImplementedError
 
+    async def prepare(self, space: Space) -> None:
+        """Wait for what ``read`` would else do at once."""
+
     async def answer(self, node: CoreNode) -> Any:
         if self.table.after is None and not node._has_space(self.table.space):
             return self.read(self.table.rows(Document("empty")), None)  # opening it would make a misspelt name exist
         async with self.table.opened(node) as space:
+            await self.prepare(space)
             return self.read(self.table.rows(space._doc), space)
 
 
@@ -137,6 +141,9 @@ class Select(TableRead, frozen=True, tag="table-select"):
     is_descending: bool = False
     limit: Count | None = None
 
+    async def prepare(self, space: Space) -> None:
+        await space._indexed(self.table.rows(space._doc))
+
     def read(self, rows: Rows, space: Space | None) -> Any:
         query = self._query()
         index = rows.index()
@@ -149,7 +156,7 @@ class Select(TableRead, frozen=True, tag="table-select"):
             case "sum":
                 zero = zero_of(self.field, self.table.model.column(self.field).type.cls)
                 result = stored_form(total(self.field, index.values(rows.doc, query, self.field), zero))
-        return {"result": result, "doubtful": {id: rows.get(id) for id in sorted(index.invalid)}}
+        return {"result": result, "doubtful": {id: rows.get(id) for id in index.invalid(rows.doc)}}
 
     def _query(self) -> Query:
         model = self.table.model

@@ -18,6 +18,7 @@ from typing import assert_never
 from mesh.base.callbacks import Callbacks, write
 from mesh.base.dispatch import Handled, check_complete, join
 from mesh.base.messages import (
+    BlocksWant,
     Digest,
     Disconnect,
     Evidence,
@@ -83,7 +84,7 @@ HELD_NS = SECOND  # a loop that stood still for longer is told of: others begin 
 COPIES_MAX = 8  # of those that have a copy of this node's key, the latest are named
 MEMBERS_NS = 50 * MILLISECOND  # changes of many members are gathered for so long: spaces look at all each time
 BULK_BYTES = 8 << 10  # of a frame that was asked for: this node is catching up with much
-TUNNELLED = (Want, SnapshotPart, SnapshotPull, Evidence)  # what may come in fragments, besides signed frames
+TUNNELLED = (Want, SnapshotPart, SnapshotPull, BlocksWant, Evidence)  # may come in fragments, besides signed frames
 PERIODIC = (("swim", "watch"), DUTY, SHUFFLE, ROUND)  # timers of the stack that wait for no deadline
 COMPARE_NS = 2 * SECOND  # after its first neighbour has listed its logs, a new node waits so long for the others
 
@@ -640,7 +641,9 @@ class Runtime:
 
     def _ask(self, peer: NodeId, message: LinkMessage) -> bool:
         """Send a message of the spaces. The holders of a partial one may have no link."""
-        if isinstance(message, SnapshotPull) or (isinstance(message, Want) and self._is_limited(message.stream)):
+        if isinstance(message, SnapshotPull | BlocksWant) or (
+            isinstance(message, Want) and self._is_limited(message.stream)
+        ):
             self.tunnel.post(peer, message)
             return True
         return self._send(peer, message)

@@ -9,9 +9,10 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Mapping
+from functools import partial
 
 from mesh.base.dispatch import Handled
-from mesh.base.messages import PARTS_AHEAD, SnapshotPart, SnapshotPull
+from mesh.base.messages import PARTS_AHEAD, BlocksWant, SnapshotPart, SnapshotPull
 from mesh.base.wire import encode
 from mesh.messaging.topics.topic import Topics
 from mesh.protocol.effects import Event, Held, PushRefused, Served, Slot
@@ -43,7 +44,7 @@ class Serving:
         self._env, self._links, self._spaces, self._topics, self._feed = env, links, spaces, topics, feed
         self._queues: dict[NodeId, _Queue] = {}
         self._transfers, self._verifier = 0, spaces.reception.verifier
-        self.handles: Handled = {SnapshotPull: self._on_pull}
+        self.handles: Handled = {SnapshotPull: self._on_pull, BlocksWant: self._on_blocks_wanted}
         spaces.comparisons.send_snapshot = self._send_snapshot
 
     @property
@@ -78,6 +79,13 @@ class Serving:
         if queue.sending is None:
             queue.snapshots.setdefault(stream, (b"", {}))
             self._start(peer, queue, stream, whole)
+            self.go(peer)
+
+    def _on_blocks_wanted(self, peer: NodeId, message: BlocksWant) -> None:
+        """``peer`` has the snapshot, and lacks these of its blocks."""
+        queue = self._queues.get(peer)
+        if queue is not None and message.stream in queue.snapshots and self._allows(peer, message.stream):
+            queue.blocks[message.stream] = message
             self.go(peer)
 
     def _on_pull(self, peer: NodeId, message: SnapshotPull) -> None:
@@ -120,6 +128,10 @@ class Serving:
                 sending.next += 1
                 if sending.next == sending.parts:
                     self._let_go(queue)
+            elif queue.blocks:
+                stream, message = queue.blocks.popitem()
+                if (whole := self._spaces.blocks(message)) is not None:
+                    self._start(peer, queue, stream, whole)
             elif queue.wanted:
                 slot, after = next(iter(queue.wanted.items()))
                 del queue.wanted[slot]
@@ -140,8 +152,10 @@ class Serving:
         else:
             found = self._spaces.frames_after(slot, after, READ_BYTES)
             if found is None:
-                self._begin(peer, queue, slot)
-                queue.wanted[slot] = self._spaces.floor_of(slot)
+                whole = self._spaces.snapshot_for(peer, slot, partial(self._serve_again, peer, slot, after))
+                if whole is not None:
+                    self._begin(peer, queue, slot, whole)
+                    queue.wanted[slot] = self._spaces.floor_of(slot)
                 return
             frames, last = found, self._spaces.last_of(found[-1]) if found else after
         if frames:
@@ -150,9 +164,12 @@ class Serving:
         else:
             self._feed(Served(peer, slot, after))
 
-    def _begin(self, peer: NodeId, queue: _Queue, slot: Slot) -> None:
+    def _serve_again(self, peer: NodeId, slot: Slot, after: int) -> None:
+        if peer in self._queues:
+            self.serve(peer, slot, after)
+
+    def _begin(self, peer: NodeId, queue: _Queue, slot: Slot, whole: Whole) -> None:
         """Begin to send the stream's snapshot: one serves all of its logs, unless one of them is asked for again."""
-        whole = self._spaces.snapshot(slot.stream)
         known, slots = queue.snapshots.get(slot.stream, (b"", {}))
         if known == whole.mark and slot not in slots:
             slots[slot] = None
@@ -193,10 +210,11 @@ class _Queue:
     """What one peer asked for: logs still to be read, bytes that are next, the snapshot that is being sent, and which
     ones went over this link for which logs (at most one each of the streams there are)."""
 
-    __slots__ = ("ready", "sending", "sent", "snapshots", "timer", "wanted")
+    __slots__ = ("blocks", "ready", "sending", "sent", "snapshots", "timer", "wanted")
 
     def __init__(self) -> None:
         self.wanted: dict[Slot, int] = {}
+        self.blocks: dict[str, BlocksWant] = {}  # by stream
         self.ready: deque[bytes] = deque()
         self.sent = 0  # since the last rest; from ``TURN_BYTES`` on it rests until the next turn of the loop
         self.sending: _Sending | None = None
@@ -232,5 +250,6 @@ class _Sending:
                 data = None
             if data is None:
                 return None
-            self._encoded = self.next, encode(SnapshotPart(self.stream, self.number, self.next, self.parts, data))
+            part = SnapshotPart(self.stream, self.number, self.next, self.parts, data, self.whole.blocks_of)
+            self._encoded = self.next, encode(part)
         return self._encoded[1]

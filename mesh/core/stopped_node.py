@@ -6,6 +6,7 @@ import shutil
 import sqlite3
 import tempfile
 from contextlib import closing, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote
@@ -16,12 +17,14 @@ from mesh.state.base import records
 from mesh.state.disk import pieces
 from mesh.state.disk.data_format import read_format
 from mesh.state.disk.sqlite import CHECK_BYTES, FILE, SqliteStorage, while_stopped
+from mesh.state.replica.bundle import BundleWriter
 from mesh.state.replica.fork_proof import unpack
 from mesh.state.replica.replay import Replay
 from mesh.state.replica.secret_change import KEY, META, NODE_NAME, Record
-from mesh.state.replica.snapshot import Snapshot, load
+from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.spooled_logs import SpooledLogs
 from mesh.transport.base import Storage, StorageFault
+from mesh.transport.file_spool import FileSpool
 from mesh.transport.frame import parse_stub
 from mesh.trust.statements import is_own_space
 
@@ -97,13 +100,26 @@ def _copy_database(directory: Path, target: str) -> None:
 def _replay(storage: Storage, stream: str) -> StoredSpace:
     key = records.stream_key(stream)
     base = pieces.load(storage, records.BASE, key)
-    document = load(b"" if base is None else Snapshot.parse(base).state, "export")
+    snapshot = Snapshot(stream, {}, b"") if base is None else Snapshot.parse(base)
+    loaded = _with_blocks(snapshot, storage, key)
+    document = loaded.document("export")
     frames = storage.scan(records.FRAMES, key, records.after_prefix(key))
     logs = SpooledLogs((records.read_origin(found), raw) for found, raw in frames)
     unapplied = Replay(document, _dropped(storage, key)).run(logs.read())
     # The empty key stands for a salvaged table.
     is_damaged = any(not found or found.startswith(key) for _, found in storage.damaged())
+    is_damaged |= loaded.maps != snapshot.maps
     return StoredSpace(document, is_whole=not is_damaged and next(unapplied, None) is None)
+
+
+def _with_blocks(snapshot: Snapshot, storage: Storage, key: bytes) -> Snapshot:
+    """``snapshot`` with its blocks at hand, since the storage is closed next. It lacks those that are damaged."""
+    written = BundleWriter(FileSpool(tempfile.gettempdir()))
+    for found, raw in storage.scan(records.BLOCKS, key, records.after_prefix(key)):
+        written.write(found[len(key) :], raw)
+    bundle = written.finish()
+    maps = {path: [block for block in blocks if block.digest in bundle] for path, blocks in snapshot.maps.items()}
+    return replace(snapshot, maps={path: blocks for path, blocks in maps.items() if blocks}, blocks=bundle)
 
 
 def _dropped(storage: Storage, key: bytes) -> dict[str, int]:

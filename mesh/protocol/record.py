@@ -22,7 +22,8 @@ from mesh.transport.errors import PeerFault
 from mesh.transport.identity import SIGNATURE_BYTES, Identity, Mesh, NodeId, Suite, verify
 
 PURPOSE = b"member"
-PROTOCOL_VERSION = 3  # the member reads snapshots with pruned logs, and records that name stand-ins
+PROTOCOL_VERSION = 4
+BLOCKS_VERSION = 4  # from here on, the member reads snapshots whose large maps are in blocks
 OLDEST_VERSION = 3  # a node with an earlier one is outdated, and is refused
 RECORD_BYTES_MAX = 4096  # as in ``messages.Records``
 ADDRESSES_MAX = 32  # interfaces of one host: more are not advertised

@@ -13,9 +13,11 @@ from crdt import Conflict, Document, Objects, Restored
 from crdt.compat import Renamed
 from crdt.core.path import Step
 from crdt.core.value import check_key
+from crdt.engine.paging import frozen_copy, maps_in
 from crdt.export.decoder import Export, decode
 from crdt.export.restore import Restore
 from crdt.tables.change import PlainChange
+from crdt.tables.rows import Rows
 from crdt.tables.table import Record
 from mesh.base.callbacks import log as logger
 from mesh.base.dangers import Danger
@@ -24,11 +26,12 @@ from mesh.base.errors import TransactionSpansAwait
 from mesh.base.own_loop import running_task
 from mesh.state.listener import Listener, ValueChange
 from mesh.state.members.quorum import Level
+from mesh.state.replica.base import end_loan
 from mesh.state.replica.rejected_writes import LostWrite, forget, writes
 from mesh.state.replica.replica import Replica
 from mesh.state.replica.watch import Watch
 from mesh.state.table import PlainWatch, Table, skipped_if_denied
-from mesh.transport.base import Timer
+from mesh.transport.base import SECOND, Timer
 from mesh.transport.identity import Origin
 
 T = TypeVar("T")
@@ -195,7 +198,14 @@ class Space(Objects):
 
         With ``strict``, a query raises ``InvalidValue`` while a stored record does not fit the model.
         """
-        return Table(self._doc, key, model, index, self._watchable, self._name_of, strict)
+        table = Table(self._doc, key, model, index, self._watchable, self._name_of, strict)
+        self._replica.indexes.open(table._rows.index())
+        return table
+
+    async def _indexed(self, rows: Rows) -> None:
+        """Wait until a query of ``rows``, which a client has described, finds its index built."""
+        self._replica.indexes.open(rows.index())
+        await self._replica.indexes.ready(None)
 
     def defaults(self, values: Mapping[str, Any]) -> None:
         """Declare initial values. Dicts and records become maps, and the rest become registers.
@@ -288,7 +298,16 @@ class Space(Objects):
     @contextmanager
     def _frozen(self) -> Iterator[Document]:
         """The space as it is now, to be read by one thread while the node goes on. Enter and leave it on the loop."""
-        yield Document.load(self._doc.snapshot(), "reader", keep_history=False)
+        replica = self._replica
+        copy = Document(self._doc.actor, keep_history=False)
+        frozen_copy(self._doc, copy)
+        maps = maps_in(copy)
+        replica.state.base.blocks.lend(maps)
+        try:
+            yield copy
+        finally:
+            if not replica.writer.is_closed:
+                replica.perform(end_loan(replica.state, maps))
 
     def _watch_table(self, key: str, convert: Callable[[PlainChange], T]) -> PlainWatch[T]:
         """The changes of a table whose model this node does not have."""
@@ -316,7 +335,7 @@ class Space(Objects):
     async def flush(self) -> None:
         """Wait until all writes so far are on this node's disk. Raises ``SpaceReadOnly`` if writing failed."""
         self._replica.writer.check_home()
-        await self._replica.writer.flush()
+        await self._replica.flush()
 
     async def confirm(self, level: Level = "quorum", timeout: float | timedelta | None = 5.0) -> None:
         """Wait until this node's writes are on the disks of other members.
@@ -351,9 +370,15 @@ class Space(Objects):
         Raises ``SpaceNotReady`` after ``timeout`` seconds; None means no limit. While the mesh is unreached and no
         first fetch waits, an ordinary space on a node with a disk is ready with what it has instead, unless the node
         has ``alone=False``.
+
+        For the rest of ``timeout``, it also waits for the indexes of the large tables that were opened.
         """
         self._replica.writer.check_home()
-        await self._replication.ready(self, to_seconds(timeout))
+        timeout_s = to_seconds(timeout)
+        env = self._replica.services.env
+        began_ns = env.mono()
+        await self._replication.ready(self, timeout_s)
+        await self._replica.indexes.ready(None if timeout_s is None else timeout_s - (env.mono() - began_ns) / SECOND)
 
     async def close(self, timeout: float | timedelta | None = 30.0) -> None:
         """Stop using a space with ``replicas``. Its watches end, and writes raise ``Closed``.

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 
+from crdt.engine.paging import maps_in
 from crdt.types.bounded import inherit
 from mesh.base.dangers import Danger
 from mesh.base.dispatch import Handled
@@ -43,10 +45,12 @@ from mesh.state.replica.joining import join
 from mesh.state.replica.replica import Replica
 from mesh.state.replica.retirement import retire
 from mesh.state.replica.snapshot import Snapshot
+from mesh.state.replica.stored_blocks import copy_blocks
 from mesh.state.replica.writer import closed
 from mesh.state.store import Store
-from mesh.transport.base import Cut, Put, StorageFault
+from mesh.transport.base import Cut, Put, StorageFault, Thread
 from mesh.transport.identity import NodeId, Origin
+from mesh.transport.offload import offloaded
 from mesh.trust.privacy import Insiders
 from mesh.trust.statements import Closure, Dismissal, Privacy, Revocation, Signed, Withdrawal, is_own_space
 
@@ -63,6 +67,8 @@ class Spaces:
         held = HeldLogs(services, self._replicas)
         self._log_of, self.frames_after, self.frame_at = held.log_of, held.frames_after, held.frame_at
         self.floor_of, self.last_of, self.snapshot = held.floor_of, held.last_of, held.snapshot
+        self.snapshot_for = held.snapshot_for
+        self.blocks = held.blocks
         self.finished = held.finished
         self.pruned_end = held.pruned_end
         self._ahead: dict[str, Replica] = {}  # read, and not in use yet
@@ -129,7 +135,7 @@ class Spaces:
         self.danger_of_drop = opened.danger_of_drop
         self.dangers = services.dangers
         self.own = self.dangers.own_spaces  # the spaces of extensions, which programs do not see
-        self._transfers = Transfers(services, self._on_snapshot, self._authorization)
+        self._transfers = Transfers(services, self._on_snapshot, self._authorization, self._wanted_by)
         self._batch = Batch(services.env, self.journal, self._seal_all)
         services.before_seal = self._batch.commit
         self.commit: Commit = self._batch.add  # another room's records, in one commit with all that spaces wrote so far
@@ -157,8 +163,7 @@ class Spaces:
         """Load what the disk holds, for ``open``. It may run away from the loop, where nobody else reads the disk
         meanwhile. Raises ``StorageFault`` when it cannot be read."""
         for name in records.streams(self._services.storage):
-            self._ahead[name] = Replica(self._services, name)
-            self._ahead[name].read()
+            self._ahead[name] = Replica.load(self._services, name)
 
     def open(self) -> None:
         """Take up what was read, and feed ``Held`` for it. Raises ``StorageFault``."""
@@ -173,6 +178,7 @@ class Spaces:
         for name in stored:
             if self._is_over(name):
                 self.journal.append([], records.cut_all(name), saved=nothing)
+                self._ahead[name].indexes.remove()
             else:
                 self._replica(name)
         self._ahead.clear()
@@ -187,6 +193,8 @@ class Spaces:
                 if log.head.seq:
                     self._services.feed(Held(log.slot, 0, log.head, None, 0))
                     replica.perform(forks.grown(replica.state, log))
+            if replica.state.checkpoint is not None:
+                self._upkeep.maybe_fold(replica)
 
     def retire(self, node: NodeId, danger: Danger) -> None:
         """``node`` does not come back: it counts no more, and all its logs in all spaces are closed, but for what it
@@ -208,6 +216,7 @@ class Spaces:
     async def close(self) -> None:
         """Sign, commit and push out what waits, then take nothing more. The storage is its owner's to close. Cancelled,
         or done already, it may be called again."""
+        await self._upkeep.fold_before_stop()
         self._writers.close()
         self._batch.commit()
         self._quorum.close()
@@ -228,6 +237,17 @@ class Spaces:
         self._upkeep.close()
         self._disk_status.close()
         self.journal.close()
+        for replica in self._replicas.values():
+            if replica.state.is_paged or replica.doc.stale.indexes:
+                await self._detach(replica)
+
+    async def _detach(self, replica: Replica) -> None:
+        """Close its indexes. The program may read a space after the stop, when another node may have its directory."""
+        env = self._services.env
+        replica.indexes.close()
+        if replica.title in self._opened and (maps := maps_in(replica.doc)):
+            copy = partial(copy_blocks, replica.state.base.blocks, maps, env.spool)
+            replica.doc.pager.read = await offloaded(env, copy, Thread.DISK)
 
     def _report_to_visitors(self) -> None:
         """Tell the members without a disk which of their writes this disk has. They cannot ask once it has left."""
@@ -303,8 +323,7 @@ class Spaces:
     def _new_replica(self, name: str) -> Replica:
         replica = self._ahead.pop(name, None)
         if replica is None:
-            replica = Replica(self._services, name, MemoryStorage() if name in self._deleting else None)
-            replica.read()
+            replica = Replica.load(self._services, name, MemoryStorage() if name in self._deleting else None)
         self._replicas[name] = replica
         self.holders.add(replica)
         replica.settle()
@@ -511,6 +530,15 @@ class Spaces:
         """``peer`` says what it holds; perhaps more of our own logs than we do."""
         self.reception.peer_holds(peer, entries := list(entries))
         self.comparisons.peer_holds(peer, entries)
+
+    def _wanted_by(self, peer: NodeId, snapshot: Snapshot) -> Replica | None:
+        """The replica of ``snapshot``, if that may bring it anything: only then are its blocks worth fetching."""
+        with contextlib.suppress(StorageFault):  # as in ``_on_snapshot``
+            if (replica := self._claim(snapshot.stream)) is not None:
+                is_ahead = not replica.doc.clock.dominates(snapshot.clock)
+                if is_ahead or replica.state.doubted or self.comparisons.has_asked(replica, peer):
+                    return replica
+        return None
 
     def _on_snapshot(self, peer: NodeId, snapshot: Snapshot) -> None:
         try:

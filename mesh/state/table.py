@@ -7,16 +7,18 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
-from itertools import count
+from itertools import chain, count
 from typing import Generic, NamedTuple, TypeVar
 
 import crdt
 from crdt import Event
+from crdt.core.paged import differing_keys
 from crdt.tables.change import PlainChange, Record, watched_change
 from crdt.tables.change import RecordChange as RecordChange
+from crdt.tables.flat import plain_record
 from crdt.tables.index import index_of
 from crdt.tables.model import Model
-from crdt.tables.reading import ABSENT, Stored, ids_in
+from crdt.tables.reading import ABSENT, ids_in, maps_of
 from mesh.base.callbacks import log as logger
 from mesh.base.errors import AccessDenied
 from mesh.base.reader import Reader, Readers
@@ -53,8 +55,7 @@ class Table(crdt.Table[Record], Generic[Record]):
     def watch(self) -> TableWatch[Record]:
         """Return an async iterator of the changes from now on.
 
-        The watches of a table share a packed copy of it, from which they take ``old``. A change in which neither
-        version fits the model is delivered only in a ``strict`` table; other tables log it.
+        A change in which neither version fits the model is delivered only in a ``strict`` table; other tables log it.
         """
         return TableWatch(self._watchable(), self._key, self._model, self._is_strict)
 
@@ -81,7 +82,11 @@ class _Packed(NamedTuple):
 
 
 class _View(Reader[None]):
-    """A packed copy of a table, which turns the events of its space into changes for all its ``watches``."""
+    """Turns the events of a space into the changes of one table, for all its ``watches``.
+
+    It has no copy of the table. Instead it reads a record just before an operation changes it. After a snapshot, it
+    reads from the former document until it has compared the two.
+    """
 
     queued = 0
 
@@ -90,7 +95,9 @@ class _View(Reader[None]):
         self.key = key
         self.watches = Readers[PlainWatch[object]](replica.watches.check)
         self._replica = replica
-        self._records = {id: raw for id in ids_in(replica.doc, key) if (raw := self._read(id)) is not None}
+        self._reported: dict[str, bytes | None] = {}  # the last version that the watches got, where that may differ
+        self._formers: list[crdt.Document] = []  # that are being compared, the oldest first
+        replica.doc.before_write = partial(_before_write, replica)
 
     @classmethod
     def of(cls, replica: Replica, key: str) -> _View:
@@ -99,6 +106,13 @@ class _View(Reader[None]):
             if isinstance(reader, cls) and reader.key == key and not reader._is_ended:
                 return reader
         return cls(replica, key)
+
+    def remember(self, id: object) -> None:
+        """The record ``id`` is about to change. Anything but a string stands for all records."""
+        doc = self._formers[0] if self._formers else self._replica.doc
+        for changing in (id,) if type(id) is str else ids_in(self._replica.doc, self.key):
+            if changing not in self._reported:
+                self._reported[changing] = self._read(doc, changing)
 
     def feed(self, events: list[Event]) -> None:
         """What changed just now."""
@@ -109,23 +123,54 @@ class _View(Reader[None]):
                 continue
             if event.path:
                 changes.setdefault(event.path[0], set()).update((event.origin, seq) for seq in event.seqs)
-            ids = [str(event.path[0])] if event.path else sorted({*self._records, *ids_in(self._replica.doc, self.key)})
-            for id in ids:
+            for id in [str(event.path[0])] if event.path else sorted(self._reported):
                 origins[id] = event.origin if origins.get(id, event.origin) == event.origin else ""
         for id, origin in origins.items():
-            old = self._records.pop(id, None)
-            new = self._read(id)
-            if new is not None:
-                self._records[id] = new
-            for watch in self.watches:
-                watch._receive(_Packed(id, old, new, origin), skipped=max(0, len(changes.get(id, ())) - 1))
+            self._report(id, origin, skipped=max(0, len(changes.get(id, ())) - 1))
 
-    def _read(self, id: str) -> bytes | None:
-        plain = Stored(self._replica.doc, self.key, id).value
+    def _follow(self, former: crdt.Document) -> Iterator[None]:
+        """Report the records that differ from ``former``."""
+        self._formers.append(former)
+        maps = zip(maps_of(former, self.key), maps_of(self._replica.doc, self.key), strict=True)
+        differing = [differing_keys(*({} if store is None else store.children for store in pair)) for pair in maps]
+        return self._compare(former, chain(*differing))
+
+    def _compare(self, former: crdt.Document, ids: Iterator[str | None]) -> Iterator[None]:
+        try:
+            for id in ids:
+                if id is not None and not self._is_ended:
+                    self.remember(id)
+                    self._report(id, origin="", skipped=0)
+                yield
+        finally:
+            self._formers.remove(former)
+            if not self._formers:
+                self._reported.clear()
+
+    def _report(self, id: str, origin: str, skipped: int) -> None:
+        new = self._read(self._replica.doc, id)
+        old = self._reported.pop(id, new)
+        if self._formers:
+            self._reported[id] = new
+        for watch in self.watches:
+            watch._receive(_Packed(id, old, new, origin), skipped)
+
+    def _read(self, doc: crdt.Document, id: str) -> bytes | None:
+        plain = plain_record(doc, self.key, id)
         return None if plain is ABSENT else marshal.dumps(plain, _WITHOUT_REFERENCES)
 
     def _next(self) -> None:
         """It has no items of its own."""
+
+
+def _before_write(replica: Replica, subject: tuple[object, ...]) -> None:
+    readers: Iterable[object] = replica.watches
+    views = [reader for reader in readers if isinstance(reader, _View) and not reader._is_ended]
+    if not views:
+        replica.doc.before_write = None
+    for view in views:
+        if subject and subject[0] == view.key:
+            view.remember(subject[1] if len(subject) > 1 else None)
 
 
 class PlainWatch(Reader[T]):
@@ -153,6 +198,10 @@ class PlainWatch(Reader[T]):
 
     def feed(self, events: list[Event]) -> None:
         """The view reads the events, once for all watches."""
+
+    def _follow(self, former: crdt.Document) -> Iterator[None]:
+        """The view compares the documents, once for all watches."""
+        return iter(())
 
     async def aclose(self) -> None:
         """Close the iterator. A pending ``__anext__`` also ends, after the items that are already queued."""

@@ -6,6 +6,8 @@
                                        (``secret_change.py``)
     base    stream                     signed snapshot of everything below the floors (``snapshot.py``), large ones in
                                        pieces (``pieces.py``)
+    blocks  stream, digest             a block of a large map in the base (``stored_blocks.py``)
+    spare   stream                     the digests of blocks that may be on this disk without being in the base
     forks   stream, origin             two stubs of frames that prove equivocation
     ends    stream, origin             the first sequence that its author had no right to write (``revocation.py``)
     apart   stream, origin             nothing: a former log of our own that no peer agreed with yet (``backup.py``)
@@ -30,6 +32,8 @@ from mesh.transport.base import Cut, Records
 from mesh.transport.identity import KEY_BYTES, LOG_BYTES, Origin
 
 OWN, FRAMES, BASE, FORKS, APART, LOST, COUNTED = "own", "frames", "base", "forks", "apart", "lost", "counted"
+BLOCKS = "blocks"
+SPARE = "spare"
 STORE, ENDS = "store", "ends"
 ABSENT = "absent"
 FORMER = "former"
@@ -37,6 +41,7 @@ UNSENT = "unsent"
 FOLDED = "folded"
 UNDONE = "undone"
 REJECTED = (LOST, UNDONE)  # the tables of ``space.rejected_writes()``
+DURABLE = 1  # the bit of a member with a disk, in the first byte of its record in `counted`
 SEQ_BYTES = 8
 ORIGIN_BYTES = KEY_BYTES + LOG_BYTES
 
@@ -91,7 +96,7 @@ def after_prefix(prefix: bytes) -> bytes:
 def cut_all(stream: str, *, spare: tuple[str, ...] = ()) -> list[Cut]:
     """Remove all that is kept of a stream, except in the tables ``spare``."""
     key = stream_key(stream)
-    tables = OWN, FRAMES, BASE, FORKS, APART, UNSENT, FOLDED, ENDS, *REJECTED
+    tables = OWN, FRAMES, BASE, BLOCKS, SPARE, FORKS, APART, UNSENT, FOLDED, ENDS, *REJECTED
     return [(table, key, after_prefix(key)) for table in tables if table not in spare]
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Iterator
 from dataclasses import dataclass, field
 
+from crdt.core.blocks import BlockCache
 from mesh.base.dangers import Dangers
 from mesh.base.messages import LinkMessage
 from mesh.base.state_config import StateConfig
@@ -13,7 +14,7 @@ from mesh.protocol.facts import Dropped, Fact
 from mesh.protocol.joining import Joining
 from mesh.protocol.members import MemberTable
 from mesh.protocol.reasons import DropReason
-from mesh.state.base import visitors
+from mesh.state.base import records, visitors
 from mesh.state.base.early_frames import Allowance
 from mesh.state.base.rights import WriteRights
 from mesh.state.disk.journal import Journal
@@ -73,6 +74,8 @@ class Services:
     network: Network = field(init=False)
     sweeper: Sweeper = field(init=False)
     early: Allowance = field(init=False)  # of all spaces together
+    cache: BlockCache = field(init=False)  # likewise
+    damaged_blocks: set[bytes] = field(init=False)  # the keys of their records
     on_durable: Callable[[str, list[Origin]], None] = field(init=False)  # more of these logs of a stream is on disk
     before_seal: Callable[[], None] = field(init=False)  # a frame is about to be signed
     spread: Callable[[str, LinkMessage], None] = field(init=False)  # to the peers that hold a stream
@@ -87,6 +90,8 @@ class Services:
         self.journal = Journal(self.env, self.storage, self.config)
         self.sweeper = Sweeper(self.env, self.storage, self.journal)
         self.early = Allowance(self.config.pending_frames_bytes_max)
+        self.cache = BlockCache(self.config.cache_bytes_max)
+        self.damaged_blocks = {key for table, key in self.storage.damaged() if table == records.BLOCKS}
 
     @property
     def restore_id(self) -> bytes:

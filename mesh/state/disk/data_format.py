@@ -3,7 +3,8 @@
     1  release 0.1
     2  release 0.2: snapshots in pieces, marked frames after a change of the secret, records of tasks and blobs
     3  release 0.3: task records that name their keepers
-    4  since release 0.4: snapshots with pruned logs
+    4  release 0.4: snapshots with pruned logs
+    5  since then: large maps in blocks
 
 Formats 1 and 2 stored no number. Raise ``FORMAT`` when a node may store something that the last release would misread.
 
@@ -21,7 +22,7 @@ from pathlib import Path
 from mesh.base.errors import StorageFault, UnknownDataFormat
 from mesh.transport.system.files import replace, sync_folder
 
-FORMAT = 4
+FORMAT = 5
 FILE = "state.format"
 UNFINISHED_RESTORE = b"unfinished restore\n"  # in place of the number
 _BYTES_MAX = 64

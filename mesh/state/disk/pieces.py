@@ -71,23 +71,33 @@ class Whole:
     every other value of its key."""
 
     def __init__(
-        self, head: Bytes, read: Callable[[int], bytes | None] | None = None, on_close: Callable[[], None] | None = None
+        self,
+        head: Bytes,
+        read: Callable[[int], bytes | None] | None = None,
+        on_close: Callable[[], None] | None = None,
+        blocks_of: bytes = b"",
     ) -> None:
-        """``head`` is the value itself, unless ``read`` gives its pieces by number."""
+        """``head`` is the value itself, unless ``read`` gives its pieces by number. ``blocks_of``: it is no snapshot,
+        but some blocks of the one with this signature."""
+        self.blocks_of = blocks_of
         self.mark = bytes(head[-MARK_BYTES:])
         self.parts = max(1, -(-len(head) // PIECE_BYTES)) if read is None else int.from_bytes(head[-4:], "big")
         self._read = read or (lambda number: bytes(head[number * PIECE_BYTES : (number + 1) * PIECE_BYTES]))
-        self._on_close = on_close
+        self._on_close = [] if on_close is None else [on_close]
 
     def part(self, number: int) -> bytes | None:
         """One piece; ``None`` when it cannot be read."""
         return self._read(number)
 
+    def closing_with(self, on_close: Callable[[], None]) -> Whole:
+        """This, which now also calls ``on_close``."""
+        self._on_close.append(on_close)
+        return self
+
     def close(self) -> None:
         """Let go of what is on disk for this."""
-        on_close, self._on_close = self._on_close, None
-        if on_close is not None:
-            on_close()
+        while self._on_close:
+            self._on_close.pop()()
 
     def __bytes__(self) -> bytes:
         return b"".join(part for number in range(self.parts) if (part := self.part(number)) is not None)

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import sqlite3
+import threading
 from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
 from pathlib import Path
@@ -128,9 +129,11 @@ class SqliteStorage:
     """
 
     def __init__(self, directory: str) -> None:
+        self.directory = Path(directory).absolute()
         self._path = Path(directory) / FILE
         self._opened = contextlib.ExitStack()  # what ``close`` closes, in reverse order
         self._is_closed = False
+        self._getting = threading.Lock()
         self._budget = SpaceBudget(self._path)
         self.tables: set[str] = set()
         self._damaged: dict[tuple[str, bytes], None] = {}
@@ -157,6 +160,8 @@ class SqliteStorage:
             names = connection.execute("SELECT name FROM sqlite_master WHERE type = 'table'")
             self.tables.update(str(name) for (name,) in names)
             self._reader = _Reader(self, connection)
+            # An open scan would show ``get`` the past, so it has a connection of its own.
+            self._getter = _Reader(self, self._opened.enter_context(contextlib.closing(self._connect())))
             keep(self)
             protect_sqlite_log(self._path)
             beside = (self._path, self._path.with_name(FILE + "-wal"), self._path.with_name(LOCK))
@@ -314,7 +319,8 @@ class SqliteStorage:
         self.tables.add(table)
 
     def get(self, table: str, key: bytes) -> bytes | None:
-        return self._reader.get(table, key)
+        with self._getting:
+            return self._getter.get(table, key)
 
     def scan(self, table: str, first: bytes, after: bytes | None = None) -> Iterator[tuple[bytes, bytes]]:
         return self._reader.scan(table, first, after)
@@ -350,7 +356,8 @@ class SqliteStorage:
 
     def close(self) -> None:
         self._is_closed = True
-        self._opened.close()
+        with self._getting:
+            self._opened.close()
 
 
 class _Reader:

@@ -51,7 +51,14 @@ class DiskSpace(NamedTuple):
 class OnVolume(Protocol):
     """Storage on a real disk."""
 
+    directory: Path
+
     def disk_space(self) -> DiskSpace | None: ...
+
+
+def directory_of(storage: object) -> Path | None:
+    """None for storage in memory."""
+    return storage.directory if isinstance(storage, OnVolume) else None
 
 
 def disk_space(storage: object) -> DiskSpace | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from functools import partial
 
@@ -10,10 +11,12 @@ from mesh.protocol.facts import Dropped
 from mesh.protocol.reasons import DropReason
 from mesh.state.base.services import Services
 from mesh.state.intake.authorization import Authorization
+from mesh.state.intake.block_fetches import Fetches
+from mesh.state.replica.replica import Replica
 from mesh.state.replica.snapshot import SNAPSHOT_BYTES_MAX, Snapshot
 from mesh.transport.base import SECOND, Thread, Timer
 from mesh.transport.errors import PeerFault
-from mesh.transport.identity import NodeId
+from mesh.transport.identity import SIGNATURE_BYTES, NodeId
 from mesh.transport.spool import Spool
 
 STILL_NS = 20 * SECOND  # looked at every half of it: nobody holds our memory for half a minute with half a snapshot
@@ -31,6 +34,9 @@ class Transfers:
     while all together stay below ``TOGETHER_BYTES_MAX``. It is pulled on as it comes: a peer sends no more than this
     node has said it has room for. One that stands still for ``STILL_NS``, or crawls, is given up. What is refused here
     is asked for again by repair.
+
+    A snapshot with blocks takes two transfers: itself, and then the blocks that this node lacks. ``wanted_by`` returns
+    the replica that has a use for it, if any.
     """
 
     def __init__(
@@ -38,10 +44,13 @@ class Transfers:
         services: Services,
         on_snapshot: Callable[[NodeId, Snapshot], None],
         authorization: Authorization | None = None,
+        wanted_by: Callable[[NodeId, Snapshot], Replica | None] = lambda peer, snapshot: None,
     ) -> None:
+        self._wanted_by = wanted_by
+        self._fetches = Fetches(services)
         self._services, self._on_snapshot, self._authorization = services, on_snapshot, authorization
         self._transfers: dict[NodeId, _Transfer] = {}
-        self._checking: dict[NodeId, None] = {}  # whose snapshot is being checked, off the loop
+        self._checking: Counter[NodeId] = Counter()  # whose snapshot is being checked, off the loop
         self._timer: Timer | None = None
         self._paused: dict[NodeId, int] = {}  # until when, monotonic
 
@@ -56,10 +65,13 @@ class Transfers:
     def lost(self, peer: NodeId) -> None:
         """Its link ended."""
         self._transfers.pop(peer, None)
+        for fetch in self._fetches.all():
+            if fetch.peer == peer and peer not in self._checking:
+                self._fetches.end(fetch)
 
     def moved(self) -> list[NodeId]:
         """Who sent a part since this was asked last, or a whole one that is being checked."""
-        moved = list(self._checking)
+        moved = [*self._checking, *(fetch.peer for fetch in self._fetches.all())]
         for peer, transfer in self._transfers.items():
             if transfer.is_moving:
                 moved.append(peer)
@@ -67,7 +79,7 @@ class Transfers:
         return moved
 
     def _look_after(self) -> None:
-        if self._timer is None and self._transfers:
+        if self._timer is None and (self._transfers or self._fetches):
             self._timer = self._services.env.call_at(self._services.env.mono() + STILL_NS // 2, self._give_up)
 
     def _give_up(self) -> None:
@@ -81,6 +93,11 @@ class Transfers:
                     del self._paused[next(iter(self._paused))]
                 self._paused[peer] = now + PAUSE_NS
                 self._services.tell(Dropped(DropReason.SNAPSHOT_TOO_SLOW, 1))
+        for fetch in self._fetches.all():
+            if fetch.peer in self._transfers or fetch.peer in self._checking:
+                fetch.moved = now
+            elif now - fetch.moved >= STILL_NS // 2:
+                self._fetches.end(fetch)
         self._look_after()
 
     def close(self) -> None:
@@ -91,7 +108,10 @@ class Transfers:
 
     def take(self, peer: NodeId, part: SnapshotPart) -> None:
         """``peer`` sent the next part."""
-        if peer in self._checking:
+        fetch = self._fetches.find(peer, part.stream, part.blocks_of)
+        if part.blocks_of and fetch is None:
+            return  # it was given up
+        if peer in self._checking and fetch is None:
             return  # one at a time; what was sent meanwhile is asked for again
         if part.part == 0 and not self._begin(peer, part):
             return
@@ -154,24 +174,46 @@ class Transfers:
 
     def _check(self, peer: NodeId, transfer: _Transfer) -> None:
         mesh, env = self._services.mesh, self._services.env
-        self._checking[peer] = None
+        fetch = self._fetches.find(peer, transfer.stream, transfer.blocks_of)
+        if transfer.blocks_of:
+            if fetch is None or fetch.is_complete:
+                return  # they were sent too late, or twice
+            fetch.is_complete = True
+        self._checking[peer] += 1
 
-        def checked(outcome: Snapshot | BaseException) -> None:
-            del self._checking[peer]
-            if self._services.journal.is_closed:
-                return  # the node has ended
-            if isinstance(outcome, PeerFault):
-                self._services.on_fault(peer, outcome.rule)
-            elif isinstance(outcome, BaseException):
-                raise outcome
-            elif self._authorization is None or self._authorization.admits_snapshot(peer, outcome):
-                self._on_snapshot(peer, outcome)
-
-        def work() -> Snapshot:
+        def work() -> tuple[Snapshot, bytes]:
             raw = transfer.spool.finish(transfer.unwritten)
-            return Snapshot.check(peer, transfer.stream, raw, mesh, env.suite, env.compute)
+            if fetch is not None:
+                return fetch.checked(raw, env.compute), fetch.signature
+            snapshot = Snapshot.check(peer, transfer.stream, raw, mesh, env.suite, env.compute, env.spool)
+            return snapshot, bytes(raw[-SIGNATURE_BYTES:])
+
+        def checked(outcome: tuple[Snapshot, bytes] | BaseException) -> None:
+            self._checking -= Counter([peer])
+            try:
+                if self._services.journal.is_closed:
+                    return  # the node has ended
+                if isinstance(outcome, PeerFault):
+                    self._services.on_fault(peer, outcome.rule)
+                elif isinstance(outcome, BaseException):
+                    raise outcome
+                else:
+                    self._on_checked(peer, *outcome)
+            finally:
+                if fetch is not None:
+                    self._fetches.end(fetch)
 
         env.offload(work, checked, Thread.LONG)
+
+    def _on_checked(self, peer: NodeId, snapshot: Snapshot, signature: bytes) -> None:
+        if self._authorization is not None and not self._authorization.admits_snapshot(peer, snapshot):
+            return
+        if snapshot.maps and not snapshot.blocks:
+            replica = self._wanted_by(peer, snapshot)
+            if replica is None or not self._fetches.begin(replica, peer, snapshot, signature):
+                self._look_after()
+                return
+        self._on_snapshot(peer, snapshot)
 
 
 class _Transfer:
@@ -179,6 +221,7 @@ class _Transfer:
 
     def __init__(self, part: SnapshotPart, now: int, spool: Spool) -> None:
         self.stream, self.number, self.parts = part.stream, part.transfer, part.parts
+        self.blocks_of = part.blocks_of
         self.spool = spool
         self.unwritten: list[bytes] = []  # ``PARTS_AHEAD`` at most
         self.next = self.size = 0

@@ -195,6 +195,11 @@ class Comparisons:
         if known.snapshot is not None and self._allows(peer, replica.name):
             self.send_snapshot(peer, replica.name, Whole(known.snapshot))
 
+    def has_asked(self, replica: Replica, peer: NodeId) -> bool:
+        """Whether ``peer`` was asked for its state."""
+        known = self._compared.get(replica.name)
+        return known is not None and peer in known.asked
+
     def take(self, replica: Replica, snapshot: Snapshot, peer: NodeId) -> bool:
         """Whether ``snapshot``, which is checked, is the state that ``peer`` was asked for. If so, it is adopted."""
         known = self._compared.get(replica.name)

@@ -21,7 +21,7 @@ LEVELS = ("one", "quorum", "all")  # of confirmation: one other, more than half 
 REMEMBERED_MAX = 4096  # that are known from disk or by hearsay alone: a member can make up as many as it likes
 KEPT_EVERY_NS = 60 * SECOND  # how often it is written down for how long members have been away
 TOLD_MAX = 32  # members that others know to be away as well: of these, who has been away longest
-DURABLE, MET = 1, 2  # bits of the first byte on disk
+MET = 2  # a bit of the first byte on disk, beside `records.DURABLE`
 WAS_PARTED = 4
 LEFT_UNSEEN = 8
 PRESENT = ("alive", "suspect")
@@ -89,7 +89,9 @@ class Quorum:
             has_left_unseen = bool(bits & LEFT_UNSEEN)
             state = "left" if has_left_unseen else PARTED if bits & WAS_PARTED else "down"
             since = now - away_s * SECOND
-            self._members[node] = Standing(node, state, bool(bits & DURABLE), since, bool(bits & MET), has_left_unseen)
+            self._members[node] = Standing(
+                node, state, bool(bits & records.DURABLE), since, bool(bits & MET), has_left_unseen
+            )
             self._unheard.add(node)
         self._look_later()
 
@@ -145,7 +147,7 @@ class Quorum:
         for node, each in self._members.items():
             if not each.is_remembered:
                 continue
-            bits = DURABLE * each.durable | MET * each.met | WAS_PARTED * (each.state == PARTED)
+            bits = records.DURABLE * each.durable | MET * each.met | WAS_PARTED * (each.state == PARTED)
             bits |= LEFT_UNSEEN * each.has_left_unseen
             away_s = 0 if each.state in PRESENT else min(self._away_ns(each), self._lease_ns(each) + SECOND) // SECOND
             held = self._kept.get(node)
@@ -158,7 +160,7 @@ class Quorum:
         former = {}
         for node in gone:
             bits, _, name = self._kept.pop(node)
-            if bits & DURABLE:
+            if bits & records.DURABLE:
                 former[node] = name or node.short
         if puts or gone:
             former_puts, cuts = self.former.update(former, current=self._kept)

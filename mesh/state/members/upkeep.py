@@ -7,16 +7,20 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Protocol
 
+from mesh.base.errors import MeshError
 from mesh.state.base.services import Services
 from mesh.state.members.decisions import Decisions
 from mesh.state.members.quorum import Quorum
 from mesh.state.members.reports import Reports
 from mesh.state.members.writers import Writers
-from mesh.state.replica import retirement
+from mesh.state.replica import checkpoints, retirement
 from mesh.state.replica.replica import Replica
 from mesh.transport.base import SECOND, StorageFault, Timer
 from mesh.transport.identity import NodeId
 from mesh.transport.upkeep import UpkeepCall
+
+STOP_FOLD_BYTES = 64 << 10  # a shorter log is replayed in a few milliseconds
+STOP_FOLDS_NS = 3 * SECOND  # that a stop waits for folds at most; the next start does what is left
 
 
 class Holders(Protocol):
@@ -93,6 +97,22 @@ class Upkeep:
         if self._fold_timer is None and replica.may_fold():
             when = max(replica.fold_after, self._services.env.mono())
             self._fold_timer = self._services.env.call_at(when, self._on_fold_time)
+
+    async def fold_before_stop(self) -> None:
+        """Shorten the logs of large spaces as far as the members allow, since the next start has to replay them."""
+        deadline = self._services.env.mono() + STOP_FOLDS_NS
+        for replica in list(self._replicas.values()):
+            state = replica.state
+            if not self._services.has_disk or not checkpoints.are_used(state):
+                continue
+            with contextlib.suppress(MeshError):
+                await replica.writer.flush()
+                for _ in range(2):  # the checkpoint that waits, and then the rest
+                    await replica.end_of_fold(deadline)
+                    is_worth = state.checkpoint is not None or state.bytes >= STOP_FOLD_BYTES
+                    if is_worth and state.may_replace_base and not replica.writer.is_closed:
+                        replica.fold(self._reports.stable(replica))
+                await replica.end_of_fold(deadline)
 
     def _on_fold_time(self) -> None:
         self._fold_timer = None

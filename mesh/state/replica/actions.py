@@ -113,6 +113,10 @@ class FailFlushes(NamedTuple):
     error: MeshError
 
 
+class Reindex(NamedTuple):
+    """The document has other blocks: let the indexes of its tables follow."""
+
+
 class Review(NamedTuple):
     """Let the logs follow the rights of their authors."""
 
@@ -178,7 +182,7 @@ Action: TypeAlias = (
     Write | Sweep | Feed | Tell | TellDropped | Notify | Send | Spread | Seal | Discard | Refuse | EndFlushes | Durable
     | Rebuild | Review | Bridge | Offer | Retry | Start | Pause | GiveWay | TransactionEnd | Work | Save | Keep
     | FailConfirms
-    | FailFlushes
+    | FailFlushes | Reindex
 )  # fmt: skip
 T = TypeVar("T")
 Deciding: TypeAlias = Generator[Action, Any, T]  # actions on the way to an answer

@@ -1,27 +1,48 @@
 """The base of a space: what was folded away below the floors of its logs, as one signed snapshot on disk.
 
 A new one is written beside the old one, piece by piece if it is large, so that others commit in between. It counts with
-its last record, its head.
+its last record, its head. The blocks of its large maps are records of their own, which it shares with the old one
+where they are equal (``stored_blocks.py``).
 """
 
 from __future__ import annotations
 
 import contextlib
+import dataclasses
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
+from itertools import chain
 from typing import NamedTuple
 
+from crdt.engine.paging import Maps, maps_in
 from mesh.protocol.effects import Head, Held
 from mesh.state.base import records
 from mesh.state.disk import pieces
 from mesh.state.replica import pruning
-from mesh.state.replica.actions import Actions, Bridge, Deciding, Feed, Keep, Save, Start, Sweep, Work, Write
+from mesh.state.replica.actions import (
+    Actions,
+    Bridge,
+    Deciding,
+    Feed,
+    Keep,
+    Rebuild,
+    Save,
+    Start,
+    Sweep,
+    TransactionEnd,
+    Work,
+    Write,
+)
 from mesh.state.replica.log import BOTTOM, UNKNOWN_HASH
 from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.state import SpaceState
+from mesh.state.replica.stored_blocks import BlockDamaged
 from mesh.transport.base import Cut, Put, StorageFault
-from mesh.transport.identity import Origin
+from mesh.transport.identity import SIGNATURE_BYTES, Origin
 from mesh.transport.spool import Bytes
+
+PAGED_COMMIT_BYTES = 4 << 20  # each commit waits for a turn of the loop, of which a bulk load leaves few
+SWEPT_BLOCKS = 2048  # in one commit
 
 
 class NewBase(NamedTuple):
@@ -29,9 +50,10 @@ class NewBase(NamedTuple):
 
     snapshot: Snapshot  # without its state
     raw: Bytes
-    parts: Iterator[Put]
+    commits: Iterator[list[Put]]  # all records but the head
     head: Put
     size: int  # without compression
+    trunk_size: int
 
 
 def read(state: SpaceState) -> Snapshot | None:
@@ -45,7 +67,30 @@ def read(state: SpaceState) -> Snapshot | None:
         return None if state.has_floors else Snapshot(state.name, {}, b"")
     snapshot = Snapshot.parse(raw)
     state.base.size = max(len(raw), len(snapshot.state))
+    state.base.trunk_size = len(snapshot.state)
+    state.base.signature = bytes(raw[-SIGNATURE_BYTES:])
     return snapshot
+
+
+def salvaged(state: SpaceState, snapshot: Snapshot) -> Snapshot | None:
+    """What can be used of a base that may have damaged blocks. Raises ``StorageFault``.
+
+    Without a block it would look as if those records were deleted, and other members would delete them too. So only a
+    node that knows no other member with a disk keeps the rest. Any other one fetches the space again.
+    """
+    blocks = state.base.blocks
+    if not blocks.has_damage(snapshot.maps):
+        return snapshot
+    has_members = any(value[0] & records.DURABLE for _, value in state.disk.scan(records.COUNTED, b""))
+    return None if has_members else dataclasses.replace(snapshot, maps=blocks.without_damaged(snapshot.maps))
+
+
+def repair(state: SpaceState) -> Actions:
+    """A damaged block was found. Make the document anew without it; that also replaces the base."""
+    yield TransactionEnd("repair")
+    blocks = state.base.blocks
+    if not state.is_stale and (blocks.has_damage(blocks.maps) or blocks.has_damage(maps_in(state.doc))):
+        yield Rebuild(is_forced=True)
 
 
 def heads_in(state: SpaceState, snapshot: Snapshot) -> dict[Origin, Head]:
@@ -65,6 +110,10 @@ def tidy(state: SpaceState, passed: Iterable[Origin]) -> Actions:
     logs = [state.logs[origin] for origin in passed]
     yield Sweep([*strays, *(records.cut_up_to(log.slot, log.floor.seq) for log in logs)])
     yield from pruning.forget(state)
+    if state.base.blocks.has_damage(state.base.blocks.maps):
+        yield Bridge()
+    else:
+        yield from sweep_blocks(state)
 
 
 # -- a new one ---------------------------------------------------------------------------------------------------------
@@ -79,18 +128,21 @@ def make(state: SpaceState, work: Callable[[], Snapshot | None]) -> Deciding[New
     state.base.hold()
     try:
         new: NewBase | None = yield Work(partial(_sealed, state, work, state.prunes))
-    except Exception:
+    except Exception as failure:
         state.base.is_held = False
+        if isinstance(failure, BlockDamaged):
+            yield Start(repair(state))
         raise
     if new is None:
         state.base.is_held = False
         yield Bridge()
         return None
     with contextlib.suppress(StorageFault):
-        for part in new.parts:
+        for puts in new.commits:
             if state.base.is_outdated:
                 break
-            yield Save([part])
+            yield Save(puts)
+            state.base.blocks.on_saved(puts)
         if not state.base.is_outdated:
             return new
     yield from drop(state, new)
@@ -107,13 +159,39 @@ def _seal(state: SpaceState, snapshot: Snapshot, prunes: bool) -> NewBase:
         snapshot = snapshot.without(snapshot.finished())
     raw = snapshot.seal(state.identity, state.mesh, state.spool)
     parts, head = pieces.split(records.BASE, state.key, raw, state.entropy)
-    return NewBase(snapshot.bare, raw, parts, head, max(len(raw), len(snapshot.state)))
+    commits = _commits(state, snapshot, parts) if snapshot.maps else ([part] for part in parts)
+    return NewBase(snapshot.bare, raw, commits, head, max(len(raw), len(snapshot.state)), len(snapshot.state))
+
+
+def _commits(state: SpaceState, snapshot: Snapshot, parts: Iterator[Put]) -> Iterator[list[Put]]:
+    """The blocks that the disk lacks, and then ``parts``. Raises ``StorageFault`` at once if a block is nowhere."""
+    blocks = state.base.blocks
+    lacking = blocks.lacking(snapshot.maps)
+    if not all(digest in snapshot.blocks for digest in lacking):
+        error = BlockDamaged if any(map(blocks.is_damaged, lacking)) else StorageFault
+        raise error(f"a block of space {state.title!r} was damaged or removed while a snapshot was made")
+    return _grouped(chain(blocks.spare_record(blocks.maps, lacking), blocks.puts(lacking, snapshot.blocks), parts))
+
+
+def _grouped(puts: Iterable[Put]) -> Iterator[list[Put]]:
+    group: list[Put] = []
+    size = 0
+    for put in puts:
+        group.append(put)
+        size += len(put[2])
+        if size >= PAGED_COMMIT_BYTES:
+            yield group
+            group = []
+            size = 0
+    if group:
+        yield group
 
 
 def drop(state: SpaceState, new: NewBase) -> Actions:
     """It does not count: remove what is written of it."""
     state.base.is_held = False
     yield Sweep(pieces.named(*new.head))
+    yield Start(sweep_blocks(state))
 
 
 def place(state: SpaceState, new: NewBase, puts: Sequence[Put] = (), *, is_joined: bool = False) -> Actions:
@@ -124,10 +202,10 @@ def place(state: SpaceState, new: NewBase, puts: Sequence[Put] = (), *, is_joine
 
 def replace(state: SpaceState, snapshot: Snapshot, *, is_joined: bool = False) -> Actions:
     """Let the logs begin above ``snapshot``, which is this document as it stands, or joined with another's. In one
-    commit: what is written from now on may rest on it."""
+    commit: what is written from now on may rest on it. It has no blocks."""
     state.base.is_outdated = True
     new = _seal(state, snapshot, state.prunes)
-    yield from _place(state, new, [*new.parts, new.head], is_joined)
+    yield from _place(state, new, [*chain.from_iterable(new.commits), new.head], is_joined)
 
 
 def clear(state: SpaceState) -> Actions:
@@ -160,13 +238,20 @@ def _place(state: SpaceState, new: NewBase, puts: Sequence[Put], is_joined: bool
     pruned_before = state.pruned
     state.pruned = new.snapshot.pruned
     state.weigh()
+    described_before = base.trunk_size, base.signature, base.blocks.maps
     base.size, base.unsaved = new.size, new.raw
+    base.trunk_size = new.trunk_size
+    base.signature = bytes(new.raw[-SIGNATURE_BYTES:])
+    base.blocks.maps = new.snapshot.maps
+    base.flat = state.checkpoint = None
+    puts = [*base.blocks.spare_record(new.snapshot.maps), *puts]
     try:
         yield Keep(puts) if is_joined else Save(puts)
     except StorageFault:
         yield Sweep(pieces.named(*new.head))
         if base.unsaved is new.raw:  # else what was joined since has this in it, and waits for the disk
             base.unsaved, base.pieces = None, below
+            base.trunk_size, base.signature, base.blocks.maps = described_before
             state.pruned = pruned_before
             for log, kept in before.items():
                 log.floor, log.stub, log.frames, log.bytes = kept
@@ -176,6 +261,29 @@ def _place(state: SpaceState, new: NewBase, puts: Sequence[Put], is_joined: bool
         base.unsaved = None
         yield from pruning.forget(state)
     yield Sweep([each for each in swept if not base.lent[each]])
+    yield Start(sweep_blocks(state))
+
+
+def sweep_blocks(state: SpaceState) -> Actions:
+    """Remove the blocks that are not needed any more.
+
+    It goes through the journal, since a later base may write the same block again. A base that is being made, a
+    snapshot that is to be joined, and a comparison of documents count on all blocks that are stored.
+    """
+    while state.base.is_free and not (state.joining or state.next_snapshot or state.base.comparisons):
+        cuts = state.base.blocks.remove_unused(maps_in(state.doc), SWEPT_BLOCKS)
+        if cuts:
+            yield Write([], cuts)
+        if len(cuts) < SWEPT_BLOCKS:
+            return
+        yield Keep([])
+
+
+def end_loan(state: SpaceState, maps: Maps) -> Actions:
+    """The blocks of ``maps`` were lent, and are not needed any more."""
+    state.base.blocks.take_back(maps)
+    if maps is not state.base.blocks.maps:
+        yield from sweep_blocks(state)
 
 
 def lend_no_more(state: SpaceState, cuts: list[Cut]) -> Actions:

@@ -6,7 +6,7 @@ its logs, beyond what everybody has on disk: who is behind gets the snapshot, wh
 anyway, and joins it. The price is that a fork below that cut can be judged no more.
 
 A large space whose frames can be read is folded from the disk, away from the loop. Where a record rotted the document
-in memory is all there is, and writing it out holds the loop: about a second for every 150,000 keys.
+is all there is, and writing out its trunk holds the loop: about a second for every 150,000 keys.
 
 What this node itself wrote last is made durable before: nothing of it leaves a node that could still forget it.
 """
@@ -14,15 +14,12 @@ What this node itself wrote last is made durable before: nothing of it leaves a 
 from __future__ import annotations
 
 from mesh.protocol.facts import StateDamaged
-from mesh.state.replica import base, folding
+from mesh.state.replica import base, checkpoints, folding
 from mesh.state.replica.actions import Actions, Deciding, Pause, Save, Seal, Tell, TransactionEnd
 from mesh.state.replica.backup import may_be_apart
-from mesh.state.replica.log import Log
 from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.state import SpaceState
 from mesh.transport.base import SECOND, StorageFault
-from mesh.transport.frame import SignedFrame, parse, parse_stub
-from mesh.transport.identity import Origin
 
 AGAIN_NS = SECOND // 4  # a transaction or a fold is under way, or the disk refuses
 HEAR_NS = SECOND  # guess: so long after a start it is linked to who is there
@@ -53,13 +50,16 @@ def _bridge(state: SpaceState) -> Actions:
     while True:
         yield TransactionEnd("bridge")
         if state.may_replace_base and not state.is_stale and not state.doubted:
+            if checkpoints.are_used(state):
+                yield from _fold_checkpoint(state)
+                return
             if state.is_readable and state.is_large:  # who asks again has the next part of a long log folded
                 state.is_bridging = False
                 saved = {origin: log.saved for origin, log in state.logs.items()}
                 yield from folding.fold(state, folding.spans_of(state, saved))
                 return
             yield Seal()
-            stubs = last_stubs(state)
+            stubs = checkpoints.last_stubs(state)
             if stubs is None:
                 state.is_bridging = False
                 return
@@ -71,44 +71,18 @@ def _bridge(state: SpaceState) -> Actions:
         yield Pause(AGAIN_NS)
 
 
+def _fold_checkpoint(state: SpaceState) -> Actions:
+    pending = yield from checkpoints.take(state, with_trunk=not state.is_readable)
+    if pending is not None and (yield from _is_saved(state, pending.cut)):
+        yield from folding.fold_checkpoint(state, pending)
+    state.is_bridging = False
+
+
 def _is_saved(state: SpaceState, snapshot: Snapshot) -> Deciding[bool]:
     """Whether all of this node's own in ``snapshot`` is on disk, and the logs still lead there. Waits for the disk."""
     try:
         if state.own.saved.seq < state.own.head.seq:
             yield Save([])  # behind the last own frame; what is written meanwhile goes on top
-        return state.base.is_free and all(_leads(state, log, snapshot) for log in state.logs.values())
+        return state.base.is_free and checkpoints.is_history(state, snapshot)
     except StorageFault:
         return False
-
-
-def _leads(state: SpaceState, log: Log, snapshot: Snapshot) -> bool:
-    """Whether ``log`` still has the history that is in ``snapshot``: meanwhile it may have forked, or been closed.
-    Folded beyond that it is not, or the base would still be on its way to disk behind this."""
-    stub = snapshot.stubs.get(log.slot.origin)
-    if stub is None:
-        return True
-    if log.head.seq <= stub.last:
-        return log.head.hash == stub.digest
-    onward = next(log.frames_after(state.disk, stub.last, log.head.seq), None)
-    return onward is not None and parse(onward).previous == stub.digest
-
-
-def last_stubs(state: SpaceState) -> dict[Origin, SignedFrame] | None:
-    """The last held frame of every unpruned log. ``None``: one of them is damaged, and not in memory either."""
-    stubs: dict[Origin, SignedFrame] = {}
-    for origin, log in state.logs.items():
-        if log.head.seq <= state.pruned_end(origin):
-            continue
-        for raw in (log.tip, log.stub):
-            if raw and (stub := parse_stub(raw)).digest == log.head.hash:
-                stubs[origin] = stub
-                break
-        else:
-            try:
-                frame = log.frame_over(state.disk, log.head.seq)
-            except StorageFault:
-                return None
-            if frame is None or frame.digest != log.head.hash:
-                return None
-            stubs[origin] = parse_stub(frame.stub())
-    return stubs

@@ -12,11 +12,11 @@ from typing import NamedTuple
 from crdt.core.actors import ActorTable
 from mesh.protocol.effects import Head
 from mesh.protocol.facts import StateRepaired
-from mesh.state.replica import base, bridge, retirement
+from mesh.state.replica import base, checkpoints, retirement
 from mesh.state.replica.actions import Actions, Deciding, GiveWay, Pause, Rebuild, Review, Start, Tell, Work
 from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.state import SpaceState
-from mesh.transport.base import SECOND
+from mesh.transport.base import SECOND, StorageFault
 from mesh.transport.identity import NodeId, Origin, fingerprint
 from mesh.transport.spool import Bytes
 
@@ -56,18 +56,21 @@ def _hash_of(heads: Iterable[tuple[Origin, Head]]) -> bytes:
 def read(state: SpaceState, write: Callable[[list[bytes]], None], *, live: bool) -> Deciding[bool]:
     """Pass the encoded state to ``write``, a large one in many turns of the loop. False: it changed meanwhile."""
     version = version_of(state)
-    for number, part in enumerate(state.doc.state_in_steps(live=live)):
-        write([part])
-        if number or state.is_large:
-            yield GiveWay()
-            if version_of(state) != version:
-                return False
+    try:
+        for number, part in enumerate(state.doc.state_in_steps(live=live)):
+            write([part])
+            if number or state.is_large:
+                yield GiveWay()
+                if version_of(state) != version:
+                    return False
+    except StorageFault:  # the document is about to be replaced
+        return False
     return True
 
 
 def signed_state(state: SpaceState) -> Deciding[Bytes | None]:
     """A snapshot of the document as it is. The base is left alone, so that a peer cannot force this node to fold."""
-    stubs, spool = bridge.last_stubs(state), state.spool()
+    stubs, spool = checkpoints.last_stubs(state), state.spool()
     pruned = state.pruned
     if stubs is None or not (yield from read(state, spool.write, live=False)):
         return None

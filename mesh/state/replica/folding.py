@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterator, Mapping
+import sys
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from typing import NamedTuple
 
 from mesh.protocol.effects import Head, Slot
 from mesh.state.base import records
 from mesh.state.disk import pieces
-from mesh.state.replica import base
-from mesh.state.replica.actions import Actions
+from mesh.state.replica import base, checkpoints
+from mesh.state.replica.actions import Actions, Durable, GiveWay, Reindex, Start, TransactionEnd
 from mesh.state.replica.log import Log, read_frames
 from mesh.state.replica.replay import fold as fold_frames
 from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.spooled_logs import SpooledLogs
-from mesh.state.replica.state import SpaceState
+from mesh.state.replica.state import PendingFold, SpaceState
 from mesh.transport.base import Put, Records, StorageFault
 from mesh.transport.frame import parse
 from mesh.transport.identity import Origin
@@ -67,6 +68,73 @@ def fold_stable(state: SpaceState, cut: Mapping[Origin, Head], members: int) -> 
         yield from fold(state, spans)
 
 
+def fold_stable_checkpoint(state: SpaceState, cut: Mapping[Origin, Head]) -> Actions:
+    """Take a checkpoint unless one waits, and fold it if it lies within ``cut``, which the members have on disk."""
+    pending = state.checkpoint or (yield from checkpoints.take(state))
+    if pending is None:
+        return
+    stable = spans_of(state, cut)
+    if all(origin in stable and span.last <= stable[origin].last for origin, span in _spans_to(state, pending).items()):
+        yield from fold_checkpoint(state, pending)
+
+
+def _spans_to(state: SpaceState, pending: PendingFold) -> dict[Origin, Span]:
+    logs = ((state.log(origin), stub) for origin, stub in pending.cut.stubs.items())
+    return {stub.origin: Span(log.slot, log.floor.seq, stub.last) for log, stub in logs if stub.last > log.floor.seq}
+
+
+def fold_checkpoint(state: SpaceState, pending: PendingFold) -> Actions:
+    """Let the checkpoint become the base, and let the document read from its blocks."""
+    spans = _spans_to(state, pending)
+    unchecked: dict[Origin, list[Head]] = {origin: [] for origin in spans if state.logs[origin].unchecked}
+    work: Callable[[], Snapshot | None]
+    if pending.checkpoint.trunk is None:
+        work = partial(_fold, state, spans, sys.maxsize, dict(state.dropped), unchecked)
+    else:
+        work = partial(_encode, state, pending, spans, unchecked)
+    with contextlib.suppress(StorageFault):  # folding can wait; nothing is lost by it
+        new = yield from base.make(state, work)
+        if new is None:
+            return
+        yield TransactionEnd("fold")
+        is_current = state.checkpoint is pending and not state.is_stale and not state.base.is_outdated
+        state.checkpoint = None
+        if not (is_current and new.snapshot.clock == pending.cut.clock and _is_history(state, new.snapshot)):
+            yield from base.drop(state, new)
+            return
+        pending.checkpoint.rebase(state.doc, new.snapshot.maps)
+        yield from _place(state, new, unchecked)
+        yield Reindex()
+        yield Start(_release(state, pending))
+        yield Durable(state.own.slot)  # what was written meanwhile may be worth the next fold
+
+
+def _is_history(state: SpaceState, snapshot: Snapshot) -> bool:
+    try:
+        return not _has_fork(state, snapshot) and checkpoints.is_history(state, snapshot)
+    except StorageFault:
+        return False
+
+
+def _release(state: SpaceState, pending: PendingFold) -> Actions:
+    """To free many objects at once would hold the loop. A copy of the document that is being read still needs them."""
+    if not state.base.blocks.has_loans:
+        for _ in pending.checkpoint.release(state.doc):
+            yield GiveWay()
+
+
+def _encode(
+    state: SpaceState, pending: PendingFold, spans: Mapping[Origin, Span], unchecked: Mapping[Origin, list[Head]]
+) -> Snapshot:
+    """The checkpoint as a base. Fills the lists in ``unchecked`` with the frames of those logs."""
+    if unchecked:
+        with state.disk.reader() as there:
+            for origin, heads in unchecked.items():
+                frames = map(parse, read_frames(there, *spans[origin]))
+                heads += [Head(frame.last, frame.digest) for frame in frames]
+    return pending.cut.at(pending.checkpoint, state.base.blocks.read, state.spool)
+
+
 def spans_of(state: SpaceState, cut: Mapping[Origin, Head]) -> dict[Origin, Span]:
     """What can be folded up to ``cut``: only where the history that others have there is the one held here."""
     return {
@@ -99,11 +167,16 @@ def fold(state: SpaceState, spans: Mapping[Origin, Span]) -> Actions:
         new = yield from base.make(state, partial(_fold, state, spans, share, forks, unchecked))
         if new is None:
             return
-        if any(log.fork and origin in new.snapshot.stubs and new.snapshot.stubs[origin].last >= log.fork
-               for origin, log in state.logs.items()):  # fmt: skip
+        if _has_fork(state, new.snapshot):
             yield from base.drop(state, new)
         else:
             yield from _place(state, new, unchecked)
+
+
+def _has_fork(state: SpaceState, snapshot: Snapshot) -> bool:
+    """Whether a log has turned out to fork below its end in ``snapshot``."""
+    stubs = snapshot.stubs
+    return any(log.fork and origin in stubs and stubs[origin].last >= log.fork for origin, log in state.logs.items())
 
 
 def _place(state: SpaceState, new: base.NewBase, unchecked: Mapping[Origin, list[Head]]) -> Actions:
@@ -146,6 +219,8 @@ def _fold(
             return None
         frames = SpooledLogs(read(there), state.spool)
     old = Snapshot(state.name, {}, b"") if raw is None else Snapshot.parse(raw)
+    if old.maps:  # another process could not read its blocks
+        return fold_frames(old, frames, forks, state.spool, state.base.blocks.read)
     folded: Snapshot = state.compute(len(old.state) + frames.size, fold_frames, old, frames, forks, state.spool)
     return folded
 

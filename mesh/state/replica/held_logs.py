@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
+from mesh.base.messages import BlocksWant
 from mesh.protocol.effects import Slot
 from mesh.protocol.reasons import DropReason
+from mesh.protocol.record import BLOCKS_VERSION
 from mesh.state.base.services import Services
 from mesh.state.disk.pieces import Whole
-from mesh.state.replica import backup
+from mesh.state.replica import backup, offers
 from mesh.state.replica.log import Log
 from mesh.state.replica.replica import Replica
 from mesh.state.replica.snapshot import Snapshot
 from mesh.transport.base import StorageFault
 from mesh.transport.frame import span_of
+from mesh.transport.identity import NodeId
 
 
 class HeldLogs:
@@ -83,10 +86,36 @@ class HeldLogs:
     def snapshot(self, stream: str) -> Whole:
         """The stream up to its floors, signed by this node, for ``SnapshotPart``s; to be closed. It is empty if no
         member would believe this node; the peer then turns to a writer."""
-        replica, rights = self._replicas.get(stream), self._services.rights
+        replica = self._replicas.get(stream)
         try:
-            if replica is not None and (rights is None or rights.vouches(replica.state.node, replica.title)):
+            if replica is not None and self._vouches(replica):
                 return replica.snapshot()
         except StorageFault:
             self._services.tell_dropped(DropReason.DISK_UNREADABLE)
         return Whole(Snapshot(stream, {}, b"").seal(self._services.identity, self._services.mesh))
+
+    def snapshot_for(self, peer: NodeId, slot: Slot, on_ready: Callable[[], None]) -> Whole | None:
+        """The same in a form that ``peer`` reads. None: not yet; ``on_ready`` may be called later."""
+        replica = self._replicas.get(slot.stream)
+        if replica is None or not replica.state.base.blocks.maps or not self._vouches(replica):
+            return self.snapshot(slot.stream)
+        member = self._services.network.table.get(peer)
+        if member is None:
+            return None  # it asks again, and its record is on its way
+        if member.record.version >= BLOCKS_VERSION:
+            return self.snapshot(slot.stream)
+        if (flat := replica.state.base.flat) is not None:
+            return Whole(flat)
+        replica.perform(offers.flatten(replica.state, (peer, slot), on_ready))
+        return None
+
+    def blocks(self, message: BlocksWant) -> Whole | None:
+        """The blocks that a peer asks for; to be closed. None: their snapshot is no longer offered."""
+        replica = self._replicas.get(message.stream)
+        if replica is None:
+            return None
+        return offers.blocks(replica.state, message.signature, message.wanted, replica.perform)
+
+    def _vouches(self, replica: Replica) -> bool:
+        rights = self._services.rights
+        return rights is None or rights.vouches(replica.state.node, replica.title)

@@ -15,6 +15,8 @@ from functools import partial
 from typing import NamedTuple, TypeAlias
 
 from crdt import LogClosed
+from crdt.core.blocks import Read
+from crdt.core.paged import no_blocks
 from crdt.engine.events import Event
 from crdt.engine.snapshot import read as read_snapshot
 from mesh.protocol.effects import Head, Held
@@ -63,12 +65,17 @@ def join(state: SpaceState, snapshot: Snapshot, peer: NodeId) -> Actions:
         grown = yield from _grown(state, snapshot, peer)
         if grown and state.is_stale:  # by what was found there
             state.next_snapshot = snapshot, peer
-        elif grown and len(snapshot.state) + state.base.size > state.config.join_inline_bytes:
+        elif grown and _is_large(state, snapshot):
             yield from _join_aside(state, snapshot, peer)
         elif grown:
             yield from _join_at_once(state, snapshot, peer, grown)
     except StorageFault:
         yield TellDropped(DropReason.DISK_UNREADABLE)
+
+
+def _is_large(state: SpaceState, snapshot: Snapshot) -> bool:
+    has_blocks = state.is_paged or bool(snapshot.maps)
+    return has_blocks or len(snapshot.state) + state.base.size > state.config.join_inline_bytes
 
 
 def go_on(state: SpaceState) -> Actions:
@@ -157,7 +164,7 @@ def _joined(state: SpaceState, grown: Grown, peer: NodeId, events: list[Event], 
 def _save(heads: Mapping[Log, Head], rebase: Actions) -> Actions:
     yield from rebase
     for log, head in heads.items():
-        if log.saved < head:
+        if log.saved < head <= log.head:  # it falls if a block of the base turns out to be damaged
             log.saved = head
         yield Durable(log.slot)
 
@@ -174,6 +181,7 @@ def _join_aside(state: SpaceState, snapshot: Snapshot, peer: NodeId) -> Actions:
         yield TellDropped(DropReason.DISK_UNREADABLE)
     finally:
         state.joining = None
+    yield Start(base.sweep_blocks(state))
     yield from go_on(state)
 
 
@@ -207,11 +215,11 @@ def _join_beside(state: SpaceState, snapshot: Snapshot, peer: NodeId) -> Actions
     else:
         for origin, head in grown.items():
             yield Start(own_log.seen(state, origin, head.seq))
-        old = replace(state, new.replay)
+        showing = show(state, replace(state, new.replay))
         for origin, tip in new.replay.tips.items():
             state.log(origin).tip = tip.stub()
         yield from _joined(state, grown, peer, [], base.place(state, made, is_joined=True))
-        yield Start(show(state, old))
+        yield Start(showing)
 
 
 def _both(state: SpaceState, snapshot: Snapshot, new: NewDocument, live: Live | None) -> Snapshot | None:
@@ -219,19 +227,24 @@ def _both(state: SpaceState, snapshot: Snapshot, new: NewDocument, live: Live | 
     ``LogClosed`` if ``snapshot`` holds more of closed logs than the ``live`` document; without that it is taken in."""
     with state.disk.reader() as there:
         old = new.load(there)
-        if old is None:
+        if old is None or new.is_base_lost:
             return None
         is_work = old.state or (live is not None and live.ends)  # a new member takes it as it is
-        size = len(old.state) + len(snapshot.state) if is_work else 0
-        joined = state.compute(size, _join, old, snapshot, live, state.spool)
+        if old.maps or snapshot.maps:  # another process could not read the blocks
+            joined = _join(old, snapshot, live, state.spool, state.base.blocks.read)
+        else:
+            size = len(old.state) + len(snapshot.state) if is_work else 0
+            joined = state.compute(size, _join, old, snapshot, live, state.spool, no_blocks)
         if not isinstance(joined, Snapshot):
             raise LogClosed({} if live is None else live.ends, joined)
         new.run(there, joined)
     return joined
 
 
-def _join(old: Snapshot, other: Snapshot, live: Live | None, spool: Spools) -> Snapshot | dict[str, tuple[int, int]]:
+def _join(
+    old: Snapshot, other: Snapshot, live: Live | None, spool: Spools, read: Read
+) -> Snapshot | dict[str, tuple[int, int]]:
     """Both in one, or what ``other`` has beyond the end of closed logs."""
     if live is not None and live.ends and (beyond := read_snapshot(other.state).beyond(*live)):
         return beyond
-    return old.joined(other, spool)
+    return old.joined(other, spool, read)

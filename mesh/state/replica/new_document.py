@@ -7,20 +7,23 @@ put on top before the new one takes its place.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 
-from crdt import Document
+from crdt import Document, Event
 from mesh.base.state_config import FRAME_OPERATIONS
 from mesh.state.base import records
 from mesh.state.disk import pieces
-from mesh.state.replica.actions import Actions, Deciding, GiveWay, Notify, Seal, TransactionEnd, Work
+from mesh.state.replica import base as bases
+from mesh.state.replica.actions import Actions, Deciding, GiveWay, Notify, Reindex, Seal, Start, TransactionEnd, Work
 from mesh.state.replica.log import read_frames
 from mesh.state.replica.replay import Replay
 from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.spooled_logs import SpooledLogs
 from mesh.state.replica.state import SpaceState
-from mesh.transport.base import Records
+from mesh.state.replica.stored_blocks import BlockDamaged
+from mesh.transport.base import Records, StorageFault
 from mesh.transport.frame import SignedFrame, parse
 from mesh.transport.identity import Origin
 
@@ -51,7 +54,10 @@ class NewDocument:
         if raw is None:
             self.is_base_lost = self._has_floors
             return None if self._has_floors else Snapshot(self._state.name, {}, b"")
-        return Snapshot.parse(raw)
+        stored = Snapshot.parse(raw)
+        usable = bases.salvaged(self._state, stored)
+        self.is_base_lost = usable is not stored
+        return usable
 
     def run(self, there: Records, base: Snapshot) -> None:
         """Put the frames that were held on top of ``base``. Raises ``StorageFault``."""
@@ -67,7 +73,9 @@ class NewDocument:
 
     def read(self, there: Records) -> None:
         """Make it of what this node holds. What cannot be read is missing in it, and comes back from peers."""
-        self.run(there, self.load(there) or Snapshot(self._state.name, {}, b""))
+        while True:
+            with suppress(BlockDamaged):  # the next attempt does without that block
+                return self.run(there, self.load(there) or Snapshot(self._state.name, {}, b""))
 
     def read_aside(self) -> None:
         """The same, away from the loop."""
@@ -114,6 +122,11 @@ def replace(state: SpaceState, replay: Replay) -> Document:
     vars(old).update(vars(doc))
     vars(doc).update(vars(replay.document))
     doc.guard, doc.check_op = old.guard, old.check_op
+    doc.before_write = old.before_write
+    doc.pager.read = state.base.blocks.read  # the blocks that came with a snapshot are on disk by now
+    doc.pager.cache = state.cache
+    doc.stale.follow(old.stale, doc, old)
+    state.checkpoint = None
     state.seqs = replay.seqs
     if doc.actor != state.own.actor:
         doc.renew(state.own.actor)  # the log was left while the document was made
@@ -121,14 +134,24 @@ def replace(state: SpaceState, replay: Replay) -> Document:
 
 
 def show(state: SpaceState, old: Document) -> Actions:
-    """Tell watchers what differs from ``old``, many keys in several turns of the loop; then let go of it."""
+    """Return the actions that tell watchers what differs from ``old``. Call it before the document changes again."""
     keys = dict.fromkeys(watch.key for watch in state.watches)
     differences = state.doc.differences(old, None if None in keys else [key for key in keys if key is not None])
-    while True:
-        turn = list(islice(differences, SHOWN_KEYS))
-        yield Notify([each for each in turn if each is not None])
-        if len(turn) < SHOWN_KEYS:
-            break
-        yield GiveWay()
+    state.base.comparisons += 1
+    return _show(state, old, chain(*[watch._follow(old) for watch in state.watches], differences))
+
+
+def _show(state: SpaceState, old: Document, steps: Iterator[Event | None]) -> Actions:
+    """Many keys take several turns of the loop. Then let go of ``old``."""
+    yield Reindex()
+    with suppress(StorageFault):  # after a damaged block the document is replaced once more
+        while True:
+            turn = list(islice(steps, SHOWN_KEYS))
+            yield Notify([each for each in turn if each is not None])
+            if len(turn) < SHOWN_KEYS:
+                break
+            yield GiveWay()
+    state.base.comparisons -= 1
+    yield Start(bases.sweep_blocks(state))
     if state.base.size > state.config.join_inline_bytes:
         yield Work(old.release)

@@ -78,6 +78,8 @@ class Performer:
                 writer.end_flushes()
             case do.Durable(slot):
                 services.on_durable(slot.stream, [slot.origin])
+            case do.Reindex():
+                replica.indexes.wake()
             case do.Rebuild(is_forced):
                 self.perform(rebuilding.follow(replica.state, is_forced=is_forced))
             case do.Review():

@@ -9,6 +9,8 @@ on operations that no node has.
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from mesh.base.errors import SpaceReadOnly, SpaceRestoring
 from mesh.protocol.effects import Head, Held
 from mesh.protocol.facts import StateDamaged
@@ -33,6 +35,7 @@ from mesh.state.replica.new_document import NewDocument, catch_up, replace, show
 from mesh.state.replica.own_log import broke
 from mesh.state.replica.rejected_writes import stuck
 from mesh.state.replica.state import SpaceState
+from mesh.state.replica.stored_blocks import BlockDamaged
 from mesh.transport.base import SECOND, StorageFault
 
 AGAIN_NS = SECOND // 4  # a fold or a join is under way
@@ -91,7 +94,9 @@ def _make(state: SpaceState) -> Deciding[NewDocument]:
             state.base.hold()
             new = NewDocument(state)
             yield Work(new.read_aside)
-            is_whole = yield from catch_up(state, new)
+            is_whole = False
+            with suppress(BlockDamaged):  # the next attempt does without that block
+                is_whole = yield from catch_up(state, new)
             state.base.is_held = False
             if is_whole:
                 return new

@@ -74,7 +74,9 @@ def keep_document(state: SpaceState, log: Log, reason: str) -> Actions:
     """The rejected frames of ``log`` were folded. Replace the space on disk by its document, and report it."""
     parts, head = pieces.split(records.UNDONE, log.key, state.doc.snapshot(), state.entropy)
     # In one commit, or a crash could leave the base without the records that show it to be another history.
-    yield Write([*parts, head], records.cut_all(state.name, spare=(*records.REJECTED, records.FORKS, records.ENDS)))
+    # The document reads its blocks until it is replaced.
+    spare = (*records.REJECTED, records.FORKS, records.ENDS, records.BLOCKS, records.SPARE)
+    yield Write([*parts, head], records.cut_all(state.name, spare=spare))
     first = log.unchecked.shared + 1 if log.unchecked else 1
     text = f"{reason}; these writes were compacted, so one entry has the former value of the space; {REMEDY}"
     yield Tell(WritesLost(state.title, log.slot.origin, min(first, log.floor.seq), log.head.seq, text))

@@ -7,8 +7,10 @@ from itertools import chain
 from operator import le
 
 from crdt import Change, CrdtError, Document
+from crdt.core.blocks import Read
+from crdt.core.paged import no_blocks
 from crdt.engine.dropped import detach
-from mesh.state.replica.snapshot import Snapshot, load
+from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.spooled_logs import SpooledLogs
 from mesh.transport.frame import SignedFrame, parse_stub
 from mesh.transport.identity import Origin
@@ -102,14 +104,16 @@ def missing_cause(changes: Iterable[Change], seqs: Mapping[str, int]) -> tuple[s
     return None
 
 
-def fold(snapshot: Snapshot, logs: SpooledLogs, forks: Mapping[str, int], spool: Spools = Spool) -> Snapshot:
-    """``snapshot`` with the frames of ``logs`` folded in: all whose causes are there too.
+def fold(
+    snapshot: Snapshot, logs: SpooledLogs, forks: Mapping[str, int], spool: Spools = Spool, read: Read = no_blocks
+) -> Snapshot:
+    """``snapshot`` with the frames of ``logs`` folded in: all whose causes are there too. ``read`` has its blocks.
 
-    Pure; as slow as the state is large: run it off the loop.
+    Pure; as slow as its trunk is large: run it off the loop.
     """
-    document = load(snapshot.state, "fold")
+    document = snapshot.document("fold", read)
     replay = Replay(document, forks)
     replay.run(logs.read())
     grown = {origin: parse_stub(frame.stub()) for origin, frame in replay.tips.items()}  # without their bodies
-    state = spool().finish(document.snapshot_parts())
-    return Snapshot(snapshot.stream, {**snapshot.stubs, **grown}, state).without(snapshot.pruned)
+    folded = Snapshot(snapshot.stream, {**snapshot.stubs, **grown}, b"")
+    return folded.with_state_of(document, spool).without(snapshot.pruned)

@@ -11,11 +11,13 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from functools import partial
 
 from crdt import Change, CrdtError, Document, UnknownOperation
 from crdt.core.hlc import WEAK_STAMP_MAX
 from crdt.engine.events import Event as Changed
+from crdt.engine.paging import has_large_maps
 from mesh.base.errors import AccessDenied, Closed, SpaceDropped
 from mesh.base.reader import Readers
 from mesh.base.state_config import FRAME_OPERATIONS, OPERATION_BYTES, TURN_NS_MAX
@@ -30,8 +32,10 @@ from mesh.state.replica import (
     backup,
     base,
     bridge,
+    checkpoints,
     folding,
     forks,
+    offers,
     own_log,
     pruning,
     rejected_writes,
@@ -39,11 +43,13 @@ from mesh.state.replica import (
     revocation,
 )
 from mesh.state.replica.fork_proof import Proof
+from mesh.state.replica.indexes import Indexes
 from mesh.state.replica.log import Log, follows
 from mesh.state.replica.performer import Performer
 from mesh.state.replica.replay import Replay, changes_of, missing_cause
-from mesh.state.replica.snapshot import Snapshot, load
+from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.state import SpaceState
+from mesh.state.replica.stored_blocks import BlockDamaged
 from mesh.state.replica.watch import Watch
 from mesh.state.replica.writer import Writer
 from mesh.transport.base import MILLISECOND, SECOND, Storage, StorageFault
@@ -54,10 +60,14 @@ from mesh.trust.privacy import of_space
 from mesh.trust.statements import is_own_space
 
 FOLD_EVERY_NS = SECOND  # at most one attempt
+CHECKPOINT_EVERY_NS = SECOND // 20  # the same with checkpoints: a start replays what a bulk load writes in between
+BULK_BYTES = 256 << 10  # of frames since the last flush: about a thousand records
+BULK_WAIT_NS = SECOND // 4  # a fold of scattered records takes longer, and gains by collecting more of them
+LOOK_S = 0.002
 
 
 class Replica:
-    """See the module. Made in three steps: the object, ``read``, which is as slow as the space is large and may run
+    """See the module. Made in two steps: ``load``, which is as slow as the trunk and the logs are large and may run
     away from the loop, and ``settle``. ``watches`` get what changed, local and remote.
 
     ``state`` is what is known of the space. The functions of this folder decide about it and return actions, which
@@ -66,7 +76,8 @@ class Replica:
 
     __slots__ = (  # and a dict, where injected faults take the place of methods
         "__dict__", "_free", "_is_due", "_is_new", "_loose", "_passed", "_skipped", "_stalled", "doc", "early",
-        "fold_after", "logs", "name", "perform", "performer", "services", "state", "title", "watches", "writer",
+        "fold_after", "indexes", "logs", "name", "perform", "performer", "services", "state", "title", "watches",
+        "writer",
     )  # fmt: skip
 
     def __init__(self, services: Services, name: str, disk: Storage | None = None) -> None:
@@ -80,6 +91,7 @@ class Replica:
         self.perform = self.performer.perform
         self.title, self.logs, self.early = self.state.title, self.state.logs, self.state.early
         self.writer = Writer(self)
+        self.indexes = Indexes(self)
         self.fold_after = 0  # monotonic ns of the next attempt to fold
         self._free: deque[Origin] = deque()  # whose frames may have become possible
         self._is_due = False  # the next turn goes on with them
@@ -91,11 +103,21 @@ class Replica:
 
     # -- opening -----------------------------------------------------------------------------------------------------
 
-    def read(self) -> None:
-        """Load what the disk has. Nothing but this object changes, and nobody else may read the disk meanwhile."""
+    @classmethod
+    def load(cls, services: Services, name: str, disk: Storage | None = None) -> Replica:
+        """One that has read what the disk has. Nothing else changes, and nobody else may read the disk meanwhile."""
+        while True:
+            replica = cls(services, name, disk)
+            with suppress(BlockDamaged):  # the next attempt does without that block
+                replica._read()
+                return replica
+
+    def _read(self) -> None:
         state = self.state
-        folded = base.read(state)
-        assert folded is not None  # there are no floors yet that it could lack
+        stored = base.read(state)
+        assert stored is not None  # there are no floors yet that it could lack
+        state.base.blocks.open(stored.maps)
+        folded = base.salvaged(state, stored) or Snapshot(self.name, {}, b"")
         for origin, stub in folded.stubs.items():
             state.add_log(origin, Head(stub.last, stub.digest), stub.stub())
         state.pruned = folded.pruned
@@ -110,6 +132,10 @@ class Replica:
         state.own = self.log(origin)
         self.doc = state.doc = self.load_document(folded)
         self.doc.guard = self.writer.check_writable
+        if not folded.maps and has_large_maps(self.doc):
+            # A base from before there were blocks. The next fold converts it, and a crash leaves one or the other.
+            state.base.trunk_size = 0
+            checkpoints.take_at(state, folded)
         replay = Replay(self.doc, state.dropped)
         self._loose = [*loose, *replay.run(chained, self._on_read)]
         state.seqs = replay.seqs
@@ -126,6 +152,8 @@ class Replica:
         """Take up what was read: from now on the space is used."""
         loose, self._loose = self._loose, []
         passed, self._passed = self._passed, {}
+        self.doc.pager.cache = self.services.cache
+        self.state.base.blocks.on_damage = self._on_damage
         self.perform(base.tidy(self.state, passed))
         if not self._is_new and self._is_own_broken(loose):
             self.perform(own_log.renew(self.state, "its tail on this disk is damaged"))
@@ -134,12 +162,21 @@ class Replica:
         self.perform(rejected_writes.stuck(self.state, loose))
         self.perform(revocation.review(self.state))
 
+    def _on_damage(self) -> None:
+        if not self.services.env.elsewhere():  # else the work on that thread fails, and its owner knows what to do
+            self.services.later(self._repair)
+
+    def _repair(self) -> None:
+        if not self.writer.is_closed:
+            self.perform(base.repair(self.state))
+
     def _is_own_broken(self, loose: list[SignedFrame]) -> bool:
         mine = self.state.own.key
         damaged = any(
             key.startswith(mine) or not key or (table == records.BASE and key.startswith(self.state.key))
             for table, key in self.services.storage.damaged()
         )
+        damaged |= self.state.base.blocks.has_damage(self.state.base.blocks.maps)
         return damaged or any(frame.origin == self.state.own.slot.origin for frame in loose)
 
     @property
@@ -169,7 +206,7 @@ class Replica:
 
     def load_document(self, snapshot: Snapshot) -> Document:
         """What ``snapshot`` says, as a document of this space."""
-        doc = load(snapshot.state, self.state.own.actor, self._clock_ms, self._on_change)
+        doc = snapshot.document(self.state.own.actor, self.state.base.blocks.read, self._clock_ms, self._on_change)
         doc.hlc.ahead_ms_max = int(self.services.config.clock_ahead_max_s * 1000)
         doc.hlc.now = max(doc.hlc.now, WEAK_STAMP_MAX)  # also with an unset clock, a write beats a weak one
         doc.actor_of = partial(retirement.actor_of, self.state)
@@ -357,8 +394,16 @@ class Replica:
     def emit(self, events: list[Changed]) -> None:
         """Tell watchers."""
         if events:
+            if self.doc.has_paged_maps:
+                self._read_late_from_live_document(events)
             for watch in self.watches:
                 watch.feed(events)
+
+    def _read_late_from_live_document(self, events: list[Changed]) -> None:
+        """The value of a large map is read when it is asked for. The blocks that it has now may be removed by then."""
+        for event in events:
+            if event._later is not None and not event.path and event.type == "map":
+                event._later = partial(self.doc.get, event.key, {})
 
     # -- folding -----------------------------------------------------------------------------------------------------
 
@@ -366,22 +411,51 @@ class Replica:
         """Whether a fold is worth it now."""
         state = self.state
         is_long = folding.is_worth(state, self.services.holders(self.name), state.frames, state.bytes)
-        return (is_long or pruning.is_worth(state)) and state.may_replace_base
+        return (is_long or state.checkpoint is not None or pruning.is_worth(state)) and state.may_replace_base
 
     def fold(self, cut: Mapping[Origin, Head]) -> None:
         """Fold the logs up to ``cut``, which every member that counts has on disk, if that gains enough. Raises
         ``StorageFault``."""
+        if checkpoints.are_used(self.state):
+            self.fold_after = self.services.env.mono() + CHECKPOINT_EVERY_NS
+            self.perform(folding.fold_stable_checkpoint(self.state, cut))
+            return
         self.fold_after = self.services.env.mono() + FOLD_EVERY_NS
         if pruning.is_worth(self.state, cut):
             self.perform(folding.fold(self.state, folding.spans_of(self.state, cut)))
         else:
             self.perform(folding.fold_stable(self.state, cut, self.services.holders(self.name)))
 
+    async def end_of_fold(self, deadline_ns: int) -> None:
+        """Wait until no fold is under way, or the disk refuses it, but not beyond ``deadline_ns``."""
+        env, state = self.services.env, self.state
+        while not state.base.is_free and state.journal.fault is None and env.mono() < deadline_ns:
+            await env.sleep(LOOK_S)
+
+    async def flush(self) -> None:
+        """Wait for the disk. After many writes to a large space, also give the fold of those a moment.
+
+        A bulk load leaves the loop few turns, and a fold needs several. It would fall behind, and what is not folded
+        stays in memory, and has to be replayed after a crash.
+        """
+        written = self.writer.take_unflushed_bytes()
+        await self.writer.flush()
+        if written >= BULK_BYTES and self.doc.has_paged_maps:
+            await self.services.env.sleep(LOOK_S)  # in which it begins
+            await self.end_of_fold(self.services.env.mono() + BULK_WAIT_NS)
+
     # -- serving -----------------------------------------------------------------------------------------------------
 
     def snapshot(self) -> Whole:
         """The base as this node vouches for it, for peers that are behind the floors. To be closed by who sends it: as
         long as it is not, its pieces stay on disk. Raises ``StorageFault``."""
+        whole = self._stored_snapshot()
+        if not self.state.base.blocks.maps:
+            return whole
+        offer = offers.begin(self.state)
+        return whole.closing_with(lambda: self.perform(offers.end(self.state, offer)))
+
+    def _stored_snapshot(self) -> Whole:
         state = self.state
         if state.base.unsaved is not None:
             return Whole(state.base.unsaved)
@@ -458,6 +532,7 @@ class Replica:
         self.state.visitor_logs.clear()
         self._free.clear()
         self.watches.end()
+        self.indexes.remove()
         guard = self.doc.guard
         vars(self.doc).update(vars(self.load_document(Snapshot(self.name, {}, b""))))
         self.doc.guard = guard

@@ -104,8 +104,8 @@ def tend(state: SpaceState, *, lead: bool, counted: Collection[NodeId], is_await
             yield TransactionEnd("tend")
             if state.is_stale:
                 break
-    except (AccessDenied, BacklogFull, Closed, LogClosed, SpaceReadOnly):
-        pass  # it takes no writes at present: next time
+    except (AccessDenied, BacklogFull, Closed, LogClosed, SpaceReadOnly, StorageFault):
+        pass  # it takes no writes at present, or a block cannot be read: next time
     finally:
         state.is_tended = False
 

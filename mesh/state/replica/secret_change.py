@@ -14,6 +14,7 @@ stubs count by the word of the member who sends them, and a proof counts for thi
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from typing import NamedTuple
 
 from mesh.base.errors import DataOfAnotherMesh
@@ -145,7 +146,7 @@ class _Change:
 
     def _vouched(self, base: Snapshot) -> Bytes:
         stubs = {origin: parse_stub(self._marked(stub, stub.stub())) for origin, stub in base.stubs.items()}
-        return Snapshot(base.stream, stubs, base.state, base.pruned).seal(self._identity, self._mesh)
+        return replace(base, stubs=stubs).seal(self._identity, self._mesh)
 
     def _proof(self, proof: Evidence) -> bytes:
         return pack(Evidence(*(self._marked(parse_stub(stub), stub) for stub in (proof.one, proof.other))))

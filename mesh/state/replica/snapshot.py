@@ -9,22 +9,31 @@ member. A snapshot is joined. Only one with exactly the changes that are held he
 
 Pruned logs (``pruning.py``) are the exception: they are in the clock, and have no stub. Their names can be most of the
 state, which is then compressed. A stored snapshot of version 1 may have an unsigned stub for a pruned log instead.
+
+A state with paged maps (``crdt.engine.paging``) is the length of their lists of blocks (4 bytes), these lists, and then
+the trunk. The signature covers the blocks through their digests. They are stored and sent apart from the snapshot.
 """
 
 from __future__ import annotations
 
 import hashlib
 import zlib
+from collections import ChainMap
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Annotated, Any
 
 import msgspec
 from msgspec import Meta
 
 from crdt import Change, CrdtError, Document
+from crdt.core.blocks import Block, Read
+from crdt.core.paged import no_blocks
+from crdt.engine import paging
+from crdt.engine.paging import Checkpoint, MapPath, Maps
 from crdt.engine.snapshot import read as read_state
 from mesh.state.base.visitors import is_visitor
+from mesh.state.replica.bundle import BundleWriter
 from mesh.transport.errors import FrameInvalid, PeerFault
 from mesh.transport.frame import STUB_BYTES_MAX, SignedFrame, parse_stub
 from mesh.transport.identity import SIGNATURE_BYTES, Identity, Mesh, NodeId, Origin, Suite, verify
@@ -34,6 +43,7 @@ PURPOSE = b"snapshot"
 VERSION = 1
 VERSION_PRUNED = 2  # some logs have no stub
 VERSION_COMPRESSED = 3  # the same, and the state is compressed with zlib
+VERSION_PAGED = 4  # some logs may have no stub, and the state has paged maps
 COMPRESSED_BYTES_MAX = 128 << 20  # of such a state; the names and sums of the most actors that a document can have fit
 COMPRESSED_BYTES_PER_LOG = 1024  # in a state with more for each pruned log, their names do not matter
 SNAPSHOT_BYTES_MAX = (4 << 30) - 1  # of a byte string in MessagePack
@@ -57,6 +67,7 @@ def _at_once(size: int, function: Callable[..., Any], *arguments: Any) -> Any:
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(_Parts).decode
+_decode_maps = msgspec.msgpack.Decoder(list[tuple[MapPath, list[Block]]]).decode
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,27 +76,70 @@ class Snapshot:
 
     stream: str
     stubs: Mapping[Origin, SignedFrame]
-    state: Bytes  # of ``Document.snapshot``; empty: nothing was folded yet
+    state: Bytes  # of ``Document.snapshot``, without ``maps``; empty: nothing was folded yet
     pruned: Mapping[str, int] = field(default_factory=dict)  # the last sequence of each actor that has no stub
+    maps: Maps = field(default_factory=dict)
+    blocks: Mapping[bytes, bytes] = field(default_factory=dict)  # those of ``maps`` that this node's disk may lack
 
     def seal(self, identity: Identity, mesh: Mesh, spool: Spools = Spool) -> Bytes:
         """The snapshot as this node vouches for it."""
         ordered = [self.stubs[origin].stub() for origin in sorted(self.stubs)]
         version = VERSION_PRUNED if self.pruned else VERSION
-        state = self.state
-        if len(state) < min(COMPRESSED_BYTES_MAX, len(self.pruned) * COMPRESSED_BYTES_PER_LOG):
+        state = [self.state]
+        if self.maps:
+            version = VERSION_PAGED
+            lists = _encode(sorted(self.maps.items()))
+            state = [len(lists).to_bytes(4), lists, self.state]
+        elif len(self.state) < min(COMPRESSED_BYTES_MAX, len(self.pruned) * COMPRESSED_BYTES_PER_LOG):
             version = VERSION_COMPRESSED
-            state = _compress(state)
+            state = [_compress(self.state)]
         without = _encode(_Parts(version, self.stream, bytes(identity.id), ordered, memoryview(b"")))
-        opening = without[:-2] + _bytes_header(len(state))
+        opening = without[:-2] + _bytes_header(sum(map(len, state)))
         digest = hashlib.sha256(opening)
-        digest.update(state)
-        return spool().finish((opening, state, identity.sign(PURPOSE, mesh.id, digest.digest())))
+        for part in state:
+            digest.update(part)
+        return spool().finish((opening, *state, identity.sign(PURPOSE, mesh.id, digest.digest())))
 
     @property
     def bare(self) -> Snapshot:
         """It without the state, which may be large: for those who keep it for the stubs."""
-        return Snapshot(self.stream, self.stubs, b"", self.pruned)
+        return replace(self, state=b"", blocks={})
+
+    @property
+    def clock(self) -> dict[str, int]:
+        """The clock that its state must have."""
+        return {str(origin): stub.last for origin, stub in self.stubs.items()} | dict(self.pruned)
+
+    def reading(self, read: Read) -> Read:
+        """Reads its own ``blocks``, and all others by ``read``."""
+        blocks = self.blocks
+        return (lambda digest: blocks[digest] if digest in blocks else read(digest)) if blocks else read
+
+    def document(
+        self,
+        actor: str,
+        read: Read = no_blocks,
+        clock_ms: Callable[[], int] | None = None,
+        on_change: Callable[[Change], None] | None = None,
+    ) -> Document:
+        """A document at this snapshot that writes as ``actor``. It calls ``read`` when it needs a block."""
+        doc = load(self.state, actor, clock_ms, on_change)
+        doc.pager.read = self.reading(read)
+        paging.attach(doc, self.maps)
+        return doc
+
+    def with_state_of(self, doc: Document, spool: Spools) -> Snapshot:
+        """It with the state of ``doc``, whose large maps become blocks."""
+        if not paging.has_large_maps(doc):
+            return replace(self, state=spool().finish(doc.snapshot_parts()), maps={})
+        return self.at(Checkpoint(doc), doc.pager.read, spool)
+
+    def at(self, checkpoint: Checkpoint, read: Read, spool: Spools) -> Snapshot:
+        """It with the state of ``checkpoint``, which has its trunk."""
+        assert checkpoint.trunk is not None
+        written = BundleWriter(spool())
+        maps = checkpoint.encode_maps(read, written.write)
+        return replace(self, state=checkpoint.trunk, maps=maps, blocks=written.finish())
 
     def finished(self) -> dict[str, int]:
         """The last sequence of each visitor whose log is closed exactly there. Raises ``CrdtError``."""
@@ -100,22 +154,31 @@ class Snapshot:
         stubs = {origin: stub for origin, stub in self.stubs.items() if stub.last > pruned.get(str(origin), 0)}
         kept = set(map(str, stubs))
         ends = {actor: end for actor, end in pruned.items() if actor not in kept}
-        return Snapshot(self.stream, stubs, self.state, ends)
+        return replace(self, stubs=stubs, pruned=ends)
 
-    def joined(self, other: Snapshot, spool: Spools = Spool) -> Snapshot:
-        """Both, in one: of each log what reaches further."""
+    def joined(self, other: Snapshot, spool: Spools = Spool, read: Read = no_blocks) -> Snapshot:
+        """Both, in one: of each log what reaches further. ``read`` has the blocks that neither brings along."""
         stubs = dict(self.stubs)
         for origin, stub in other.stubs.items():
             if origin not in stubs or stub.last > stubs[origin].last:
                 stubs[origin] = stub
         if not self.state:
-            return Snapshot(self.stream, stubs, other.state, other.pruned)
+            return replace(other, stubs=stubs)
         pruned = dict(self.pruned)
         for actor, end in other.pruned.items():
             pruned[actor] = max(end, pruned.get(actor, 0))
         document = load(self.state, "join")
-        document.join(other.state, events=False, admitted=True)
-        return Snapshot(self.stream, stubs, spool().finish(document.snapshot_parts())).without(pruned)
+        joined = Snapshot(self.stream, stubs, b"")
+        their_state = other.state
+        if self.maps or other.maps:
+            theirs = load(other.state, "join")
+            written = BundleWriter(spool())
+            sides = paging.Side(document, self.maps), paging.Side(theirs, other.maps)
+            maps = paging.join_maps(*sides, other.reading(read), written.write)
+            joined = replace(joined, maps=maps, blocks=ChainMap(written.finish(), other.blocks))  # type: ignore[arg-type]
+            their_state = spool().finish(theirs.snapshot_parts())
+        document.join(their_state, events=False, admitted=True)
+        return replace(joined, state=spool().finish(document.snapshot_parts())).without(pruned)
 
     @classmethod
     def parse(cls, raw: Bytes) -> Snapshot:
@@ -127,22 +190,35 @@ class Snapshot:
             state: Bytes = parts.state.cast("B") if parts.state.nbytes else b""
             if parts.version == VERSION_COMPRESSED:
                 state = _decompress(state)
+            maps: Maps = {}
+            if parts.version == VERSION_PAGED:
+                trunk_start = 4 + int.from_bytes(state[:4])
+                maps = dict(_decode_maps(state[4:trunk_start]))
+                state = state[trunk_start:]
             signed = {stub.origin: stub for stub in stubs if not (stub.is_vouched and is_visitor(str(stub.origin)))}
-            snapshot = cls(parts.stream, signed, state)
+            snapshot = cls(parts.stream, signed, state, maps=maps)
             if parts.version == VERSION and len(signed) == len(stubs):
                 return snapshot
             kept = set(map(str, signed))
             pruned = {actor: end for actor, end in snapshot.finished().items() if actor not in kept}
         except (msgspec.MsgspecError, FrameInvalid, ValueError, CrdtError, zlib.error) as wrong:
             raise PeerFault(None, f"a snapshot must be well formed ({wrong})") from None
-        return cls(parts.stream, signed, state, pruned)
+        return replace(snapshot, pruned=pruned)
 
     @classmethod
     def check(
-        cls, peer: NodeId, stream: str, raw: Bytes, mesh: Mesh, suite: Suite, compute: Compute = _at_once
+        cls,
+        peer: NodeId,
+        stream: str,
+        raw: Bytes,
+        mesh: Mesh,
+        suite: Suite,
+        compute: Compute = _at_once,
+        spool: Spools = Spool,
     ) -> Snapshot:
         """The snapshot ``peer`` sent: signed by it, for this stream, with genuine stubs and a clock that fits them.
 
+        If it names blocks, these are still to be fetched and checked. If it came whole, its large maps become blocks.
         Pure, and slow (40 us a log, and the state is decoded, by ``compute``: see ``Env``): run it off the loop. Raises
         ``PeerFault``.
         """
@@ -159,12 +235,31 @@ class Snapshot:
             raise PeerFault(peer, "a snapshot is of the stream that was asked for")
         if not all(stub.is_vouched or stub.is_authentic(mesh, suite) for stub in snapshot.stubs.values()):
             raise PeerFault(peer, "the stubs in a snapshot are signed by their origins")
-        clock = compute(len(snapshot.state), _clock_of, snapshot.state)
-        if isinstance(clock, str):
-            raise PeerFault(peer, f"a snapshot's state must be one ({clock})")
-        if clock != {str(origin): stub.last for origin, stub in snapshot.stubs.items()} | dict(snapshot.pruned):
-            raise PeerFault(peer, "a snapshot's state is exactly what its logs say")
-        return snapshot
+        checked: Snapshot | str | None = compute(len(snapshot.state), _check_state, snapshot, spool)
+        if isinstance(checked, str):
+            raise PeerFault(peer, checked)
+        return checked or snapshot
+
+
+def _check_state(snapshot: Snapshot, spool: Spools) -> Snapshot | str | None:
+    """The rule that its state breaks, if any. Else it in blocks, if it has large maps that are not."""
+    try:
+        doc = load(snapshot.state, "check")
+        paging.check_maps(doc, snapshot.maps)
+    except CrdtError as wrong:
+        return f"a snapshot's state must be one ({wrong})"
+    if dict(doc.clock) != snapshot.clock:
+        return "a snapshot's state is exactly what its logs say"
+    return snapshot.with_state_of(doc, spool) if not snapshot.maps and paging.has_large_maps(doc) else None
+
+
+def check_blocks(maps: Maps, clock: Mapping[str, int], blocks: Mapping[bytes, bytes]) -> str | None:
+    """The rule that the ``blocks`` of a snapshot with this ``clock`` break, if any."""
+    try:
+        paging.check_blocks(maps, clock, blocks.__getitem__)
+    except CrdtError as wrong:
+        return f"a snapshot's blocks must be those that it names, and well formed ({wrong})"
+    return None
 
 
 def _compress(state: Bytes) -> bytes:
@@ -185,14 +280,6 @@ def _bytes_header(size: int) -> bytes:
     """What MessagePack puts before so many bytes."""
     width = 1 if size < 1 << 8 else 2 if size < 1 << 16 else 4
     return bytes((0xC4 + width // 2,)) + size.to_bytes(width, "big")
-
-
-def _clock_of(state: Bytes) -> dict[str, int] | str:
-    """The clock of a document's state, or what is wrong with it."""
-    try:
-        return dict(load(state, "check").clock)
-    except CrdtError as wrong:
-        return str(wrong)
 
 
 def load(state: Bytes, actor: str, clock_ms: Callable[[], int] | None = None,

@@ -6,10 +6,11 @@ The functions of this folder read and change it, and return ``actions`` for the 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Protocol
+from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from crdt import Document
+from crdt.engine.paging import Checkpoint, Maps
 from mesh.base.errors import SpaceReadOnly
 from mesh.base.messages import Evidence
 from mesh.protocol.effects import Head, Slot
@@ -21,6 +22,7 @@ from mesh.state.replica.fork_proof import unpack
 from mesh.state.replica.log import BOTTOM, UNKNOWN_HASH, Log, follows
 from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.spooled_logs import SpooledLogs
+from mesh.state.replica.stored_blocks import StoredBlocks
 from mesh.transport.base import Cut, Storage
 from mesh.transport.frame import NO_LONGER_KNOWN, SignedFrame, parse, parse_stub
 from mesh.transport.identity import LOG_BYTES, NodeId, Origin
@@ -37,6 +39,9 @@ class Watcher(Protocol):
 
     key: str | None
 
+    def _follow(self, former: Document) -> Iterator[None]:
+        """The document has taken the place of ``former``. Yields between the steps of what this has to do about it."""
+
 
 class Base:
     """What lies below the floors: one signed snapshot on disk (``base.py``).
@@ -46,8 +51,15 @@ class Base:
     and it is the only one. ``is_outdated``: this one was replaced all the same since then.
     """
 
-    def __init__(self) -> None:
-        self.size = 0
+    def __init__(self, blocks: StoredBlocks) -> None:
+        self.size = 0  # without its blocks
+        self.trunk_size = 0
+        self.signature = b""
+        self.blocks = blocks
+        self.comparisons = 0  # of a former document with the present one, which read the blocks of both
+        self.offers: list[tuple[bytes, Maps]] = []  # bases whose blocks a peer may ask for, with their signatures
+        self.flat: Bytes | None = None  # the base without blocks, for members that do not read them
+        self.awaiting_flat: dict[Hashable, Callable[[], None]] = {}
         self.unsaved: Bytes | None = None
         self.pieces: list[Cut] = []
         self.lent: Counter[Cut] = Counter()
@@ -61,6 +73,13 @@ class Base:
     def is_free(self) -> bool:
         """Whether no other one is being made, and this one is on disk."""
         return not self.is_held and self.unsaved is None
+
+
+class PendingFold(NamedTuple):
+    """A ``checkpoint`` of the document that waits to become the base. ``cut`` has its stubs, and no state."""
+
+    checkpoint: Checkpoint
+    cut: Snapshot
 
 
 class SpaceState:
@@ -81,6 +100,8 @@ class SpaceState:
         "awaits_answer",
         "base",
         "bytes",
+        "cache",
+        "checkpoint",
         "compute",
         "config",
         "disk",
@@ -147,7 +168,9 @@ class SpaceState:
         self.config, self.disk, self.journal = services.config, disk, services.journal
         self.entropy, self.compute, self.spool = services.env.entropy, services.env.compute, services.env.spool
         self.early = EarlyFrames(services.early)
-        self.base = Base()
+        self.base = Base(StoredBlocks(name, lambda: self.disk, services.damaged_blocks))
+        self.cache = services.cache
+        self.checkpoint: PendingFold | None = None
         self.frames = self.bytes = 0  # above the floors, about
         self.fault: SpaceReadOnly | None = None  # why the space takes no writes at present
 
@@ -217,7 +240,12 @@ class SpaceState:
     @property
     def is_large(self) -> bool:
         """Whether the loop should not wait for all of it to be read or written."""
-        return self.base.size + self.bytes > self.config.join_inline_bytes
+        return self.is_paged or self.base.size + self.bytes > self.config.join_inline_bytes
+
+    @property
+    def is_paged(self) -> bool:
+        """Whether the base or the document has blocks."""
+        return bool(self.base.blocks.maps) or self.doc.has_paged_maps
 
     @property
     def may_replace_base(self) -> bool:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Iterator
 
+from crdt import Document
 from crdt.engine.events import Event
 from mesh.base.reader import Reader, Readers
 
@@ -54,6 +56,10 @@ class Watch(Reader[Event]):
                 self._coalesce()
         if self._events:
             self._filled.set()
+
+    def _follow(self, former: Document) -> Iterator[None]:
+        """It receives the differences as events."""
+        return iter(())
 
     def _coalesce(self) -> None:
         """Keep only the latest event of every place."""

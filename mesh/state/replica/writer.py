@@ -52,8 +52,8 @@ class Writer:
 
     __slots__ = (  # and a dict, where injected faults take the place of methods
         "__dict__", "_bundling", "_deferred", "_flushes", "_kept", "_key", "_over", "_replica", "_sealer", "_services",
-        "_state", "aborted", "is_closed", "is_stopping", "is_suspended", "on_transaction_end", "open_transaction",
-        "undone",
+        "_state", "_unflushed_bytes", "aborted", "is_closed", "is_stopping", "is_suspended", "on_transaction_end",
+        "open_transaction", "undone",
     )  # fmt: skip
 
     def __init__(self, replica: Replica) -> None:
@@ -65,6 +65,7 @@ class Writer:
         self._deferred: dict[object, Callable[[], None]] = {}  # what had to wait for the end of a transaction
         self._kept: Log | None = None  # the log whose name is written down, or about to be
         self._bundling: Timer | None = None
+        self._unflushed_bytes = 0
         self.undone = Undone(replica.title)
         self.is_closed = False
         self.is_stopping = False  # the node hands the space over
@@ -172,6 +173,7 @@ class Writer:
             services.identity, services.mesh, stream=self._replica.name, log=log.slot.origin.log, first=first,
             count=count, hlc=hlc, previous=log.head.hash, items=items,
         )  # fmt: skip
+        self._unflushed_bytes += len(frame.raw)
         puts = [(records.FRAMES, log.place_of(frame)[1], frame.raw)]
         if log.head.seq == 0:
             puts.append(self._name_record(log))
@@ -182,6 +184,11 @@ class Writer:
         may_be_many = first == 1 or len(self._state.logs) > CAUSES_FEW  # all may write for the first time at once
         if may_be_many and self._bundling is None:
             self._bundling = services.env.call_at(services.env.mono() + BUNDLE_AFTER_NS, self._bundle)
+
+    def take_unflushed_bytes(self) -> int:
+        """The size of the frames that were signed since the last call."""
+        size, self._unflushed_bytes = self._unflushed_bytes, 0
+        return size
 
     def _bundle(self) -> None:
         self._bundling = None

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 from typing import Any
 
 from crdt import Document
-from mesh.base.messages import CHUNK_BYTES_MAX, Evidence, LinkMessage, SnapshotPart, Want
+from mesh.base.messages import CHUNK_BYTES_MAX, BlocksWant, Evidence, LinkMessage, SnapshotPart, Want
 from mesh.base.state_config import StateConfig
 from mesh.base.wire import decode, encode
 from mesh.protocol.effects import Event, Held, Slot
@@ -181,6 +181,9 @@ class Peer:
                 peer, message, lambda _: self.spaces.reception, mesh=self.mesh, suite=self.env.suite,
                 on_fault=self._on_fault,
             )  # fmt: skip
+        elif isinstance(message, BlocksWant):
+            if (blocks := self.spaces.blocks(message)) is not None:
+                self.table.send_snapshot(self, peer, message.stream, blocks)
         elif isinstance(message, Want):
             self.table.serve(self, peer, Slot(message.stream, Origin(message.origin)), message.after)
 
@@ -221,6 +224,7 @@ class Table:
         self.pushes = True
         self.starts = 0
         self.relayed = 0
+        self.snapshot_bytes = 0
         self.relay_loss = 0  # of the next relayed messages, so many are lost
         self.carried: list[bytes] = []
 
@@ -267,11 +271,17 @@ class Table:
             self.env.call_at(self.env.mono(), partial(self._arrive, peer.id, to, raw))
 
     def send_snapshot(self, peer: Peer, to: NodeId, stream: str, snapshot: Whole) -> None:
-        whole = bytes(snapshot)
+        try:
+            whole = bytes(snapshot)
+        except StorageFault:
+            return
+        finally:
+            snapshot.close()
+        self.snapshot_bytes += len(whole)
         parts = -(-len(whole) // CHUNK_BYTES_MAX)
         for part in range(parts):
             data = whole[part * CHUNK_BYTES_MAX : (part + 1) * CHUNK_BYTES_MAX]
-            raw = encode(SnapshotPart(stream, self.starts, part, parts, data))
+            raw = encode(SnapshotPart(stream, self.starts, part, parts, data, snapshot.blocks_of))
             self.env.call_at(self.env.mono(), partial(self._arrive, peer.id, to, raw))
 
     def repair(self, rounds: int = 4) -> None:

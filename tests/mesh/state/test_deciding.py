@@ -8,10 +8,12 @@ from typing import Any
 import pytest
 
 from mesh.base.state_config import StateConfig
+from mesh.state.disk.memory import MemoryStorage
 from mesh.state.replica import base, folding
-from mesh.state.replica.actions import Actions, Bridge, Keep, Save, Sweep, Work
+from mesh.state.replica.actions import Actions, Bridge, Keep, Save, Start, Sweep, Work
 from mesh.state.replica.snapshot import Snapshot
 from mesh.state.replica.state import Base
+from mesh.state.replica.stored_blocks import StoredBlocks
 from mesh.transport.base import StorageFault
 from tests.mesh.state.bench import Peer, Table
 
@@ -34,9 +36,13 @@ def test_a_fold_is_worth_its_price(frames: int, size: int, base_size: int, membe
     assert folding.is_worth(state, members, frames, size) is is_worth
 
 
+def empty_base() -> Base:
+    return Base(StoredBlocks("main", MemoryStorage, set()))
+
+
 def made(state: Any, parts: int = 2) -> base.NewBase:
     return base.NewBase(
-        Snapshot("main", {}, b""), b"raw", [("base", b"part", b"")] * parts, ("base", b"key", b"head"), 3
+        Snapshot("main", {}, b""), b"raw", [[("base", b"part", b"")]] * parts, ("base", b"key", b"head"), 3, 3
     )
 
 
@@ -53,46 +59,48 @@ def making(state: Any) -> tuple[Actions, list[base.NewBase | None]]:
 
 
 def test_a_new_base_is_written_piece_by_piece() -> None:
-    state: Any = SimpleNamespace(prunes=False, base=Base())
+    state: Any = SimpleNamespace(prunes=False, base=empty_base())
     actions, results = making(state)
     new = made(state)
-    assert actions.send(new) == Save([new.parts[0]])
-    assert actions.send(None) == Save([new.parts[1]])
+    assert actions.send(new) == Save(new.commits[0])
+    assert actions.send(None) == Save(new.commits[1])
     with pytest.raises(StopIteration):
         actions.send(None)
     assert results == [new] and state.base.is_held
 
 
 def test_a_new_base_is_dropped_when_the_old_one_was_replaced_meanwhile() -> None:
-    state: Any = SimpleNamespace(prunes=False, base=Base())
+    state: Any = SimpleNamespace(prunes=False, base=empty_base())
     actions, results = making(state)
     actions.send(made(state))
     state.base.is_outdated = True
     assert isinstance(actions.send(None), Sweep)
+    assert isinstance(actions.send(None), Start)
     with pytest.raises(StopIteration):
         actions.send(None)
     assert results == [None] and state.base.is_free
 
 
 def test_a_new_base_is_dropped_when_the_disk_refuses_it() -> None:
-    state: Any = SimpleNamespace(prunes=False, base=Base())
+    state: Any = SimpleNamespace(prunes=False, base=empty_base())
     actions, results = making(state)
     actions.send(made(state))
     assert isinstance(actions.throw(StorageFault("full")), Sweep)
+    assert isinstance(actions.send(None), Start)
     with pytest.raises(StopIteration):
         actions.send(None)
     assert results == [None] and state.base.is_free
 
 
 def test_a_damaged_base_is_replaced_by_the_document() -> None:
-    state: Any = SimpleNamespace(prunes=False, base=Base())
+    state: Any = SimpleNamespace(prunes=False, base=empty_base())
     actions, _ = making(state)
     assert actions.send(None) == Bridge()
     assert state.base.is_free
 
 
 def test_what_failed_on_a_thread_leaves_the_base_free() -> None:
-    state: Any = SimpleNamespace(prunes=False, base=Base())
+    state: Any = SimpleNamespace(prunes=False, base=empty_base())
     actions, _ = making(state)
     with pytest.raises(MemoryError):
         actions.throw(MemoryError())

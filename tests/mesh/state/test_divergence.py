@@ -11,7 +11,7 @@ import pytest
 from crdt import Document
 from mesh.base.messages import CHUNK_BYTES_MAX, SnapshotPart, StateAsk, StateHash
 from mesh.protocol.facts import PeerMisbehaved, StateDiverged, StateRepaired
-from mesh.state.replica import bridge
+from mesh.state.replica import bridge, checkpoints
 from mesh.state.replica.divergence import version_of
 from mesh.state.replica.replica import Replica
 from mesh.state.replica.snapshot import Snapshot
@@ -167,7 +167,7 @@ def test_only_a_state_that_was_asked_for_replaces_one_with_the_same_changes(case
     claim(a, liar, 1 if case == "unasked" else 1 << 30)
     if case == "written since":
         a.space().flag("later").enable()
-    send_forged(liar, a, bridge.last_stubs(replica(liar).state), forged.snapshot())
+    send_forged(liar, a, checkpoints.last_stubs(replica(liar).state), forged.snapshot())
     assert a.space().value["k"] == ("" if case == "asked" else "true")
     assert ("later" in a.space().value) == (case == "written since")
     exchange([a, liar])

@@ -225,14 +225,12 @@ def test_a_watch_distinguishes_a_record_that_does_not_fit_from_a_deleted_one(cap
                 cards_of(host).revert(change)
 
 
-def test_watches_share_one_copy_and_end_apart(monkeypatch):
+def test_watches_end_apart():
     with World(seed=1) as world:
         (host,) = world.spawn(1)
         cards_of(host)["a"] = Card("tea")
         first = cards_of(host).watch()
-        with monkeypatch.context() as patch:
-            patch.delattr("mesh.state.table.ids_in")
-            second = cards_of(host).watch()
+        second = cards_of(host).watch()
         world.run(first.aclose())
         cards_of(host)["a"] = Card("milk")
         world.run(second.aclose())

@@ -1,0 +1,106 @@
+"""The files in which a node keeps the indexes of large tables. They can be deleted at any time while it is stopped.
+
+indexes/SPACE/TABLE-MODEL.db    each name is a hash, since users and clients choose them
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import os
+import shutil
+import sys
+from functools import lru_cache
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from crdt.tables.index import MODELS_MAX
+from crdt.tables.model import Model, PlainModel
+from crdt.tables.outline import outline_of
+from crdt.tables.outlined_model import OutlinedModel
+from crdt.typed.fields import TYPES_CACHED
+from mesh.transport.process_forks import keep
+from mesh.transport.system.private_files import create_private, make_private_folder
+
+if TYPE_CHECKING:
+    from crdt.tables.index_database import Connection
+
+FOLDER = "indexes"
+VERSION = b"1"  # raise it when the rows of an index change, or the rules by which records are read
+LOG_PAGES_MAX = 16_384  # 64 MiB. The node empties the log away from the loop; SQLite does it at once only at this size
+_SUFFIXES = ("", "-wal", "-shm")
+
+
+class IndexFiles:
+    """Those of one space. Its methods raise ``OSError`` and SQLite's errors."""
+
+    def __init__(self, directory: Path, stream: str) -> None:
+        self._folder = directory / FOLDER / _name(stream.encode())
+
+    def path(self, key: str, model: PlainModel) -> Path:
+        if isinstance(model, Model):
+            name = f"{model.cls.__module__}.{model.cls.__qualname__}".encode(errors="replace")
+        else:
+            name = definition_of(model)
+        return self._folder / f"{_name(key.encode())}-{_name(name)}.db"
+
+    def connect(self, path: Path, cache_bytes: int, in_use: list[Path]) -> Connection:
+        """Open or create it. A table keeps ``MODELS_MAX`` files: the oldest go, unless they are ``in_use``."""
+        from crdt.tables.index_database import Connection
+
+        if not path.exists():
+            make_private_folder(self._folder.parent)
+            make_private_folder(self._folder)
+            others = sorted(self._folder.glob(path.name.partition("-")[0] + "-*.db"), key=os.path.getmtime)
+            for other in (path, *others[: 1 - MODELS_MAX]):  # the log of a deleted file would be applied to the new one
+                if other not in in_use:
+                    self.remove(other)
+            create_private(path).close()
+        connection = Connection(str(path))
+        keep(connection)
+        connection.execute("PRAGMA locking_mode = EXCLUSIVE")
+        connection.execute("PRAGMA journal_mode = WAL")
+        connection.execute("PRAGMA synchronous = NORMAL")  # a power cut may lose the last commits, but breaks nothing
+        connection.execute(f"PRAGMA wal_autocheckpoint = {LOG_PAGES_MAX}")
+        connection.execute("PRAGMA journal_size_limit = 8388608")
+        connection.execute(f"PRAGMA cache_size = {-max(cache_bytes >> 10, 64)}")
+        return connection
+
+    def remove(self, path: Path) -> None:
+        for suffix in _SUFFIXES:
+            with contextlib.suppress(OSError):
+                path.with_name(path.name + suffix).unlink()
+
+    def remove_all(self) -> None:
+        shutil.rmtree(self._folder, ignore_errors=True)
+
+
+@lru_cache(TYPES_CACHED)
+def definition_of(model: PlainModel) -> bytes:
+    """A hash of all that decides which records fit ``model``, and what their fields hold.
+
+    For a class that is its fields, and the source of the modules of its classes, where its validators are. Without that
+    source, a class with code of its own gets a hash that no other process has.
+    """
+    if isinstance(model, OutlinedModel):
+        return hashlib.sha256(VERSION + model.outline.encode()).digest()
+    assert isinstance(model, Model)
+    outline = outline_of(model)
+    digest = hashlib.sha256(VERSION + outline.encode())
+    for name in _modules_of(model):
+        try:
+            digest.update(Path(sys.modules[name].__file__ or "").read_bytes())
+        except (OSError, KeyError, AttributeError):
+            if not outline.is_complete:
+                return os.urandom(digest.digest_size)
+    return digest.digest()
+
+
+def _modules_of(model: Model) -> list[str]:
+    classes = [form.cls for form in model.all_forms if isinstance(form.cls, type)]
+    names = {base.__module__ for cls in classes for base in cls.__mro__}
+    return sorted(name for name in names if name.partition(".")[0] not in sys.stdlib_module_names)
+
+
+def _name(raw: bytes) -> str:
+    return hashlib.sha256(raw).hexdigest()[:16]

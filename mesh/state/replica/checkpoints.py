@@ -1,0 +1,83 @@
+"""Checkpoints: how a space with large maps is folded without applying its frames a second time.
+
+The live document is frozen where its logs end, which costs next to nothing. Once the members have those frames on disk,
+a thread encodes the frozen entries into blocks (``folding.py``), and the document forgets them. So a fold costs what
+was written since the last one, and the document keeps in memory only that.
+"""
+
+from __future__ import annotations
+
+from crdt.engine.paging import Checkpoint, has_large_maps
+from mesh.state.replica.actions import Deciding, Seal
+from mesh.state.replica.log import Log
+from mesh.state.replica.snapshot import Snapshot
+from mesh.state.replica.state import PendingFold, SpaceState
+from mesh.transport.base import StorageFault
+from mesh.transport.frame import SignedFrame, parse, parse_stub
+from mesh.transport.identity import Origin
+
+# A trunk up to these sizes is encoded on the loop, in about 30 ms. A larger one is reached by a replay on a thread.
+TRUNK_BYTES_MAX = 512 << 10  # in the last base
+TRUNK_WEIGHT_MAX = 20_000  # elements that show now
+
+
+def are_used(state: SpaceState) -> bool:
+    """Whether this space is folded by checkpoints."""
+    return state.checkpoint is not None or state.doc.has_paged_maps or has_large_maps(state.doc)
+
+
+def take(state: SpaceState, *, with_trunk: bool = False) -> Deciding[PendingFold | None]:
+    """Let a checkpoint of the document wait for its fold. None: the document is not what its logs say at present."""
+    yield Seal()
+    heads = {log.actor: log.head.seq for log in state.logs.values() if log.head.seq}
+    if state.is_stale or state.doc.is_in_transaction or dict(state.doc.clock.items()) != {**state.pruned, **heads}:
+        return None
+    stubs = last_stubs(state)
+    if stubs is None:
+        return None
+    return take_at(state, Snapshot(state.name, stubs, b"").without(state.pruned), with_trunk=with_trunk)
+
+
+def take_at(state: SpaceState, cut: Snapshot, *, with_trunk: bool = False) -> PendingFold:
+    """The same for a document that is known to be at ``cut``."""
+    weight_max = TRUNK_WEIGHT_MAX if state.base.trunk_size <= TRUNK_BYTES_MAX else -1
+    state.checkpoint = PendingFold(Checkpoint(state.doc, None if with_trunk else weight_max), cut.bare)
+    return state.checkpoint
+
+
+def is_history(state: SpaceState, snapshot: Snapshot) -> bool:
+    """Whether all logs still lead to ``snapshot``. Raises ``StorageFault``."""
+    return all(_leads(state, log, snapshot) for log in state.logs.values())
+
+
+def _leads(state: SpaceState, log: Log, snapshot: Snapshot) -> bool:
+    """Whether ``log`` still has the history that is in ``snapshot``: meanwhile it may have forked, or been closed.
+    Folded beyond that it is not, or the base would still be on its way to disk behind this."""
+    stub = snapshot.stubs.get(log.slot.origin)
+    if stub is None:
+        return True
+    if log.head.seq <= stub.last:
+        return log.head.hash == stub.digest
+    onward = next(log.frames_after(state.disk, stub.last, log.head.seq), None)
+    return onward is not None and parse(onward).previous == stub.digest
+
+
+def last_stubs(state: SpaceState) -> dict[Origin, SignedFrame] | None:
+    """The last held frame of every unpruned log. ``None``: one of them is damaged, and not in memory either."""
+    stubs: dict[Origin, SignedFrame] = {}
+    for origin, log in state.logs.items():
+        if log.head.seq <= state.pruned_end(origin):
+            continue
+        for raw in (log.tip, log.stub):
+            if raw and (stub := parse_stub(raw)).digest == log.head.hash:
+                stubs[origin] = stub
+                break
+        else:
+            try:
+                frame = log.frame_over(state.disk, log.head.seq)
+            except StorageFault:
+                return None
+            if frame is None or frame.digest != log.head.hash:
+                return None
+            stubs[origin] = parse_stub(frame.stub())
+    return stubs

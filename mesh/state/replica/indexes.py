@@ -1,0 +1,181 @@
+"""Keeps the indexes of a space's large tables current, a little in each turn of the loop, and on disk.
+
+A small table needs neither: a query brings its index up to date in a few milliseconds.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from crdt.tables.index import Index
+from mesh.base.callbacks import log
+from mesh.base.state_config import TURN_NS_MAX
+from mesh.state.disk.volume import directory_of
+from mesh.transport.base import StorageFault, Thread, Timer
+
+if TYPE_CHECKING:
+    from mesh.state.disk.index_files import IndexFiles
+    from mesh.state.replica.replica import Replica
+
+STEPS_MAX = 16  # in one turn, also where the clock stands still
+UNSAVED_MAX = 8192  # records after which an index is committed: so many are read again after a crash
+CACHE_SHARE = 8  # SQLite's cache for one index is this part of `cache_bytes_max`
+
+
+class Indexes:
+    """Of the tables that the program or a client has opened."""
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._services = replica.services
+        self._paths: dict[Index, Path | None] = {}  # of the large ones; None: it stays in memory
+        self._timer: Timer | None = None
+        self._is_syncing = False  # a thread writes the log of an index into its file, and has its lock
+        self._is_closed = False
+        self._turned = asyncio.Event()
+
+    def open(self, index: Index) -> None:
+        """A table with this index was opened."""
+        index.on_behind = self.wake
+        if self._services.env.elsewhere() or self._is_closed:
+            return
+        if (index not in self._paths or index.is_behind) and index.is_large(self._replica.doc):
+            self._adopt(index)
+            self.wake()
+
+    def wake(self, pause_ns: int = 0) -> None:
+        """There may be work."""
+        env = self._services.env
+        if self._timer is None and not self._is_closed and self._replica.doc.stale.indexes and not env.elsewhere():
+            self._timer = env.call_at(env.mono() + pause_ns, self._turn)
+
+    async def ready(self, timeout_s: float | None) -> None:
+        """Wait until no index is behind, or for ``timeout_s``: a query then does the rest."""
+        if not any(index.is_behind for index in self._large()):
+            return
+        self.wake()
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                while self._timer is not None or self._is_syncing:
+                    self._turned.clear()
+                    await self._turned.wait()
+                    if not any(index.is_behind for index in self._large()):
+                        return
+
+    def _large(self) -> list[Index]:
+        doc = self._replica.doc
+        return [index for index in doc.stale.all_indexes() if index.on_behind is not None and index.is_large(doc)]
+
+    def _turn(self) -> None:
+        self._timer = None
+        self._turned.set()
+        if self._replica.writer.open_transaction is not None:
+            self._timer = self._services.env.call_at(self._services.env.mono() + TURN_NS_MAX, self._turn)
+        elif not self._is_syncing:
+            with suppress(StorageFault):  # the document is about to be replaced, which wakes this again
+                self._work()
+
+    def _work(self) -> None:
+        doc, env = self._replica.doc, self._services.env
+        began = env.mono()
+        large = self._large()
+        for index in large:
+            self._adopt(index)
+        for index in large:
+            if index.has_unsaved(doc, UNSAVED_MAX):
+                index.save(doc)
+                self._is_syncing = True
+                env.offload(index.sync, self._on_synced, Thread.DISK)
+                return
+        for _ in range(STEPS_MAX):
+            behind = [index for index in large if index.is_behind]
+            if not behind:
+                return
+            behind[0].step(doc)
+            if env.mono() - began >= TURN_NS_MAX:
+                break
+        self.wake(self._services.journal.give_way_ns(began))
+
+    def _on_synced(self, outcome: object) -> None:
+        self._is_syncing = False
+        self._turned.set()
+        self.wake()
+        if isinstance(outcome, BaseException):
+            raise outcome
+
+    # -- files ---------------------------------------------------------------------------------------------------------
+
+    def _files(self) -> IndexFiles | None:
+        directory = directory_of(self._services.storage)
+        if directory is None:
+            return None
+        from mesh.state.disk.index_files import IndexFiles  # late, as only large tables need it
+
+        return IndexFiles(directory, self._replica.name)
+
+    def _adopt(self, index: Index) -> None:
+        """Move it to its file, if this node has a disk."""
+        if index in self._paths:
+            return
+        current = self._replica.doc.stale.all_indexes()
+        self._paths = {other: path for other, path in self._paths.items() if other in current}
+        in_use = [path for path in self._paths.values() if path is not None]
+        self._paths[index] = None
+        files = self._files()
+        if files is None or (path := files.path(index.key, index.model)) in in_use:
+            return
+        from crdt.tables.index_database import Failure
+        from mesh.state.disk.index_files import definition_of
+
+        cache_bytes = self._services.config.cache_bytes_max // CACHE_SHARE
+        on_failure = partial(self._on_failure, index, files, path)
+        for is_last in (False, True):  # a damaged file is replaced
+            try:
+                connection = files.connect(path, cache_bytes, in_use)
+                index.move_to(self._replica.doc, connection, definition_of(index.model), on_failure)
+            except (Failure, OSError, msgspec.DecodeError) as failure:
+                files.remove(path)
+                if is_last:
+                    on_failure(failure)
+            else:
+                self._paths[index] = path
+                return
+
+    def _on_failure(self, index: Index, files: IndexFiles, path: Path, failure: Exception) -> None:
+        self._paths[index] = None
+        files.remove(path)
+        log.warning(
+            "the index of the table %r is kept in memory until the next start, since %s cannot be used: %s",
+            index.key,
+            path,
+            failure,
+        )
+
+    def close(self) -> None:
+        """The node stops. Save each index, so that the next start continues with it."""
+        doc = self._replica.doc
+        for index in self._stop():
+            if not doc.is_in_transaction:
+                index.save(doc)
+            index.close()
+
+    def remove(self) -> None:
+        """The space was dropped or closed."""
+        for index in self._stop():
+            index.close()
+        if (files := self._files()) is not None:
+            files.remove_all()
+
+    def _stop(self) -> list[Index]:
+        self._is_closed = True
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        self._turned.set()
+        return [index for index in self._paths if index.is_in_file]

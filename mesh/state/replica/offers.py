@@ -1,0 +1,130 @@
+"""Sends a base that has blocks.
+
+A peer first gets the signed snapshot, which lists them, and then asks for those that it lacks. A member whose protocol
+version has no blocks gets one snapshot with all records, which is made when it asks.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Callable, Hashable
+from dataclasses import replace
+from functools import partial
+from itertools import accumulate
+
+from crdt.core.blocks import Block, Read
+from crdt.engine.paging import Maps, blocks_in
+from mesh.state.base import records
+from mesh.state.disk import pieces
+from mesh.state.disk.pieces import Whole
+from mesh.state.replica import base
+from mesh.state.replica.actions import Actions, Bridge, Pause, Start, Work
+from mesh.state.replica.snapshot import Snapshot
+from mesh.state.replica.state import SpaceState
+from mesh.state.replica.stored_blocks import BlockDamaged
+from mesh.transport.base import SECOND, StorageFault
+from mesh.transport.spool import Bytes
+
+OFFERED_NS = 30 * SECOND  # after its snapshot was sent, so long a peer may ask for the blocks of a base
+FLAT_NS = 60 * SECOND  # so long a snapshot with all records is kept for further peers
+AGAIN_NS = SECOND // 4  # a fold is under way
+
+Offer = tuple[bytes, Maps]
+
+
+def begin(state: SpaceState) -> Offer:
+    """The snapshot of the base is being sent. Its blocks stay, until ``end``."""
+    offer = (state.base.signature, state.base.blocks.maps)
+    state.base.offers.append(offer)
+    state.base.blocks.lend(offer[1])
+    return offer
+
+
+def end(state: SpaceState, offer: Offer) -> Actions:
+    yield Pause(OFFERED_NS)
+    del state.base.offers[[other is offer for other in state.base.offers].index(True)]
+    yield from base.end_loan(state, offer[1])
+
+
+def select(maps: Maps, wanted: bytes) -> list[Block]:
+    """The blocks whose bit in ``wanted`` says so. They count in the order of the maps' paths."""
+    blocks = blocks_in(dict(sorted(maps.items())))
+    return [block for at, block in enumerate(blocks) if at >> 3 < len(wanted) and wanted[at >> 3] >> (at & 7) & 1]
+
+
+def selection(maps: Maps, lacking: Maps) -> bytes:
+    """The ``wanted`` for which ``select`` returns the blocks of ``lacking``."""
+    wanted = bytearray((sum(map(len, maps.values())) + 7) // 8)
+    at = 0
+    for path, blocks in sorted(maps.items()):
+        asked = set(lacking.get(path, ()))
+        for block in blocks:
+            wanted[at >> 3] |= (block in asked) << (at & 7)
+            at += 1
+    return bytes(wanted)
+
+
+def blocks(state: SpaceState, signature: bytes, wanted: bytes, perform: Callable[[Actions], None]) -> Whole | None:
+    """The ``wanted`` blocks of the offer with this ``signature``, one after the other. None: that has ended."""
+    maps = next((maps for offered, maps in state.base.offers if offered == signature), None)
+    if maps is None or not (selected := select(maps, wanted)):
+        return None
+    starts = [0, *accumulate(block.size for block in selected)]
+    state.base.blocks.lend(maps)
+    read = partial(_piece, selected, starts, state.base.blocks.read)
+    parts = -(-starts[-1] // pieces.PIECE_BYTES)
+    return Whole(parts.to_bytes(4), read, lambda: perform(base.end_loan(state, maps)), blocks_of=signature)
+
+
+def _piece(blocks: list[Block], starts: list[int], read: Read, number: int) -> bytes:
+    start = number * pieces.PIECE_BYTES
+    first = bisect_right(starts, start) - 1
+    after = bisect_right(starts, start + pieces.PIECE_BYTES - 1)
+    raw = b"".join([read(block.digest) for block in blocks[first:after]])
+    return raw[start - starts[first] :][: pieces.PIECE_BYTES]
+
+
+# -- for a member that reads no blocks ---------------------------------------------------------------------------------
+
+
+def flatten(state: SpaceState, waiter: Hashable, on_ready: Callable[[], None]) -> Actions:
+    """Make ``Base.flat``, unless that is under way, and then call ``on_ready``. If it fails, the peer asks again."""
+    awaiting = state.base.awaiting_flat
+    is_under_way = bool(awaiting)
+    awaiting[waiter] = on_ready
+    if is_under_way:
+        return
+    while not state.base.is_free:
+        yield Pause(AGAIN_NS)
+    state.base.hold()
+    raw: Bytes | None = None
+    try:
+        raw = yield Work(partial(_flat, state))
+        if raw is None:
+            yield Bridge()
+    except BlockDamaged:
+        yield Start(base.repair(state))
+    except StorageFault:
+        pass
+    finally:
+        state.base.is_held = False
+        state.base.awaiting_flat = {}
+    if raw is None or state.base.is_outdated:
+        return
+    state.base.flat = raw
+    for callback in awaiting.values():
+        callback()
+    yield Pause(FLAT_NS)
+    if state.base.flat is raw:
+        state.base.flat = None
+
+
+def _flat(state: SpaceState) -> Bytes | None:
+    with state.disk.reader() as there:
+        raw = pieces.load(there, records.BASE, state.key, state.spool)
+    if raw is None:
+        return None
+    paged = Snapshot.parse(raw)
+    document = paged.document("flat", state.base.blocks.read)
+    whole = state.spool().finish(document.state_in_steps(live=False))
+    return replace(paged, state=whole, maps={}).seal(state.identity, state.mesh, state.spool)

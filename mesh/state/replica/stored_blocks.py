@@ -1,0 +1,129 @@
+"""The blocks of one space on this node's disk: which ones are there, who still reads them, and which are damaged.
+
+A block is written before the first base that names it, and removed once no base, document or loan does. The record
+``spare`` lists those that are on disk without being in the base, so that a start finds them without a search.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+
+from crdt.core.blocks import DIGEST_BYTES, Read
+from crdt.engine.paging import Maps, blocks_in
+from mesh.state.base import records
+from mesh.state.replica.bundle import BundleWriter
+from mesh.transport.base import Cut, Put, Records, StorageFault
+from mesh.transport.spool import Spools
+
+
+class BlockDamaged(StorageFault):
+    """A block of the base fails its checksum, or is missing."""
+
+
+def digests_in(maps: Maps) -> set[bytes]:
+    return {block.digest for block in blocks_in(maps)}
+
+
+class StoredBlocks:
+    """``maps`` are those of the base. ``damaged`` has the keys of such records, of all spaces of the node."""
+
+    def __init__(self, stream: str, disk: Callable[[], Records], damaged: set[bytes]) -> None:
+        self.maps: Maps = {}
+        self.on_damage: Callable[[], None] = lambda: None  # on the thread that has found it
+        self._stream = stream
+        self._key = records.stream_key(stream)
+        self._disk = disk
+        self._damaged = damaged
+        self._stored: set[bytes] = set()
+        self._doubtful: set[bytes] = set()  # the last life may have stored them, or removed them
+        self._loans: list[Maps] = []
+
+    def open(self, maps: Maps) -> None:
+        """The base on disk has ``maps``. Raises ``StorageFault``."""
+        self.maps = maps
+        self._stored = digests_in(maps)
+        spare = self._disk().get(records.SPARE, self._key) or b""
+        self._doubtful = {spare[at : at + DIGEST_BYTES] for at in range(0, len(spare), DIGEST_BYTES)} - self._stored
+
+    def read(self, digest: bytes) -> bytes:
+        """It may be called on any thread. Raises ``StorageFault``."""
+        raw = self._disk().get(records.BLOCKS, self._key + digest)
+        if raw is not None:
+            return raw
+        if digest not in self._stored:
+            raise StorageFault(f"space {self._stream!r} has changed too much while it was being read: read it again")
+        self._damaged.add(self._key + digest)
+        self.on_damage()
+        raise BlockDamaged(
+            f"some records of space {self._stream!r} are damaged on this disk. The node fetches them from other "
+            "members; if it has none, restore a backup"
+        )
+
+    def is_damaged(self, digest: bytes) -> bool:
+        return self._key + digest in self._damaged
+
+    def has_damage(self, maps: Maps) -> bool:
+        return bool(self._damaged) and any(self.is_damaged(block.digest) for block in blocks_in(maps))
+
+    def without_damaged(self, maps: Maps) -> Maps:
+        kept = {path: [each for each in blocks if not self.is_damaged(each.digest)] for path, blocks in maps.items()}
+        return {path: blocks for path, blocks in kept.items() if blocks}
+
+    # -- a new base ----------------------------------------------------------------------------------------------------
+
+    def lacking(self, maps: Maps) -> list[bytes]:
+        """The digests that a base with ``maps`` has to write."""
+        digests = dict.fromkeys(block.digest for block in blocks_in(maps))
+        return [digest for digest in digests if digest not in self._stored or self.is_damaged(digest)]
+
+    def puts(self, digests: Iterable[bytes], blocks: Mapping[bytes, bytes]) -> Iterator[Put]:
+        return ((records.BLOCKS, self._key + digest, blocks[digest]) for digest in digests)
+
+    def on_saved(self, puts: Iterable[Put]) -> None:
+        for table, key, _ in puts:
+            if table == records.BLOCKS:
+                self._stored.add(key[-DIGEST_BYTES:])
+                self._doubtful.discard(key[-DIGEST_BYTES:])
+                self._damaged.discard(key)
+
+    def spare_record(self, maps: Maps, coming: Iterable[bytes] = ()) -> list[Put]:
+        """The record ``spare`` for a base with ``maps``, while the blocks ``coming`` are written, if any."""
+        spare = (self._stored | self._doubtful).union(coming) - digests_in(maps)
+        return [(records.SPARE, self._key, b"".join(sorted(spare)))] if spare else []
+
+    # -- removal -------------------------------------------------------------------------------------------------------
+
+    def lend(self, maps: Maps) -> None:
+        """Keep the blocks of ``maps`` until ``take_back``."""
+        self._loans.append(maps)
+
+    def take_back(self, maps: Maps) -> None:
+        del self._loans[[loan is maps for loan in self._loans].index(True)]
+
+    @property
+    def has_loans(self) -> bool:
+        return bool(self._loans)
+
+    def remove_unused(self, document_maps: Maps, count_max: int) -> list[Cut]:
+        """Forget up to ``count_max`` blocks that are not needed, and return the cuts that remove them."""
+        if not self._stored and not self._doubtful:
+            return []
+        used = {id(maps): maps for maps in (self.maps, document_maps, *self._loans)}
+        unused = (self._stored | self._doubtful).difference(*map(digests_in, used.values()))
+        removed = sorted(unused)[:count_max]
+        self._stored.difference_update(removed)
+        self._doubtful.difference_update(removed)
+        keys = [self._key + digest for digest in removed]
+        self._damaged.difference_update(keys)
+        return [(records.BLOCKS, key, key + b"\0") for key in keys]
+
+
+def copy_blocks(stored: StoredBlocks, maps: Maps, spool: Spools) -> Read:
+    """Reads the blocks of ``maps`` from a copy. For one that could not be copied, it raises ``StorageFault``."""
+    written = BundleWriter(spool())
+    for block in blocks_in(maps):
+        with suppress(StorageFault):
+            written.write(block.digest, stored.read(block.digest))
+    bundle = written.finish()
+    return lambda digest: bundle[digest] if digest in bundle else stored.read(digest)

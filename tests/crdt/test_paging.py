@@ -1,0 +1,208 @@
+"""Maps in blocks: whatever is done to them, they equal the same maps in memory. Blocks of peers are checked."""
+
+import zlib
+from dataclasses import replace
+from datetime import UTC, date, datetime, time, timedelta, timezone
+from decimal import Decimal
+from random import Random
+
+import msgspec
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from crdt import Document, InvalidBytes
+from crdt.core import blocks
+from crdt.core.blocks import BlockCache, Entry, entries_in, position_of, rewrite
+from crdt.core.errors import CrdtError
+from crdt.engine import paging
+from crdt.engine.paging import Checkpoint, blocks_in
+from crdt.tables.index_keys import key_of
+from mesh.state.replica.snapshot import Snapshot
+from mesh.transport.spool import Spool
+from tests import inside
+from tests.laws import joined, state
+from tests.strategies import random_steps, run
+
+pytestmark = pytest.mark.usefixtures("small_blocks")
+
+SEEDS = [*range(6), *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(6, 200))]
+KEYS = [*map(str, range(14)), "é", "a longer key", ""]
+
+
+def steps_on_a_large_map(rng, count=150):
+    """All types of values under many keys of one map, with garbage collection."""
+
+    def spread(kind, path, argument):
+        if path[0] == "m" and len(path) > 1:
+            path = ("m", rng.choice(KEYS), *path[2:])
+        elif path != ("m",) or rng.random() < 0.7:
+            path = ("m", rng.choice(KEYS), *path[1:]) if rng.random() < 0.7 else ("b",)
+        return kind, path, argument
+
+    steps = []
+    for step in random_steps(rng, count, 3):
+        if step[0] == "do":
+            step = ("do", step[1], [spread(*act) for act in step[2]], step[3])
+        if step[0] not in ("backup", "restore"):
+            steps.append(step)
+        if rng.random() < 0.02:
+            steps.append(("round", rng.randrange(3)))
+    return steps
+
+
+def in_blocks(doc, disk):
+    """The state of ``doc``, which stays as it is."""
+    snapshot = Snapshot("main", {}, b"").with_state_of(Document.load(doc.snapshot(), "copy"), Spool)
+    disk.update(snapshot.blocks)
+    return snapshot
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_paged_document_equals_one_in_memory_after_every_step(seed):
+    rng, disk, pending, rebases = Random(seed), {}, {}, 0
+    plain, paged = run([]), run([])
+    for doc in paged.docs:
+        doc.pager.read = disk.__getitem__
+    for step in steps_on_a_large_map(rng):
+        plain.step(step)
+        paged.step(step)
+        doc = rng.choice(paged.docs)
+        if doc in pending and rng.random() < 0.5:
+            checkpoint = pending.pop(doc)
+            maps = checkpoint.encode_maps(disk.__getitem__, disk.__setitem__)
+            checkpoint.rebase(doc, maps)
+            list(checkpoint.release(doc))
+            rebases += bool(maps)
+        elif rng.random() < 0.5:
+            pending[doc] = Checkpoint(doc)
+        at = step[1] % 3 if step[0] == "do" else rng.randrange(3)
+        ours, theirs = paged.docs[at], plain.docs[at]
+        assert state(ours) == state(theirs)
+        assert ours.conflicts() == theirs.conflicts()
+        assert [it.value for it in ours.held_counters()] == [it.value for it in theirs.held_counters()]
+        for live in (True, False):
+            assert b"".join(ours.state_in_steps(live=live)) == b"".join(theirs.state_in_steps(live=live))
+        if (store := inside.root(ours).child("m", paging.MapStore)) is not None:
+            assert list(store.keys_in_order()) == sorted(inside.root(theirs).child("m", paging.MapStore).children)
+    assert rebases
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_join_of_blocks_equals_the_join_of_whole_snapshots(seed):
+    rng, disk, history = Random(seed), {}, run([])
+    for step in steps_on_a_large_map(rng):
+        history.step(step)
+        if rng.random() < 0.15:
+            one, other = rng.sample(history.docs, 2)
+            if one.clock and other.clock:
+                theirs = in_blocks(other, disk)
+                paging.check_blocks(theirs.maps, other.clock, disk.__getitem__)
+                both = in_blocks(one, disk).joined(theirs, Spool, disk.__getitem__)
+                expected = joined(one.snapshot(), other.snapshot())
+                assert state(both.document("observer", disk.__getitem__)) == state(expected)
+
+
+@given(st.lists(st.dictionaries(st.sampled_from([*map(str, range(60))]), st.binary(max_size=2), max_size=30)))
+def test_equal_entries_have_equal_blocks_in_whatever_steps_they_were_written(batches):
+    def written(start, bodies):
+        entries = sorted(Entry(position_of(key), key, blocks.LIVE, body) for key, body in bodies.items())
+        return rewrite(start, entries, disk.__getitem__, disk.__setitem__)
+
+    disk, stepwise, whole = {}, [], {}
+    for batch in batches:
+        stepwise = written(stepwise, batch)
+        whole |= batch
+    assert stepwise == written([], whole)
+    assert {it.key: it.body for it in entries_in(stepwise, disk.__getitem__)} == {k: v for k, v in whole.items() if v}
+
+
+def test_a_checkpoint_reads_and_writes_only_the_blocks_that_have_changed():
+    doc, disk = Document("ann"), {}
+    doc.map("m").update({str(number): number for number in range(400)})
+    first = in_blocks(doc, disk)
+    read = []
+    doc = replace(first, blocks={}).document("ann", lambda digest: read.append(digest) or disk[digest])
+    assert doc.map("m") and not read
+    doc.map("m")["123"] = "new"
+    second = first.with_state_of(doc, Spool)
+    assert len(set(read)) == len(second.blocks) == 1 < 50 < len(second.maps["m",])
+
+
+def test_a_cache_keeps_no_more_than_its_limit(monkeypatch):
+    doc, disk = Document("ann"), {}
+    doc.map("m").update({str(number): number for number in range(400)})
+    doc = in_blocks(doc, disk).document("ann", disk.__getitem__)
+    monkeypatch.undo()
+    doc.pager.cache = BlockCache(5000)
+    assert doc.map("m").value == {str(number): number for number in range(400)}
+    assert 2500 < doc.pager.cache.size <= 5000
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_a_forged_block_is_refused_or_harmless(seed):
+    """The forger describes its block correctly, so only the content can give it away."""
+    rng, disk = Random(seed), {}
+    doc = run([step for step in steps_on_a_large_map(rng) if step[0] != "round"]).docs[0]
+    doc.map("n").update({key: key for key in KEYS})
+    honest = in_blocks(doc, disk)
+    refused = 0
+    for _ in range(60):
+        path = rng.choice(sorted(honest.maps))
+        entry = rng.choice(list(entries_in(honest.maps[path], disk.__getitem__)))
+        body = bytearray(entry.body)
+        body[rng.randrange(len(body))] = rng.choice([rng.randrange(256), rng.randrange(4)])
+        forged = Entry(entry.position, entry.key, rng.choice([entry.flags, entry.flags, rng.randrange(4)]), bytes(body))
+        maps = {**honest.maps, path: rewrite(honest.maps[path], [forged], disk.__getitem__, disk.__setitem__)}
+        try:
+            paging.check_blocks(maps, doc.clock, disk.__getitem__)
+        except CrdtError:
+            refused += 1
+        else:
+            accepted = Snapshot("main", {}, honest.state, maps=maps).document("observer", disk.__getitem__)
+            assert Document.load(accepted.snapshot(), "observer").digest() == accepted.digest()
+    assert refused
+
+
+def test_a_block_must_be_what_its_snapshot_says_and_where():
+    doc, disk = Document("ann"), {}
+    doc.map("m").update({str(number): number for number in range(40)})
+    doc.map("small")["x"] = 1
+    honest = in_blocks(doc, disk)
+    first, second, *_ = listed = honest.maps["m",]
+    for field, value in {"first": b"", "last": second.last, "count": 99, "live": 0, "size": 1}.items():
+        with pytest.raises(InvalidBytes, match="not the one that was announced"):
+            paging.check_blocks({("m",): [msgspec.structs.replace(first, **{field: value})]}, doc.clock, disk.get)
+    with pytest.raises(InvalidBytes, match="outside the snapshot's clock"):
+        paging.check_blocks(honest.maps, {"ann": 20}, disk.get)
+    bomb = msgspec.msgpack.encode((["0"], b"\1", zlib.compress(msgspec.msgpack.encode([bytes(50 << 20)]))))
+    with pytest.raises(InvalidBytes, match="no block"):
+        paging.check_blocks({("m",): [first]}, doc.clock, lambda digest: bomb)
+    trunk = Document.load(honest.state, "observer")
+    paging.check_maps(trunk, honest.maps)
+    places = [(), ("small",), ("m", "deeper"), ("$gossamer/m",), ("$gossamer.defaults",), ("x" * 600,)]
+    for maps in [*({path: listed} for path in places), {("m",): []}, {("m",): [second, first]}]:
+        with pytest.raises(InvalidBytes):
+            paging.check_maps(trunk, maps)
+    assert len(list(blocks_in(honest.maps))) == len(disk)
+
+
+numbers = (
+    st.integers() | st.floats(allow_nan=False) | st.decimals(allow_nan=False) | st.booleans()
+    | st.sampled_from([10**400, -(10**400), 2**53 + 1, -(2**53) - 1, Decimal("-0.1"), Decimal("-0.10"), -0.1])
+    | st.builds(lambda digits: Decimal(f"-1.00000000000000000000{digits}"), st.integers(0, 200))
+)  # fmt: skip
+zones = st.sampled_from([UTC, timezone(timedelta(hours=-7)), timezone(timedelta(minutes=330))])
+KINDS = [
+    numbers, st.text(), st.binary(), st.dates(), st.timedeltas(), st.uuids(), st.datetimes(), st.times(),
+    st.datetimes(timezones=zones), st.times(timezones=zones),
+]  # fmt: skip
+
+
+@given(st.sampled_from(KINDS).flatmap(lambda kind: st.lists(kind, min_size=2, max_size=8)))
+def test_the_keys_of_an_index_compare_as_python_compares_the_values(values):
+    for one in values:
+        for other in values:
+            assert (key_of(one) < key_of(other), key_of(one) == key_of(other)) == (one < other, one == other)
+    assert key_of(None) < key_of(values[0])
+    assert len({key_of(it)[:1] for it in (date.min, datetime.min, time.min, timedelta(), 0, "", b"")}) == 7
