@@ -41,6 +41,7 @@ BENCHES = {
     "size": "frames and bytes among 10, 100 and 1,000 simulated nodes",
     "sim": "the simulator's speed, beside a heap and the stock loop",
 }
+OPTIONS = ("--json", "--large")
 IN_CHECKOUT = ("task_release", "bridges")  # in its folder ``bench``
 
 REFERENCES = {  # module: distribution
@@ -49,7 +50,7 @@ REFERENCES = {  # module: distribution
 }  # fmt: skip
 
 
-def run(names: Sequence[str], *, as_json: bool = False) -> int:
+def run(names: Sequence[str], *, as_json: bool = False, is_large: bool = False) -> int:
     """Run these; 0 when all of them did."""
     notes = sys.stderr if as_json else sys.stdout
     absent = [name for module, name in REFERENCES.items() if find_spec(module) is None]
@@ -68,6 +69,8 @@ def run(names: Sequence[str], *, as_json: bool = False) -> int:
             continue
         package = "bench" if name in IN_CHECKOUT else "gossamer.bench"
         command = [sys.executable, "-m", f"{package}.{name}", *(["--json"] if as_json else [])]
+        if is_large and name == "tables":
+            command.append("--large")
         worst = max(worst, abs(subprocess.run(command, cwd=HOME, check=False).returncode))
     return min(worst, 1)
 
@@ -76,11 +79,11 @@ def main() -> int:
     """0 when all of them ran, 1 when one did not, 2 when there is no such bench."""
     options = [each for each in sys.argv[1:] if each.startswith("-")]
     names = [each for each in sys.argv[1:] if not each.startswith("-")]
-    unknown = [each for each in names if each not in BENCHES] + [each for each in options if each != "--json"]
+    unknown = [each for each in names if each not in BENCHES] + [each for each in options if each not in OPTIONS]
     if unknown:
         print(f"no bench {', '.join(unknown)}; there are {', '.join(BENCHES)}", file=sys.stderr)
         return 2
-    return run(names or list(BENCHES), as_json=bool(options))
+    return run(names or list(BENCHES), as_json="--json" in options, is_large="--large" in options)
 
 
 if __name__ == "__main__":

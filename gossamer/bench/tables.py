@@ -1,6 +1,6 @@
 """What a table costs at a size and at ten times that size, and an edit beside the same write on a plain map.
 
-python -m gossamer.bench.tables [RECORDS]
+python -m gossamer.bench.tables [--large] [RECORDS]
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from dataclasses import asdict, dataclass, replace
 from statistics import median
 
 from gossamer import Node, Range, Space
+from gossamer.bench import large_tables
 from gossamer.bench.table import Line, show
 from gossamer.crdt import Document
 
@@ -110,4 +111,9 @@ async def measure(records: int) -> list[Line]:
 
 if __name__ == "__main__":
     numbers = [int(argument) for argument in sys.argv[1:] if argument.isdigit()]
-    show("tables", asyncio.run(measure(numbers[0] if numbers else 100_000)), ["processor time of the node's thread"])
+    if "--large" in sys.argv:
+        lines = large_tables.measure(numbers[0] if numbers else 1_000_000)
+        show("large tables", lines, ["processor time of all threads and processes"])
+    else:
+        lines = asyncio.run(measure(numbers[0] if numbers else 100_000))
+        show("tables", lines, ["processor time of the node's thread"])
