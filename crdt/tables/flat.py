@@ -5,7 +5,8 @@ The results and the operations are those of ``reading`` and ``writing``. Whateve
 
 from __future__ import annotations
 
-from typing import Any, Literal
+from operator import attrgetter
+from typing import Any
 
 import msgspec
 
@@ -18,7 +19,7 @@ from crdt.core.path import SHORT_KEY
 from crdt.core.value import Value, pack, unpack
 from crdt.engine.writer import NAMES_UNCHECKED, Writer
 from crdt.tables.reading import PARTS, Stored
-from crdt.types.map import MapStore
+from crdt.types.map import MapStore, flat_fields, single_write
 from crdt.types.register import RegisterStore, Write
 
 RECORD_BYTES_MAX = 64 << 10  # of the values of a record whose change surely fits a frame
@@ -26,12 +27,8 @@ FIELDS_MAX = 256  # likewise
 NO_PARTS = pack([])
 
 _UNCHECKED = frozenset({str, int, bool, bytes, type(None)})  # the encoder refuses those that are no values
+_key = attrgetter("key")
 _encode = msgspec.msgpack.Encoder().encode
-_OneWrite = tuple[tuple[int, int, int, bytes]]
-_decode_mark = msgspec.msgpack.Decoder(tuple[msgspec.Raw, tuple[tuple[Literal["register"], _OneWrite]]]).decode
-_decode_record = msgspec.msgpack.Decoder(
-    tuple[msgspec.Raw, tuple[tuple[Literal["map"], list[tuple[str, Literal["register"], _OneWrite]]]]]
-).decode
 
 
 def plain_record(doc: Writer, key: str, id: str) -> Value:
@@ -40,13 +37,9 @@ def plain_record(doc: Writer, key: str, id: str) -> Value:
         doc.on_access()
     table = doc._root.children.get(key)
     marks = doc._root.children.get(TABLE_MARKS + key)
-    if type(table) is MapStore and type(marks) is MapStore and _has_no_parts(marks, id):
-        try:
-            fields = _fields(table.children, id)
-        except msgspec.ValidationError:
-            fields = None
-        if fields:
-            return fields
+    is_flat = type(table) is MapStore and type(marks) is MapStore and _has_no_parts(marks, id)
+    if is_flat and (fields := _fields(table.children, id)):  # type: ignore[union-attr]
+        return fields
     return Stored(doc, key, id).value
 
 
@@ -59,22 +52,19 @@ def _has_no_parts(marks: MapStore, id: str) -> bool:
     if (body := _encoded(records.children, id)) is None:
         mark = records.children.get(id)
         return type(mark) is RegisterStore and not mark.more and mark.last is not None and mark.last[2] == NO_PARTS
-    try:
-        _, ((_, ((_, _, _, raw),)),) = _decode_mark(body)
-    except msgspec.ValidationError:
-        return False
-    return raw == NO_PARTS
+    write = single_write(body)
+    return write is not None and write.value == NO_PARTS
 
 
 def _fields(records: Any, id: str) -> dict[str, Value] | None:
-    """None unless each field has one ordinary write. Raises ``ValidationError`` for some of those cases."""
+    """Sorted by name. None or empty unless each field has one ordinary write."""
     fields = {}
     if (body := _encoded(records, id)) is not None:
-        _, ((_, registers),) = _decode_record(body)
-        for field, _, ((_, _, stamp, raw),) in sorted(registers):
-            if stamp in WEAK_STAMPS:
+        for register in sorted(flat_fields(body) or (), key=_key):
+            (write,) = register.writes
+            if write.stamp in WEAK_STAMPS:
                 return None
-            fields[field] = unpack(raw)
+            fields[register.key] = unpack(write.value)
         return fields
     record = records.get(id)
     for field, slot in sorted(record.children.items()) if type(record) is MapStore else ():

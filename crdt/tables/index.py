@@ -43,7 +43,6 @@ T = TypeVar("T")
 MODELS_MAX = 4  # with an index on one table. A notebook defines a new class in each run; the oldest index is dropped.
 STEP_RECORDS = 64  # read in one step: a millisecond, or 20 if each is in another block
 STALE_MAX = 1024  # noted ids beyond which a local write updates the index, so that a bulk load cannot outrun it
-EXAMPLES_MAX = 100  # of the invalid records in a file, which are read again for the warnings
 
 Blocks = list[Sequence[Block]]  # of each map that the table reads
 Positions = tuple[bytes, bytes]  # from the first to before the second
@@ -304,7 +303,8 @@ class Index:
         blocks = _blocks(doc, self.key)
         if (stored := database.note("blocks")) != _encode(blocks):
             blocks = _decode_blocks(stored or b"")
-        self._note_differences(doc, blocks, [*ids, *islice(database.invalid_ids(), EXAMPLES_MAX)])
+        # A validator may depend on a setting, so a record that it has refused gets another try. It also logs again.
+        self._note_differences(doc, blocks, [*ids, *database.invalid_ids()])
         self._saved_blocks = blocks
         self._is_all_stale = False
 

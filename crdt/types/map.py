@@ -18,7 +18,7 @@ from crdt.core.paged import Paged, in_steps
 from crdt.core.path import SHORT_KEY, Step, as_wire, check_path
 from crdt.core.removal import Totals, TotalsPlain, check_totals, latest, read_totals, write_totals
 from crdt.core.slots import Slot, Slots
-from crdt.core.value import Value, check_every_packed, check_key, check_packed, sorted_keys
+from crdt.core.value import Value, check_every_packed, check_key, check_packed, sorted_keys, unpack
 from crdt.types.register import RegisterStore, Written
 
 Entries: TypeAlias = list[tuple[str, str, msgspec.Raw]]  # key, type, encoded content
@@ -125,12 +125,22 @@ class MapStore(Slots, Store):
         return not self.children
 
     def value(self, names: ActorTable) -> Value:
+        if (paged := self.paged) is not None:
+            return {key: self._paged_value(paged, key, names) for key in paged.live_keys()}
         plain = {}
         for key in sorted_keys(self.children):
             store = self.shown(key)
             if store is not None:
                 plain[key] = store.value(names)
         return plain
+
+    def _paged_value(self, paged: Paged, key: str, names: ActorTable) -> Value:
+        body = paged.encoded(key)
+        if body is not None and (write := single_write(body)) is not None:
+            return unpack(write.value)
+        if body is not None and (fields := flat_fields(body)) is not None:
+            return {field.key: unpack(field.writes[0].value) for field in fields}
+        return self.live(key)[0].value(names)
 
     def size(self) -> int:
         return len(self.children)
@@ -291,3 +301,25 @@ class _Entry(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fields=Tr
 _text_decode = msgspec.msgpack.Decoder(str).decode
 _entries_decode = msgspec.msgpack.Decoder(Entries).decode
 _registers_decode = msgspec.msgpack.Decoder(list[_Entry]).decode
+_register_body_decode = msgspec.msgpack.Decoder(
+    tuple[msgspec.Raw, tuple[tuple[Literal["register"], tuple[_Write]]]]
+).decode
+_flat_body_decode = msgspec.msgpack.Decoder(tuple[msgspec.Raw, tuple[tuple[Literal["map"], list[_Entry]]]]).decode
+
+
+def single_write(body: bytes) -> _Write | None:
+    """The write in the entry of a block, if that is a register with only one. No object is made of it."""
+    try:
+        _, ((_, (write,)),) = _register_body_decode(body)
+    except msgspec.ValidationError:
+        return None
+    return write
+
+
+def flat_fields(body: bytes) -> list[_Entry] | None:
+    """Likewise the fields of an entry that is a map of such registers."""
+    try:
+        _, ((_, fields),) = _flat_body_decode(body)
+    except msgspec.ValidationError:
+        return None
+    return fields

@@ -22,6 +22,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import astuple, dataclass, field
+from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
 from random import Random
@@ -189,7 +190,7 @@ async def _join(data: str, address: str, records: int, is_return: bool) -> Seen:
 
 
 async def _loro_load(file: str, records: int) -> Seen:
-    import loro
+    loro = import_module("loro")
 
     before_mb = resident_mb()
     began = _processor_s()
@@ -208,13 +209,13 @@ async def _loro_load(file: str, records: int) -> Seen:
 
 
 async def _loro_open(file: str, records: int) -> Seen:
-    import loro
+    loro = import_module("loro")
 
     before_mb = resident_mb()
     began = _processor_s()
     doc = loro.LoroDoc()
     doc.import_(Path(file).read_bytes())  # noqa: ASYNC240
-    last: Any = doc.get_map("sales").get(_id(records - 1))
+    last = doc.get_map("sales").get(_id(records - 1))
     assert Sale(**last.container.get_value()).paid
     return Seen(_processor_s() - began, resident_mb() - before_mb)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import marshal
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -27,6 +28,7 @@ from mesh.transport.identity import Origin
 
 T = TypeVar("T")
 
+TAKEN_IN_ONE_TURN = 1024  # changes, which take about 5 ms
 _WITHOUT_REFERENCES = 2  # the version of `marshal` in which equal values have equal bytes
 
 
@@ -188,6 +190,7 @@ class PlainWatch(Reader[T]):
         self._view = _View.of(replica, key)
         self._view.watches.add(self)  # type: ignore[arg-type]
         self._numbers = count()
+        self._taken = 0
         self._unread: OrderedDict[int, _Packed] = OrderedDict()
         self._latest: dict[str, int] = {}  # the number of the latest unread change of each record
 
@@ -202,6 +205,12 @@ class PlainWatch(Reader[T]):
     def _follow(self, former: crdt.Document) -> Iterator[None]:
         """The view compares the documents, once for all watches."""
         return iter(())
+
+    async def __anext__(self) -> T:
+        self._taken += 1
+        if self._taken % TAKEN_IN_ONE_TURN == 0 and self._unread:  # a snapshot can bring a million changes at once
+            await asyncio.sleep(0)
+        return await super().__anext__()
 
     async def aclose(self) -> None:
         """Close the iterator. A pending ``__anext__`` also ends, after the items that are already queued."""

@@ -9,16 +9,12 @@ import contextlib
 import hashlib
 import os
 import shutil
-import sys
-from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from crdt.tables.index import MODELS_MAX
 from crdt.tables.model import Model, PlainModel
-from crdt.tables.outline import outline_of
-from crdt.tables.outlined_model import OutlinedModel
-from crdt.typed.fields import TYPES_CACHED
+from mesh.state.disk.index_definition import definition_of
 from mesh.transport.process_forks import keep
 from mesh.transport.system.private_files import create_private, make_private_folder
 
@@ -26,7 +22,6 @@ if TYPE_CHECKING:
     from crdt.tables.index_database import Connection
 
 FOLDER = "indexes"
-VERSION = b"1"  # raise it when the rows of an index change, or the rules by which records are read
 LOG_PAGES_MAX = 16_384  # 64 MiB. The node empties the log away from the loop; SQLite does it at once only at this size
 _SUFFIXES = ("", "-wal", "-shm")
 
@@ -73,33 +68,6 @@ class IndexFiles:
 
     def remove_all(self) -> None:
         shutil.rmtree(self._folder, ignore_errors=True)
-
-
-@lru_cache(TYPES_CACHED)
-def definition_of(model: PlainModel) -> bytes:
-    """A hash of all that decides which records fit ``model``, and what their fields hold.
-
-    For a class that is its fields, and the source of the modules of its classes, where its validators are. Without that
-    source, a class with code of its own gets a hash that no other process has.
-    """
-    if isinstance(model, OutlinedModel):
-        return hashlib.sha256(VERSION + model.outline.encode()).digest()
-    assert isinstance(model, Model)
-    outline = outline_of(model)
-    digest = hashlib.sha256(VERSION + outline.encode())
-    for name in _modules_of(model):
-        try:
-            digest.update(Path(sys.modules[name].__file__ or "").read_bytes())
-        except (OSError, KeyError, AttributeError):
-            if not outline.is_complete:
-                return os.urandom(digest.digest_size)
-    return digest.digest()
-
-
-def _modules_of(model: Model) -> list[str]:
-    classes = [form.cls for form in model.all_forms if isinstance(form.cls, type)]
-    names = {base.__module__ for cls in classes for base in cls.__mro__}
-    return sorted(name for name in names if name.partition(".")[0] not in sys.stdlib_module_names)
 
 
 def _name(raw: bytes) -> str:

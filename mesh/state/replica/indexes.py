@@ -131,7 +131,7 @@ class Indexes:
         if files is None or (path := files.path(index.key, index.model)) in in_use:
             return
         from crdt.tables.index_database import Failure
-        from mesh.state.disk.index_files import definition_of
+        from mesh.state.disk.index_definition import definition_of
 
         cache_bytes = self._services.config.cache_bytes_max // CACHE_SHARE
         on_failure = partial(self._on_failure, index, files, path)

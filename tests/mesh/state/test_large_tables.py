@@ -4,6 +4,7 @@ import asyncio
 import importlib
 import shutil
 import sqlite3
+import sys
 from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from random import Random
@@ -325,6 +326,7 @@ def test_a_large_trunk_is_folded_by_a_replay(monkeypatch):
 # -- on a real disk ----------------------------------------------------------------------------------------------------
 
 MODEL = """
+import os
 from dataclasses import dataclass
 
 read = []
@@ -335,8 +337,10 @@ class Sale:
     cents: int
 
     def __post_init__(self):
+        from shop_limits import LEAST
+
         read.append(self)
-        if self.cents < {least}:
+        if self.cents < LEAST + int(os.environ.get("SHOP_EXTRA", 0)):
             raise ValueError("too little")
 """
 
@@ -351,14 +355,19 @@ def model(tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.setattr("sys.dont_write_bytecode", True)
 
+    def forget():
+        for name in ("shop_model", "shop_limits"):
+            sys.modules.pop(name, None)
+
     def load(least=0):
-        (tmp_path / "shop_model.py").write_text(MODEL.format(least=least))
-        monkeypatch.delitem(importlib.sys.modules, "shop_model", raising=False)
+        (tmp_path / "shop_model.py").write_text(MODEL)
+        (tmp_path / "shop_limits.py").write_text(f"LEAST = {least}")
+        forget()
         importlib.invalidate_caches()
         return importlib.import_module("shop_model")
 
     yield load
-    importlib.sys.modules.pop("shop_model", None)
+    forget()
 
 
 async def settled(node):
@@ -393,7 +402,19 @@ async def test_an_index_is_read_again_only_where_the_table_or_the_model_has_chan
     assert count == 700 and 15 < read < 100
     assert (await start(least=1))[0] == 603
     assert 690 < (await start(least=1, index=("cents", "till")))[1] < 900
-    assert (await start(least=1))[1] <= 100
+    assert (await start(least=1))[1] < 150
+    assert (await start(least=0))[0] == 700
+
+
+async def test_a_validator_that_depends_on_a_setting_hides_no_record(tmp_path, model, monkeypatch):
+    async with node_in(tmp_path / "data") as node:
+        node.table("sales", Sale).update(some_sales(range(700)))
+        await settled(node)
+    for extra, count in ((3, 400), (0, 700), (1, 600)):
+        monkeypatch.setenv("SHOP_EXTRA", str(extra))
+        async with node_in(tmp_path / "data") as node:
+            sales = node.table("sales", model().Sale)
+            assert len(sales.select()) == len(sales) == count
 
 
 @pytest.mark.parametrize("seed", SEEDS)

@@ -1,0 +1,106 @@
+"""Hashes what decides the rows of an index, so that a stored one is used only by the code that has built it.
+
+That is the fields of the model and the source of its module. A validator may call anything, so for a model with code of
+its own it is also the source of all modules of the application that this module imports, directly or not.
+"""
+
+from __future__ import annotations
+
+import ast
+import hashlib
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import lru_cache
+from importlib.machinery import ModuleSpec, PathFinder
+from importlib.util import resolve_name
+from pathlib import Path
+
+from crdt.tables.model import Model, PlainModel
+from crdt.tables.outline import outline_of
+from crdt.tables.outlined_model import OutlinedModel
+from crdt.typed.fields import TYPES_CACHED
+
+VERSION = b"1"  # raise it when the rows of an index change, or the rules by which records are read
+OWN_PACKAGES = ("gossamer", "crdt", "mesh", "sim")
+LIBRARY_FOLDERS = frozenset({"site-packages", "dist-packages"})
+
+
+@lru_cache(TYPES_CACHED)
+def definition_of(model: PlainModel) -> bytes:
+    """Without its source, a model with code of its own gets a hash that no other process has."""
+    if isinstance(model, OutlinedModel):
+        return hashlib.sha256(VERSION + model.outline.encode()).digest()
+    assert isinstance(model, Model)
+    outline = outline_of(model)
+    classes = [base for form in model.all_forms if isinstance(form.cls, type) for base in form.cls.__mro__]
+    modules = sorted({cls.__module__ for cls in classes if _is_foreign(cls.__module__)})
+    sources = _Sources(_package_of(model.cls.__module__), follows_imports=not outline.is_complete)
+    lacking = [name for name in modules if not sources.add(name)]
+    if lacking and not outline.is_complete:
+        return os.urandom(32)
+    return hashlib.sha256(VERSION + outline.encode() + b"".join(sorted(sources.digests.values()))).digest()
+
+
+class _Sources:
+    """Collects the ``digests`` of modules by name. Of a library it takes only those that the application imports."""
+
+    def __init__(self, application: str, *, follows_imports: bool) -> None:
+        self.digests: dict[str, bytes] = {}
+        self._application = application  # its package, which may be installed like a library
+        self._follows_imports = follows_imports
+
+    def add(self, name: str) -> bool:
+        """Returns whether that module has a file."""
+        waiting = [name]
+        while waiting:
+            current = waiting.pop()
+            if current in self.digests or not _is_foreign(current) or (file := _file_of(current)) is None:
+                continue
+            with suppress(OSError, SyntaxError, ValueError, ImportError):  # it is archived, compiled or never imported
+                source = file.read_bytes()
+                self.digests[current] = hashlib.sha256(source).digest()
+                is_library = _package_of(current) != self._application and not LIBRARY_FOLDERS.isdisjoint(file.parts)
+                if self._follows_imports and not is_library:
+                    package = current if file.stem == "__init__" else current.rpartition(".")[0]
+                    waiting += _imports(source, package)
+        return name in self.digests
+
+
+def _imports(source: bytes, package: str) -> Iterator[str]:
+    """The names in its import statements, also those inside of functions. Some are no modules."""
+    for node in ast.walk(ast.parse(source)):
+        if isinstance(node, ast.Import):
+            yield from (alias.name for alias in node.names)
+        elif isinstance(node, ast.ImportFrom):
+            module = resolve_name("." * node.level + (node.module or ""), package)
+            yield module
+            yield from (f"{module}.{alias.name}" for alias in node.names)
+
+
+def _file_of(name: str) -> Path | None:
+    """Finds it without importing anything."""
+    file = getattr(sys.modules.get(name), "__file__", None)
+    if file is None and (spec := _spec_of(name)) is not None:
+        file = spec.origin
+    return Path(file) if isinstance(file, str) else None
+
+
+def _spec_of(name: str) -> ModuleSpec | None:
+    package, _, last = name.rpartition(".")
+    if not package:
+        return None if name == "__main__" else PathFinder.find_spec(name)
+    folders = getattr(sys.modules.get(package), "__path__", None)
+    if folders is None and (parent := _spec_of(package)) is not None:
+        folders = parent.submodule_search_locations
+    return PathFinder.find_spec(last, list(folders)) if folders else None
+
+
+def _package_of(module: str) -> str:
+    return module.partition(".")[0]
+
+
+def _is_foreign(module: str) -> bool:
+    """Whether it belongs neither to Python nor to gossamer."""
+    return _package_of(module) not in sys.stdlib_module_names and _package_of(module) not in OWN_PACKAGES
