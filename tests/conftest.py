@@ -113,6 +113,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
     """Maps are paged from four entries on, in blocks of about four, and a cache holds two."""
     monkeypatch.setattr("crdt.engine.paging.PAGED_MIN", 4)
+    monkeypatch.setattr("crdt.engine.paging.MARKS_SCALE", 2)
     monkeypatch.setattr("crdt.core.blocks.BLOCK_ENTRIES", 4)
     monkeypatch.setattr("crdt.core.blocks.BlockCache.__init__", _without_room(BlockCache.__init__))
     monkeypatch.setattr("crdt.tables.index.STEP_RECORDS", 3)

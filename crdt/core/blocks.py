@@ -135,9 +135,12 @@ def side_by_side(ours: Iterator[Entry], theirs: Iterator[Entry]) -> Iterator[tup
             their = next(theirs, None)
 
 
-def rewrite(blocks: Sequence[Block], changes: Iterable[Entry], read: Read, write: Write) -> list[Block]:
-    """Return ``blocks`` with the sorted ``changes`` in place of their entries. Other blocks are not read."""
-    cutter = _Cutter(read, write)
+def rewrite(blocks: Sequence[Block], changes: Iterable[Entry], read: Read, write: Write, scale: int = 1) -> list[Block]:
+    """Return ``blocks`` with the sorted ``changes`` in place of their entries. Other blocks are not read.
+
+    A map with small entries has ``scale`` times as many in a block.
+    """
+    cutter = _Cutter(read, write, BLOCK_ENTRIES * scale)
     done = 0
     for index, group in groupby(changes, lambda change: index_at(blocks, change.position)):
         cutter.keep(blocks[done:index])
@@ -156,7 +159,8 @@ def rewrite(blocks: Sequence[Block], changes: Iterable[Entry], read: Read, write
 class _Cutter:
     """Collects sorted entries, and cuts them into ``blocks``."""
 
-    def __init__(self, read: Read, write: Write) -> None:
+    def __init__(self, read: Read, write: Write, average_count: int) -> None:
+        self._average_count = average_count
         self.blocks: list[Block] = []
         self._read = read
         self._write = write
@@ -169,7 +173,7 @@ class _Cutter:
             self.blocks += unchanged
 
     def add(self, entry: Entry) -> None:
-        is_boundary = zlib.crc32(entry.position) % BLOCK_ENTRIES == 0
+        is_boundary = zlib.crc32(entry.position) % self._average_count == 0
         if not is_boundary and not self._entries and self.blocks:
             # The key that began this block was deleted, so the block before it continues.
             self._entries = list(entries_in([self.blocks.pop()], self._read))

@@ -8,7 +8,7 @@ another, and an operation finds its entry by the first steps of its path.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from itertools import pairwise
+from itertools import chain, pairwise
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from crdt.core.actors import ActorTable
@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from crdt.engine.writer import Writer
 
 PAGED_MIN = 1024  # entries from which on a map is paged; a smaller one is read whole in about 10 ms
+MARKS_SCALE = 4  # a record takes about as many bytes as so many marks
 RELEASED_ENTRIES = 4096  # freed in one step, in a few milliseconds
 
 MapPath: TypeAlias = tuple[str, ...]
@@ -60,6 +61,10 @@ def pageable_maps(root: MapStore) -> Iterator[tuple[MapPath, MapStore]]:
                 yield (key, section), inner
 
 
+def _scale(path: MapPath) -> int:
+    return 1 if len(path) == 1 else MARKS_SCALE
+
+
 def is_large(store: MapStore) -> bool:
     """Whether the next checkpoint has this map in blocks."""
     return store.paged is not None or len(store.children) >= PAGED_MIN
@@ -76,8 +81,7 @@ def maps_in(doc: Writer) -> Maps:
 
 
 def blocks_in(maps: Maps) -> Iterator[Block]:
-    for blocks in maps.values():
-        yield from blocks
+    return chain.from_iterable(maps.values())
 
 
 def attach(doc: Writer, maps: Maps) -> None:
@@ -166,7 +170,7 @@ class Checkpoint:
         maps: dict[MapPath, Sequence[Block]] = {}
         for path, (blocks, entries) in sorted(self._maps.items()):
             changes = (encoder.encode(key, entries[key]) for key in in_steps(list(entries), position_of))
-            if rewritten := rewrite(blocks, changes, read, write):
+            if rewritten := rewrite(blocks, changes, read, write, _scale(path)):
                 maps[path] = rewritten
         return maps
 
@@ -270,7 +274,7 @@ def join_maps(ours: Side, theirs: Side, read: Read, write: Write) -> dict[MapPat
         kept, added = (theirs, ours) if path in theirs.maps else (ours, theirs)
         pairs = side_by_side(kept.take_entries(path, added, read), added.take_entries(path, kept, read))
         join = _EntryJoin(kept.clock, added.clock)
-        if blocks := rewrite(kept.maps[path], join.changes(pairs), read, write):
+        if blocks := rewrite(kept.maps[path], join.changes(pairs), read, write, _scale(path)):
             maps[path] = blocks
     return maps
 

@@ -8,7 +8,7 @@ import sqlite3
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Generator, Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
@@ -17,7 +17,7 @@ from mesh.core.stopped_node import connect_read_only, stored_name
 from mesh.state.disk import data_format
 from mesh.state.disk.space_budget import pragma
 from mesh.state.disk.sqlite import FILE as STATE
-from mesh.state.disk.sqlite import check_records, is_broken, is_whole, while_stopped
+from mesh.state.disk.sqlite import SUSPECT, check_records, is_broken, is_whole, while_stopped
 from mesh.transport.base import StorageFault, StorageInUse
 from mesh.transport.errors import KeyFileUnsafe
 from mesh.transport.keyfile import KEY_FILE, read_identity
@@ -51,7 +51,7 @@ def is_in_use(directory: Path) -> bool:
 class DirectoryCopy:
     """``begin`` fixes the moment, ``take`` makes a temporary copy, ``blocks`` reads it, and ``close`` removes it.
 
-    The directory is not changed. Raises ``StorageFault`` and ``OSError``.
+    The directory is not changed, unless it is damaged. Raises ``StorageFault`` and ``OSError``.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -169,6 +169,8 @@ class DirectoryCopy:
             raise OSError(f"{failed}, while copying {self._directory}") from failed
 
     def _damaged(self, what: str) -> StorageFault:
+        with suppress(OSError):
+            (self._directory / SUSPECT).touch()  # a start does not check a large file by itself
         return StorageFault(f"{what} in {self._directory} is damaged. Restart its node to repair it, and try again")
 
 

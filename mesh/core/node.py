@@ -36,7 +36,7 @@ from mesh.core.runtime import Runtime
 from mesh.messaging.content.received import Message, at_work, handling
 from mesh.messaging.content.spans import Spans, outside_spans
 from mesh.protocol.joining import DISCOVERY_S, JoinState
-from mesh.state.disk.memory import open_storage
+from mesh.state.disk.memory import UncheckedDamage, open_storage
 from mesh.state.disk.restore_mark import open_mark
 from mesh.state.replica.secret_change import META, NODE_NAME, belong, name_of
 from mesh.transport.address import (
@@ -216,7 +216,10 @@ class CoreNode(SharedState, Messenger, Membership):
         self._under_way = self._starting = None
 
     async def _start_in_mesh(self, env: Env, opened: contextlib.AsyncExitStack) -> None:
-        """A node that is invited to a mesh which once had a secret learns its id from a member, and starts again."""
+        """A node that is invited to a mesh which once had a secret learns its id from a member, and starts again.
+
+        So does one that meets a broken page in its state.
+        """
         attempt = await opened.enter_async_context(contextlib.AsyncExitStack())
         try:
             await self._start(env, attempt)
@@ -224,12 +227,16 @@ class CoreNode(SharedState, Messenger, Membership):
             await attempt.aclose()
             self._early.clear()
             await self._start(env, attempt, other.mesh_id)
+        except UncheckedDamage:
+            await attempt.aclose()
+            self._early.clear()
+            await self._start(env, attempt)
 
     async def _start(self, env: Env, opened: contextlib.AsyncExitStack, learned_id: bytes = b"") -> None:
         """Open one thing after another; what was opened closes in the reverse order, also when a later one fails."""
         self._storage = None
         opened.push_async_callback(offloaded, env, self._close_storage, Thread.DISK)  # behind what is being written
-        storage = await offloaded(env, partial(self._open_storage, env), Thread.DISK)  # a large one is looked through
+        storage = await offloaded(env, partial(self._open_storage, env), Thread.DISK)
         if self._mesh_name is DEFAULT_MESH:
             self._mesh_name = name_of(storage) or DEFAULT_MESH
         mesh = await offloaded(env, partial(admission, self._mesh_name, secret=self._secret, open=self._secret is None))

@@ -16,7 +16,7 @@ from mesh.protocol.generations import read_stream
 from mesh.state.base import records
 from mesh.state.disk import pieces
 from mesh.state.disk.data_format import read_format
-from mesh.state.disk.sqlite import CHECK_BYTES, FILE, SqliteStorage, while_stopped
+from mesh.state.disk.sqlite import CHECK_BYTES, FILE, SUSPECT, SqliteStorage, while_stopped
 from mesh.state.replica.bundle import BundleWriter
 from mesh.state.replica.fork_proof import unpack
 from mesh.state.replica.replay import Replay
@@ -46,6 +46,7 @@ def read_space(directory: Path, name: str) -> StoredSpace | None:
     # Opening a database changes it: SQLite recovers its log, and a broken file is salvaged. So open a copy.
     with tempfile.TemporaryDirectory(prefix="gossamer-") as scratch:
         _copy_database(directory, scratch)
+        Path(scratch, SUSPECT).touch()
         try:
             storage = SqliteStorage(scratch)
         except StorageFault as fault:

@@ -6,7 +6,7 @@ import bisect
 from collections.abc import Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 
-from mesh.transport.base import Cut, Put, Storage
+from mesh.transport.base import Cut, Put, Storage, StorageFault
 
 
 class MemoryStorage:
@@ -62,6 +62,10 @@ class MemoryStorage:
 
     def close(self) -> None:
         """Nothing to do: the records go with the object."""
+
+
+class UncheckedDamage(StorageFault):
+    """A large file has broken pages. It is checked and salvaged when it is opened again."""
 
 
 def open_storage(data: str | None) -> Storage:

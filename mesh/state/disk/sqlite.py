@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import IO, TypeVar
 
 from mesh.state.disk.data_format import FORMAT, read_format, write_format
+from mesh.state.disk.memory import UncheckedDamage
 from mesh.state.disk.space_budget import SpaceBudget, pragma
 from mesh.state.disk.volume import DiskSpace
 from mesh.transport.base import Cut, Put, StorageFault, StorageInUse
@@ -25,6 +26,8 @@ from mesh.transport.system.private_files import make_private, make_private_folde
 
 FILE = "state.db"
 LOCK = "lock"
+SUSPECT = "state.suspect"  # it exists if the next start has to check all pages
+CHECKED_BYTES_MAX = 16 << 20  # of a file that is checked at each start, in about 10 ms
 CHECK_BYTES = 8
 DAMAGED_MAX = 65_536  # records named by ``damaged``; more are counted out of it, and still never served
 ROWS = (256, 64, 16, 4, 2, 1)  # of one statement: few sizes, so that each is prepared once
@@ -133,6 +136,8 @@ class SqliteStorage:
         self._path = Path(directory) / FILE
         self._opened = contextlib.ExitStack()  # what ``close`` closes, in reverse order
         self._is_closed = False
+        self._suspect = self._path.with_name(SUSPECT)
+        self._is_checked = True
         self._getting = threading.Lock()
         self._budget = SpaceBudget(self._path)
         self.tables: set[str] = set()
@@ -150,11 +155,12 @@ class SqliteStorage:
             self._opened.callback(self._budget.close)
             with self._budget.opening():
                 self._writer = self._opened.enter_context(contextlib.closing(self._connect()))
-                is_intact = is_whole(self._writer)
+                is_intact = not self._needs_check() or is_whole(self._writer)
             if not is_intact:
                 self._writer.close()
                 self._salvage()
                 self._writer = self._opened.enter_context(contextlib.closing(self._connect()))
+            self._suspect.unlink(missing_ok=True)
             self._shrink()
             connection = self._opened.enter_context(contextlib.closing(self._connect()))
             names = connection.execute("SELECT name FROM sqlite_master WHERE type = 'table'")
@@ -169,6 +175,11 @@ class SqliteStorage:
         except (sqlite3.Error, OSError) as broken:
             self._opened.close()
             raise self.fault("open", broken) from broken
+
+    def _needs_check(self) -> bool:
+        """To check the pages takes as long as to read them all, so a large file is trusted until a read fails."""
+        self._is_checked = self._path.stat().st_size <= CHECKED_BYTES_MAX or self._suspect.exists()
+        return self._is_checked
 
     def _connect(self) -> sqlite3.Connection:
         # check_same_thread: SQLite itself is built serialized, and each connection is used by one thread at a time
@@ -228,6 +239,12 @@ class SqliteStorage:
     def fault(self, act: str, error: Exception) -> StorageFault:
         if self._is_closed:
             return StorageFault(f"cannot {act} {self._path}: its node has ended")
+        if is_broken(error) and not self._is_checked:
+            with contextlib.suppress(OSError):
+                self._suspect.touch()
+                return UncheckedDamage(
+                    f"{self._path} is broken ({error}); restart the node, which saves what is intact"
+                )
         if is_broken(error):
             return StorageFault(f"{self._path} is broken ({error}); {_REMEDY}")
         return StorageFault(f"cannot {act} {self._path}: {error}; nothing was written. Check space and permissions")

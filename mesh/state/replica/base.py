@@ -79,9 +79,12 @@ def salvaged(state: SpaceState, snapshot: Snapshot) -> Snapshot | None:
     node that knows no other member with a disk keeps the rest. Any other one fetches the space again.
     """
     blocks = state.base.blocks
+    if blocks.has_damage(snapshot.maps) or (snapshot.maps and (records.BLOCKS, b"") in state.disk.damaged()):
+        blocks.scrub(snapshot.maps)  # a bad sector or a salvaged file seldom costs only one
     if not blocks.has_damage(snapshot.maps):
         return snapshot
     has_members = any(value[0] & records.DURABLE for _, value in state.disk.scan(records.COUNTED, b""))
+    has_members |= any(table == records.COUNTED and key for table, key in state.disk.damaged())
     return None if has_members else dataclasses.replace(snapshot, maps=blocks.without_damaged(snapshot.maps))
 
 

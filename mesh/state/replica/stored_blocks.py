@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
+from operator import attrgetter
 
 from crdt.core.blocks import DIGEST_BYTES, Read
 from crdt.engine.paging import Maps, blocks_in
@@ -16,13 +17,15 @@ from mesh.state.replica.bundle import BundleWriter
 from mesh.transport.base import Cut, Put, Records, StorageFault
 from mesh.transport.spool import Spools
 
+_digest = attrgetter("digest")
+
 
 class BlockDamaged(StorageFault):
     """A block of the base fails its checksum, or is missing."""
 
 
 def digests_in(maps: Maps) -> set[bytes]:
-    return {block.digest for block in blocks_in(maps)}
+    return set(map(_digest, blocks_in(maps)))
 
 
 class StoredBlocks:
@@ -59,6 +62,11 @@ class StoredBlocks:
             f"some records of space {self._stream!r} are damaged on this disk. The node fetches them from other "
             "members; if it has none, restore a backup"
         )
+
+    def scrub(self, maps: Maps) -> None:
+        """Find all damaged blocks of ``maps``. It reads them all, so call it away from the loop."""
+        keys = (self._key + block.digest for block in blocks_in(maps))
+        self._damaged.update([key for key in keys if self._disk().get(records.BLOCKS, key) is None])
 
     def is_damaged(self, digest: bytes) -> bool:
         return self._key + digest in self._damaged
@@ -109,8 +117,10 @@ class StoredBlocks:
         """Forget up to ``count_max`` blocks that are not needed, and return the cuts that remove them."""
         if not self._stored and not self._doubtful:
             return []
-        used = {id(maps): maps for maps in (self.maps, document_maps, *self._loans)}
-        unused = (self._stored | self._doubtful).difference(*map(digests_in, used.values()))
+        unused = self._stored | self._doubtful
+        lists = {id(blocks): blocks for maps in (self.maps, document_maps, *self._loans) for blocks in maps.values()}
+        for blocks in lists.values():  # mostly, all of them have the same few
+            unused.difference_update(map(_digest, blocks))
         removed = sorted(unused)[:count_max]
         self._stored.difference_update(removed)
         self._doubtful.difference_update(removed)

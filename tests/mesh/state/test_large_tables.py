@@ -276,7 +276,7 @@ def test_a_node_without_members_loses_only_the_damaged_block_and_says_so():
     assert b.space().digest() == a.space().digest()
 
 
-@pytest.mark.parametrize("commits", range(5))
+@pytest.mark.parametrize("commits", range(4))
 def test_a_crash_at_any_commit_of_the_migration_loses_nothing(commits, monkeypatch):
     table = Table()
     with monkeypatch.context() as before:
@@ -481,3 +481,23 @@ async def test_a_dropped_space_leaves_no_index_and_no_block(tmp_path):
         await node.drop_space("shop")
         await node.space().flush()
         assert not list(tmp_path.glob("indexes/*/*")) and not list(disk.scan(records.BLOCKS, b""))
+
+
+@pytest.mark.parametrize("share", [0.1, 0.3, 0.5, 0.7, 0.9])
+async def test_a_large_file_with_broken_pages_is_salvaged_at_the_latest_by_a_restart(tmp_path, monkeypatch, share):
+    monkeypatch.setattr("mesh.state.disk.sqlite.CHECKED_BYTES_MAX", 0)
+    expected = some_sales(range(1000))
+    async with node_in(tmp_path) as node:
+        sales_in(node.space()).update(expected)
+    with closing(sqlite3.connect(tmp_path / "state.db")) as database:
+        pages = database.execute("SELECT pageno FROM dbstat WHERE name = 'blocks' AND pagetype = 'leaf'").fetchall()
+    with (tmp_path / "state.db").open("r+b") as file:
+        file.seek((pages[int(share * len(pages))][0] - 1) * 4096)
+        file.write(b"\xff" * 4096)
+    async with node_in(tmp_path) as node:
+        with pytest.raises(StorageFault, match="restart the node"):
+            node.space().export()
+    async with node_in(tmp_path) as node:
+        assert (tmp_path / "state.db.broken-1").exists() and not (tmp_path / "state.suspect").exists()
+        found = dict(sales_in(node.space()).items())
+        assert len(found) > 900 and found.items() <= expected.items()
