@@ -6,6 +6,9 @@ the meantime, a few in each turn of its loop.
 A node keeps the index of a large table in a file, together with the list of blocks that the table had then, and the ids
 for which these blocks were out of date. Blocks are named by their content. So whatever has happened since, be it a
 crash, a snapshot or a restored backup, only those ids and the blocks that differ have to be read again.
+
+That holds if the model reads a record as it did then. Code of the application can depend on anything, so the stored
+rows of a model that has some are only presumed right. A sample is checked at once, and all of them in the background.
 """
 
 from __future__ import annotations
@@ -42,6 +45,7 @@ T = TypeVar("T")
 
 MODELS_MAX = 4  # with an index on one table. A notebook defines a new class in each run; the oldest index is dropped.
 STEP_RECORDS = 64  # read in one step: a millisecond, or 20 if each is in another block
+SAMPLES = 16  # rows that are spread over the ids, and as many over the keys of each column
 STALE_MAX = 1024  # noted ids beyond which a local write updates the index, so that a bulk load cannot outrun it
 
 Blocks = list[Sequence[Block]]  # of each map that the table reads
@@ -62,6 +66,7 @@ class Index:
         self._is_all_stale = True
         self._stale: dict[str, None] = {}
         self._stale_ranges: list[Positions] = []  # the next one last
+        self._unchecked: list[Positions] = []  # whose rows are presumed right; one range at most
         self._saved_blocks: Blocks | None = None
         self._definition = b""
         self._lock = RLock()  # a program may query on one of its threads while the node works on the index
@@ -132,12 +137,13 @@ class Index:
             self._is_all_stale = True
         if self._is_all_stale:
             self._is_all_stale = False
+            self._unchecked = []
             self._stale = dict.fromkeys(reversed(_ids_in_memory(doc, self.key)))
             # It ends here, since the records that are added from now on are noted one by one.
             lasts = [blocks[-1].last for blocks in _blocks(doc, self.key) if blocks]
             self._stale_ranges = [(b"", max([database.last_position(), *lasts]) + b"\0")]
         if not self._stale and self._stale_ranges:
-            self._take_from_range(doc, database)
+            self._take_from(self._stale_ranges, doc, database)
             return True
         ids = sorted(self._stale.popitem()[0] for _ in range(min(len(self._stale), STEP_RECORDS)))
         if not ids:
@@ -154,18 +160,18 @@ class Index:
             raise
         return True
 
-    def _take_from_range(self, doc: Writer, database: IndexDatabase) -> None:
-        """Note the first ids of a stale range: those in the table, and those that only the index still has."""
-        start, end = self._stale_ranges[-1]
+    def _take_from(self, ranges: list[Positions], doc: Writer, database: IndexDatabase) -> None:
+        """Note the first ids of the last range: those in the table, and those that only the index still has."""
+        start, end = ranges[-1]
         stores = [store.paged for store in maps_of(doc, self.key) if store is not None]
         stored = [paged.stored_keys(start, end) for paged in stores if paged is not None]
         merged = merge(database.ids_between(start, end, STEP_RECORDS), *stored, key=position_of)
         ids = [id for id, _ in islice(groupby(merged), STEP_RECORDS)]
         self._stale.update(dict.fromkeys(ids))
         if len(ids) < STEP_RECORDS:
-            self._stale_ranges.pop()
+            ranges.pop()
         else:
-            self._stale_ranges[-1] = (position_of(ids[-1]) + b"\0", end)
+            ranges[-1] = (position_of(ids[-1]) + b"\0", end)
 
     def _row(self, doc: Writer, id: str, fields: Sequence[str]) -> Row | None:
         plain = plain_record(doc, self.key, id)
@@ -270,6 +276,11 @@ class Index:
             self._forget()
 
     @property
+    def is_built(self) -> bool:
+        """Whether it has begun to read records."""
+        return self._database is not None
+
+    @property
     def is_in_file(self) -> bool:
         return self.on_failure is not None
 
@@ -307,6 +318,35 @@ class Index:
         self._note_differences(doc, blocks, [*ids, *database.invalid_ids()])
         self._saved_blocks = blocks
         self._is_all_stale = False
+
+    def doubt(self, doc: Writer) -> None:
+        """Its rows come from an earlier process, whose code may have read records otherwise. Check a sample."""
+
+        def check() -> None:
+            database = self._opened()
+            for stored in () if self._is_all_stale else database.samples(_spread_ids(doc, self.key), SAMPLES):
+                id, position = stored[:2]
+                is_stale = id in self._stale or any(start <= position < end for start, end in self._stale_ranges)
+                if not is_stale and repr(stored) != repr(self._row(doc, id, database.totals.fields)):
+                    self._is_all_stale = True
+                    return
+            self._unchecked = [(b"", database.last_position() + b"\0")]
+
+        self._guarded(check)
+
+    @property
+    def has_unchecked(self) -> bool:
+        return bool(self._unchecked) and self._database is not None
+
+    def check_step(self, doc: Writer) -> None:
+        """Read some of the records whose rows are presumed right, and correct those. No query waits for the rest."""
+
+        def check() -> None:
+            if self.has_unchecked:
+                self._take_from(self._unchecked, doc, self._opened())
+                self._step(doc)
+
+        self._guarded(check)
 
     def has_unsaved(self, doc: Writer, records_min: int) -> bool:
         """Whether its file lacks ``records_min`` records, or the present blocks of the table."""
@@ -354,6 +394,11 @@ def index_of(doc: Writer, key: str, model: PlainModel) -> Index:
 
 def _blocks(doc: Writer, key: str) -> Blocks:
     return [() if store is None else blocks_of(store.children) for store in maps_of(doc, key)]
+
+
+def _spread_ids(doc: Writer, key: str) -> list[str]:
+    blocks = _blocks(doc, key)[0]
+    return [msgspec.msgpack.decode(block.first) for block in blocks[:: len(blocks) // SAMPLES + 1]]
 
 
 def _ids_in_memory(doc: Writer, key: str) -> list[str]:

@@ -230,6 +230,16 @@ class IndexDatabase:
     def invalid_ids(self) -> Iterator[str]:
         return map(itemgetter(0), self.connection.execute("SELECT id FROM records WHERE NOT fits ORDER BY id"))
 
+    def samples(self, ids: list[str], count: int) -> list[Row]:
+        """The rows of ``ids``, and the first rows of about ``count`` buckets of each column."""
+        execute = self.connection.execute
+        rows: list[Row] = execute(f"SELECT * FROM records WHERE id IN ({_marks(len(ids))})", ids).fetchall()
+        for column, buckets in enumerate(self.totals.buckets):
+            select = f"SELECT * FROM records WHERE k{column} >= ? ORDER BY k{column} LIMIT 1"
+            for start in buckets.starts[:: len(buckets.starts) // count + 1]:
+                rows += execute(select, (start,))
+        return rows
+
     def last_position(self) -> bytes:
         (position,) = self.connection.execute("SELECT max(position) FROM records").fetchone()
         return position or b""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import ItemsView, Iterable, Iterator, KeysView, Mapping, ValuesView
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager
 from types import TracebackType
 from typing import Any, Generic, TypeVar, overload
 
@@ -111,13 +111,6 @@ class Table(Mapping[str, Record], Generic[Record]):
         Raises ``InvalidValue`` for values that cannot be compared, such as datetimes with and without a time zone.
         """
         query = self._model.query(where, order, limit, offset)
-        ids = self._index().select(self._doc, query)
-        with suppress(InvalidValue):
-            records = {id: self[id] for id in ids}
-            if all(query.matches(id, lambda id, field: getattr(records[id], field)) for id in ids):
-                return records
-        # The records contradict the index, so a validator depends on something that has changed, such as a setting.
-        self._rows.index().invalidate(None)
         return {id: self[id] for id in self._index().select(self._doc, query)}
 
     def count(self, where: Mapping[str, Any] | None = None) -> int:

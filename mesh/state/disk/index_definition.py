@@ -1,7 +1,8 @@
 """Hashes what decides the rows of an index, so that a stored one is used only by the code that has built it.
 
 That is the fields of the model and the source of its module. A validator may call anything, so for a model with code of
-its own it is also the source of all modules of the application that this module imports, directly or not.
+its own it is also the source of all modules of the application that this module imports, directly or not. That
+still misses settings and data files, so the rows of such a model are also checked against the records (``Index``).
 """
 
 from __future__ import annotations
@@ -20,11 +21,19 @@ from pathlib import Path
 from crdt.tables.model import Model, PlainModel
 from crdt.tables.outline import outline_of
 from crdt.tables.outlined_model import OutlinedModel
-from crdt.typed.fields import TYPES_CACHED
+from crdt.typed.fields import TYPES_CACHED, factories_of
 
 VERSION = b"1"  # raise it when the rows of an index change, or the rules by which records are read
 OWN_PACKAGES = ("gossamer", "crdt", "mesh", "sim")
 LIBRARY_FOLDERS = frozenset({"site-packages", "dist-packages"})
+
+
+def has_own_code(model: PlainModel) -> bool:
+    """Whether reading a record runs code of the application: a validator, a factory or a registered type."""
+    if not isinstance(model, Model):
+        return False
+    structures = [form.cls for form in model.all_forms if form.kind in ("structure", "model")]
+    return not outline_of(model).is_complete or any(map(factories_of, structures))
 
 
 @lru_cache(TYPES_CACHED)
@@ -36,9 +45,9 @@ def definition_of(model: PlainModel) -> bytes:
     outline = outline_of(model)
     classes = [base for form in model.all_forms if isinstance(form.cls, type) for base in form.cls.__mro__]
     modules = sorted({cls.__module__ for cls in classes if _is_foreign(cls.__module__)})
-    sources = _Sources(_package_of(model.cls.__module__), follows_imports=not outline.is_complete)
+    sources = _Sources(_package_of(model.cls.__module__), follows_imports=has_own_code(model))
     lacking = [name for name in modules if not sources.add(name)]
-    if lacking and not outline.is_complete:
+    if lacking and has_own_code(model):
         return os.urandom(32)
     return hashlib.sha256(VERSION + outline.encode() + b"".join(sorted(sources.digests.values()))).digest()
 

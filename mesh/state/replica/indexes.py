@@ -17,7 +17,7 @@ from crdt.tables.index import Index
 from mesh.base.callbacks import log
 from mesh.base.state_config import TURN_NS_MAX
 from mesh.state.disk.volume import directory_of
-from mesh.transport.base import StorageFault, Thread, Timer
+from mesh.transport.base import MILLISECOND, SECOND, StorageFault, Thread, Timer
 
 if TYPE_CHECKING:
     from mesh.state.disk.index_files import IndexFiles
@@ -25,6 +25,8 @@ if TYPE_CHECKING:
 
 STEPS_MAX = 16  # in one turn, also where the clock stands still
 UNSAVED_MAX = 8192  # records after which an index is committed: so many are read again after a crash
+CHECK_AFTER_NS = 2 * SECOND  # the start of the program goes first
+CHECK_PAUSE_NS = 2 * MILLISECOND  # between two steps of a check, which so takes a third of a core at most
 CACHE_SHARE = 8  # SQLite's cache for one index is this part of `cache_bytes_max`
 
 
@@ -36,6 +38,7 @@ class Indexes:
         self._services = replica.services
         self._paths: dict[Index, Path | None] = {}  # of the large ones; None: it stays in memory
         self._timer: Timer | None = None
+        self._checking: Timer | None = None
         self._is_syncing = False  # a thread writes the log of an index into its file, and has its lock
         self._is_closed = False
         self._turned = asyncio.Event()
@@ -131,8 +134,9 @@ class Indexes:
         if files is None or (path := files.path(index.key, index.model)) in in_use:
             return
         from crdt.tables.index_database import Failure
-        from mesh.state.disk.index_definition import definition_of
+        from mesh.state.disk.index_definition import definition_of, has_own_code
 
+        was_built = index.is_built
         cache_bytes = self._services.config.cache_bytes_max // CACHE_SHARE
         on_failure = partial(self._on_failure, index, files, path)
         for is_last in (False, True):  # a damaged file is replaced
@@ -145,7 +149,29 @@ class Indexes:
                     on_failure(failure)
             else:
                 self._paths[index] = path
+                if has_own_code(index.model) and not was_built:
+                    self._doubt(index)
                 return
+
+    def _doubt(self, index: Index) -> None:
+        try:
+            index.doubt(self._replica.doc)
+        except StorageFault:
+            index.invalidate(None)
+        env = self._services.env
+        if self._checking is None:
+            self._checking = env.call_at(env.mono() + CHECK_AFTER_NS, self._check)
+
+    def _check(self) -> None:
+        """One step of checking the rows that are presumed right, if there is nothing more urgent."""
+        env = self._services.env
+        began = env.mono()
+        unchecked = [index for index in self._paths if index.has_unchecked]
+        if unchecked and self._timer is None and not self._is_syncing and not self._replica.doc.is_in_transaction:
+            with suppress(StorageFault):
+                unchecked[0].check_step(self._replica.doc)
+        pause_ns = max(CHECK_PAUSE_NS, 2 * (env.mono() - began))
+        self._checking = env.call_at(env.mono() + pause_ns, self._check) if unchecked else None
 
     def _on_failure(self, index: Index, files: IndexFiles, path: Path, failure: Exception) -> None:
         self._paths[index] = None
@@ -174,8 +200,9 @@ class Indexes:
 
     def _stop(self) -> list[Index]:
         self._is_closed = True
-        if self._timer is not None:
-            self._timer.cancel()
-            self._timer = None
+        for timer in (self._timer, self._checking):
+            if timer is not None:
+                timer.cancel()
+        self._timer = self._checking = None
         self._turned.set()
         return [index for index in self._paths if index.is_in_file]

@@ -376,7 +376,9 @@ async def settled(node):
     await node.space().ready()
 
 
-async def test_an_index_is_read_again_only_where_the_table_or_the_model_has_changed(tmp_path, model):
+async def test_an_index_is_read_again_only_where_the_table_or_the_model_has_changed(tmp_path, model, monkeypatch):
+    monkeypatch.setattr("mesh.state.replica.indexes.CHECK_AFTER_NS", 10**15)
+
     async def start(least=0, index="cents"):
         """The number of records that fit, and how many were read to learn that."""
         module = model(least)
@@ -396,13 +398,14 @@ async def test_an_index_is_read_again_only_where_the_table_or_the_model_has_chan
     await write(some_sales(range(700)))
     count, read = await start()
     assert count == 700 and read > 690
-    assert await start() == (700, 0)
+    count, read = await start()
+    assert count == 700 and read <= 32  # the samples
     await write(some_sales(range(20), cents=10))
     count, read = await start()
-    assert count == 700 and 15 < read < 100
+    assert count == 700 and 15 < read < 130
     assert (await start(least=1))[0] == 603
     assert 690 < (await start(least=1, index=("cents", "till")))[1] < 900
-    assert (await start(least=1))[1] < 150
+    assert (await start(least=1))[1] < 200
     assert (await start(least=0))[0] == 700
 
 
@@ -410,11 +413,25 @@ async def test_a_validator_that_depends_on_a_setting_hides_no_record(tmp_path, m
     async with node_in(tmp_path / "data") as node:
         node.table("sales", Sale).update(some_sales(range(700)))
         await settled(node)
-    for extra, count in ((3, 400), (0, 700), (1, 600)):
+    for extra, count in ((3, 400), (0, 700), (2, 500)):
         monkeypatch.setenv("SHOP_EXTRA", str(extra))
         async with node_in(tmp_path / "data") as node:
             sales = node.table("sales", model().Sale)
-            assert len(sales.select()) == len(sales) == count
+            assert len(sales) == len(sales.select()) == count
+
+
+async def test_a_row_that_no_sample_shows_to_be_wrong_is_corrected_in_the_background(tmp_path, model, monkeypatch):
+    monkeypatch.setattr("mesh.state.replica.indexes.CHECK_AFTER_NS", 0)
+    monkeypatch.setattr("crdt.tables.index_database.IndexDatabase.samples", lambda *_: [])
+    async with node_in(tmp_path / "data") as node:
+        sales = node.table("sales", model().Sale)
+        node.table("sales", Sale).update(some_sales(range(300), cents=5) | {"s77": Sale("a", 0)})
+        await settled(node)
+    monkeypatch.setenv("SHOP_EXTRA", "1")
+    async with node_in(tmp_path / "data") as node:
+        sales = node.table("sales", model().Sale)
+        assert len(sales) == 300
+        await eventually(lambda: len(sales) == 299)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
