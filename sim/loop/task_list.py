@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import logging
 from collections.abc import Sequence
 from contextlib import suppress
 from types import CoroutineType
 from typing import Any
 
+from sim.base.dead_code import keep_forever, may_unwind
 from sim.base.occurrence import Owner
 from sim.base.task import SimTask
 from sim.loop.unhandled import Unhandled, could_be_handled
@@ -27,9 +29,13 @@ class TaskList:
     def add(self, task: SimTask[Any]) -> None:
         """One begins."""
         if len(self._tasks) >= self._sweep_at:
-            self._tasks = [each for each in self._tasks if not each.done() or each._log_traceback]
-            self._sweep_at = max(SWEEP_MIN, 2 * len(self._tasks))
+            self.sweep()
         self._tasks.append(task)
+
+    def sweep(self) -> None:
+        """Forget those that have ended, unless their error was ignored."""
+        self._tasks = [task for task in self._tasks if not task.done() or task._log_traceback]
+        self._sweep_at = max(SWEEP_MIN, 2 * len(self._tasks))
 
     def of(self, owner: Owner | None) -> list[SimTask[Any]]:
         """The unfinished tasks of ``owner``, oldest first."""
@@ -54,32 +60,37 @@ class TaskList:
         return found
 
     def close(self) -> None:
-        """The world ends: whatever still waits is closed without a word."""
+        """The world ends. No task of an app runs again, and those of gossamer are closed without a word."""
         disabled = logging.root.manager.disable
-        logging.disable()  # a program may log the errors that closing it causes
+        logging.disable()  # a node may log the errors that closing it causes
         try:
-            self._close_all()
+            for task in self._tasks:
+                _discard(task)
+            self._tasks.clear()
         finally:
             logging.disable(disabled)
 
-    def _close_all(self) -> None:
-        for task in self._tasks:
-            task._log_destroy_pending = False  # type: ignore[attr-defined]
-            if task.done():
-                if not task.cancelled():
-                    task.exception()  # seen: nobody is left to be told
-                continue
-            coroutine: Any = task.get_coro()
-            with suppress(BaseException):  # a dead program's last words: its world is gone
-                if _waits_in_generator(coroutine):
-                    coroutine.throw(asyncio.CancelledError())
-            with suppress(BaseException):
-                coroutine.close()
-        self._tasks.clear()
+
+def _discard(task: SimTask[Any]) -> None:
+    task._log_destroy_pending = False  # type: ignore[attr-defined]
+    coroutine: Any = task.get_coro()
+    if task.done():
+        if not task.cancelled():
+            task.exception()  # so that asyncio does not log it
+    elif _may_close(coroutine):
+        with suppress(BaseException):
+            coroutine.close()
+    else:
+        keep_forever(task)
+        asyncio._unregister_task(task)  # or ``asyncio.all_tasks`` would get slower with each world
 
 
-def _waits_in_generator(awaitable: object) -> bool:
-    """Before Python 3.13, ``close`` stops at an async generator. What that awaits would fail later, in a finalizer."""
+def _may_close(awaitable: Any) -> bool:
+    """Whether closing it runs no code of an app."""
+    if isinstance(awaitable, CoroutineType) and inspect.getcoroutinestate(awaitable) == inspect.CORO_CREATED:
+        return True
     while isinstance(awaitable, CoroutineType):
+        if awaitable.cr_running or (awaitable.cr_frame is not None and not may_unwind([awaitable.cr_frame])):
+            return False
         awaitable = awaitable.cr_await
-    return type(awaitable).__name__.startswith("async_generator")
+    return awaitable is None or type(awaitable).__name__ == "FutureIter"
