@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 EPOCH = 1_767_225_600 * 1_000_000_000  # the world begins on 2026-01-01, UTC
+TICK_NS = 1000  # the smallest step that ``time.time`` and ``datetime`` can show
 
 
 class WallClock:
@@ -31,3 +32,26 @@ class WallClock:
         """From ``mono`` on run fast (or slow) by ``ppm``; what drifted so far stays as an offset."""
         self.offset += (mono - self._drift_from) * self.drift_ppm // 1_000_000
         self.drift_ppm, self._drift_from = ppm, mono
+
+
+class Readings:
+    """Keeps the clocks of a host from showing the same time twice, although its code takes no time.
+
+    A reading that would repeat the previous one of its clock is a tick later, and all clocks of the host follow it.
+    They are then ahead of the world until its time catches up. Times are those of the world, in ns.
+    """
+
+    __slots__ = ("_latest", "_previous")
+
+    def __init__(self) -> None:
+        self._latest = 0
+        self._previous: dict[str, int] = {}  # by clock
+
+    def take(self, clock: str, now: int) -> int:
+        reading = max(now, self._latest, self._previous.get(clock, -TICK_NS) + TICK_NS)
+        self._latest = self._previous[clock] = reading
+        return reading
+
+    def peek(self, now: int) -> int:
+        """The time from which a sleep counts, so that two readings never show it as shorter than it was asked for."""
+        return max(now, self._latest)

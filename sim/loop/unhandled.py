@@ -51,6 +51,15 @@ def parts_of(error: BaseException | None) -> list[BaseException]:
     return list(found.values())
 
 
+def is_unwanted_result(context: dict[str, Any]) -> bool:
+    """Whether asyncio reports a plain future that has an error of the network, and that no task awaits any more.
+
+    Libraries put the loss of a connection into each waiter, also into those that the app has given up.
+    """
+    future = context.get("future")
+    return future is not None and not isinstance(future, asyncio.Task) and isinstance(context["exception"], OSError)
+
+
 def could_be_handled(
     task: asyncio.Task[Any], error: BaseException, due: Iterable[object], waiting: Iterable[asyncio.Task[Any]]
 ) -> bool:

@@ -39,6 +39,7 @@ from sim.loop.loop import SimLoop
 from sim.loop.redirect import bound_date_methods, can_redirect, copy_of, redirect
 from sim.loop.step_timeout import Patience
 from sim.machine import unsimulated
+from sim.machine.generators import LibraryGenerators
 from sim.machine.machine import Process
 
 REPEATS_MAX = 20  # lines of one text that nodes log in one world; what follows is counted
@@ -71,19 +72,27 @@ class Ambient:
     def __init__(self, loop: SimLoop, seed: Seed) -> None:
         self._loop = loop
         self._seed = seed
+        self.generators = LibraryGenerators(seed)
+        self.is_logging = False  # whether a record of ``logging`` is being made
         self.logged: list[Logged] = []
         self.warnings: dict[str, str] = {}  # by subject
         self._said: dict[tuple[str, str], int] = {}  # what nodes logged, by logger and text, and how often
 
-    def wall(self) -> int:
-        """Wall time in ns, as the asking node's machine shows it."""
+    def wall(self, clock: str = "") -> int:
+        """Wall time in ns, as the asking node's machine shows it. ``clock`` names the function that the app calls."""
         owner = OWNER.get()
-        return owner.machine.clock.read(self._loop.now) if isinstance(owner, Process) else EPOCH + self._loop.now
+        if isinstance(owner, Process):
+            return owner.machine.clock.read(self._reading(owner, clock))
+        return EPOCH + self._loop.now
 
-    def mono(self) -> int:
+    def mono(self, clock: str) -> int:
         """Monotonic time in ns, as the asking machine shows it."""
         owner = OWNER.get()
-        return self._loop.now - owner.booted if isinstance(owner, Process) else self._loop.now
+        return self._reading(owner, clock) - owner.booted if isinstance(owner, Process) else self._loop.now
+
+    def _reading(self, owner: Process, clock: str) -> int:
+        readings, now = owner.machine.readings, self._loop.now
+        return readings.take(clock, now) if clock and owner.is_hosted and not self.is_logging else readings.peek(now)
 
     @property
     def thread(self) -> int:
@@ -91,7 +100,7 @@ class Ambient:
         return self._loop.thread
 
     def read(self, clock: int) -> int:
-        return self.wall() if clock == time.CLOCK_REALTIME else self.mono()
+        return self.wall("time") if clock == time.CLOCK_REALTIME else self.mono("monotonic")
 
     def chance(self) -> Random:
         """The stream of the asking node; of the test itself, outside any."""
@@ -207,6 +216,7 @@ class _Replacements:
 
     def release(self, world: Ambient) -> None:
         self._open.remove(world)
+        world.generators.restore()
         if self._users == 0:
             while self._redirects:
                 self._redirects.pop()()
@@ -248,12 +258,12 @@ class _Replacements:
 
     def _install(self) -> None:
         clocks: dict[str, Callable[..., float]] = {
-            "time": lambda world: world.wall() / 1e9,
-            "time_ns": Ambient.wall,
-            "monotonic": lambda world: world.mono() / 1e9,
-            "monotonic_ns": Ambient.mono,
-            "perf_counter": lambda world: world.mono() / 1e9,
-            "perf_counter_ns": Ambient.mono,
+            "time": lambda world: world.wall("time") / 1e9,
+            "time_ns": lambda world: world.wall("time"),
+            "monotonic": lambda world: world.mono("monotonic") / 1e9,
+            "monotonic_ns": lambda world: world.mono("monotonic"),
+            "perf_counter": lambda world: world.mono("perf_counter") / 1e9,
+            "perf_counter_ns": lambda world: world.mono("perf_counter"),
             "clock_gettime": lambda world, clock: world.read(clock) / 1e9,
             "clock_gettime_ns": Ambient.read,
         }
@@ -287,6 +297,7 @@ class _Replacements:
         if len(sys.modules) != self._modules:  # each looks once: it takes a millisecond
             self._modules = len(sys.modules)
             rebind(self._answers)
+        self._replace(logging.LogRecord, "__init__", self._without_tick)
         self._replace(logging.Logger, "handle", self._hearing)
         self._replace(logging.Handler, "format", _naming_machine)
         self._replace(frame, "_parse", _remembering)
@@ -370,7 +381,7 @@ class _Replacements:
             world = self._around()
             if world is None:
                 return _REAL_NOW.__get__(None, kind)(tz)  # type: ignore[no-any-return]
-            seconds, ns = divmod(world.wall(), 1_000_000_000)
+            seconds, ns = divmod(world.wall("datetime"), 1_000_000_000)
             return kind.fromtimestamp(seconds, tz).replace(microsecond=ns // 1000)
 
         def utcnow(kind: type[datetime]) -> datetime:
@@ -401,6 +412,21 @@ class _Replacements:
             return original(fs, **options)
 
         return as_completed
+
+    def _without_tick(self, original: Callable[..., Any]) -> Callable[..., Any]:
+        """A record reads the clock. If that moved it, the level of logging would change the run."""
+
+        def make_record(*args: Any, **options: Any) -> None:
+            if (world := self._here()) is None:
+                original(*args, **options)
+                return
+            world.is_logging = True
+            try:
+                original(*args, **options)
+            finally:
+                world.is_logging = False
+
+        return make_record
 
     def _hearing(self, original: Callable[..., Any]) -> Callable[..., Any]:
         def handle(logger: logging.Logger, record: logging.LogRecord) -> None:

@@ -8,11 +8,12 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from random import Random
 from typing import TYPE_CHECKING, Any, TypeVarTuple
+from weakref import WeakKeyDictionary
 
 from mesh.base.simulated_process import SIMULATED
 from sim.base.occurrence import OWNER, Occurrence
 from sim.base.seed import Seed, Source
-from sim.loop.clock import WallClock
+from sim.loop.clock import Readings, WallClock
 from sim.loop.loop import SimLoop
 from sim.machine.storage import Disk
 
@@ -29,8 +30,8 @@ class Machine:
     """What stays when its process dies. ``address`` is its only interface beside loopback."""
 
     __slots__ = (
-        "_next_port", "address", "clock", "disk", "doors", "epoch", "loop", "name", "powered", "process", "seed",
-        "slowness", "step",
+        "_next_port", "address", "clock", "disk", "doors", "epoch", "loop", "name", "powered", "process",
+        "readings", "seed", "slowness", "step",
     )  # fmt: skip
 
     def __init__(self, name: str, address: str, loop: SimLoop, seed: Seed) -> None:
@@ -39,6 +40,7 @@ class Machine:
         self.loop = loop
         self.seed = seed
         self.clock = WallClock()
+        self.readings = Readings()
         self.disk = Disk(seed.stream(f"disk/{name}"))
         self.powered = True
         self.epoch = 0  # processes started so far
@@ -97,8 +99,8 @@ class Process:
     """
 
     __slots__ = (
-        "_is_blocked", "_paused_threads", "_takes", "_turn", "_turns", "alive", "ambient", "booted", "conduits",
-        "context", "event_loop", "globals", "held", "leader", "locals", "loop", "machine", "missed", "name",
+        "__weakref__", "_is_blocked", "_paused_threads", "_takes", "_turn", "_turns", "alive", "ambient", "booted",
+        "conduits", "context", "event_loop", "globals", "held", "leader", "locals", "loop", "machine", "missed", "name",
         "offloaded", "on_end", "running", "siblings", "source", "stops",
     )  # fmt: skip
 
@@ -120,7 +122,7 @@ class Process:
         self.conduits: dict[SimConduit, None] = {}
         self.offloaded: dict[Occurrence, Callable[[], object]] = {}  # work in flight: the power may go meanwhile
         self.leader = self
-        self.siblings: list[Process] = []
+        self.siblings: WeakKeyDictionary[Process, None] = WeakKeyDictionary()  # a loop that is dropped is freed
         self.event_loop: asyncio.AbstractEventLoop = self.loop
         self.booted = 0  # the world's time at which its monotonic clock was zero
         self.globals: AbstractContextManager[object] = nullcontext()  # entered for each turn of its threads
@@ -139,7 +141,7 @@ class Process:
         sibling.held, sibling.running = Waiting(on_due), False
         sibling.context = self.context.copy()
         sibling.context.run(OWNER.set, sibling)
-        self.siblings.append(sibling)
+        self.siblings[sibling] = None
         return sibling
 
     @property
@@ -244,7 +246,7 @@ class Process:
         self.loop.graveyard += [self.held, dict(self.offloaded), *self.loop.tasks.of(self)]
         self.held = None
         self.offloaded.clear()
-        for sibling in self.siblings:
+        for sibling in [*self.siblings]:
             sibling.end()
         for callback in self.on_end:
             callback(self)

@@ -22,6 +22,7 @@ from sim.base.occurrence import OWNER, Occurrence
 from sim.base.task import SimFuture, SimTask
 from sim.loop.border import Border
 from sim.loop.loop import FOR_EVER
+from sim.loop.unhandled import is_unwanted_result
 from sim.machine.machine import Process
 from sim.process import threads
 from sim.process.scheduler import Scheduler, SimThread
@@ -66,6 +67,7 @@ class ProcessLoop(SocketLoop, Border):
         self._world = scheduler.loop
         self.network = scheduler.loop.network
         self._booted = process.booted
+        self._readings = process.machine.readings
         self._idle: SimThread | None = None  # its thread, while that waits for work
         self._turns = 0
         self._timers: dict[int, asyncio.TimerHandle] = {}  # by id, since equal handles are different timers
@@ -146,6 +148,7 @@ class ProcessLoop(SocketLoop, Border):
         for timer in [*self._timers.values()]:
             timer.cancel()
         super().close()
+        self._world.tasks.sweep()  # its ended tasks would keep it in memory
 
     def _leave_queues(self, _: Process) -> None:
         """A task of a crashed process would else take the next item of a queue that the test shares."""
@@ -161,12 +164,13 @@ class ProcessLoop(SocketLoop, Border):
     # -- time ------------------------------------------------------------------------------------------------------
 
     def time(self) -> float:
-        return (self._world.now - self._booted) / 1e9
+        return (self._readings.take("loop", self._world.now) - self._booted) / 1e9
 
     def call_later(
         self, delay: float, callback: Callable[[*Ts], object], *args: *Ts, context: contextvars.Context | None = None
     ) -> asyncio.TimerHandle:
-        return self.call_at(self.time() + delay, callback, *args, context=context)
+        now = (self._readings.peek(self._world.now) - self._booted) / 1e9
+        return self.call_at(now + delay, callback, *args, context=context)
 
     def call_at(
         self, when: float, callback: Callable[[*Ts], object], *args: *Ts, context: contextvars.Context | None = None
@@ -221,7 +225,7 @@ class ProcessLoop(SocketLoop, Border):
 
     def default_exception_handler(self, context: dict[str, Any]) -> None:
         """An error that the program has not handled fails the run."""
-        if (error := context.get("exception")) is None:
+        if (error := context.get("exception")) is None or is_unwanted_result(context):
             super().default_exception_handler(context)  # a warning, such as of a session that was not closed
         elif not isinstance(error, asyncio.CancelledError):  # asyncio's server reports its own cancelled handlers
             self._world.failures.append((self.owner, str(context.get("message", "")), error))
