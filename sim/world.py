@@ -219,6 +219,7 @@ class World(Course, Trouble, Generic[P]):
         if any(isinstance(names, str) for names in (args, reload, share)):
             raise TypeError("args, reload and share are lists of strings")
         entry = entry_point(main, reload, share)
+        self._ambient.generators.seed_all()
         host = Host(self, self._new_machine(name), entry, args, environ or {})
         self.nodes.append(cast("SimNode[P]", host))
         if self.skip_idle is None:
@@ -476,7 +477,7 @@ class World(Course, Trouble, Generic[P]):
                 with suppress(ValueError):
                     node.process.end()
                 detach_agents(getattr(node, "node", None))
-        self._unwind_threads()
+        self._end_threads()
         self.loop.close()
         REPLACEMENTS.release(self._ambient)
         RECENT.extend(map(escape, [*logged_lines(self.logged), *self.warnings]))
@@ -485,8 +486,8 @@ class World(Course, Trouble, Generic[P]):
         if self._collects:
             gc.enable()
 
-    def _unwind_threads(self) -> None:
-        """Their ``finally`` blocks run now. They stay inside the world, and what they print or log is not shown."""
+    def _end_threads(self) -> None:
+        """Those that are unwound stay inside the world, and what they print or log is not shown."""
         disabled = logging.root.manager.disable
         logging.disable()
         running, REPLACEMENTS.running = REPLACEMENTS.running, self._ambient

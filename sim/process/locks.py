@@ -26,7 +26,7 @@ _RLOCK: Any = type(threading.RLock())
 _ACQUIRE = {_LOCK: _LOCK.acquire, _RLOCK: _RLOCK.acquire}
 
 _waiting: dict[object, dict[SimThread, None]] = {}  # by lock or queue
-_holders: dict[object, tuple[Process, SimThread | None]] = {}  # of the locks that the app's own code has taken
+_holders: dict[object, tuple[Process, SimThread | None]] = {}  # of the app's locks, and of libraries' mutexes
 _wanted: dict[SimThread | None, object] = {}  # what threads wait for without a timeout
 
 
@@ -63,8 +63,9 @@ def _waking(original: Function) -> Function:
     """For a method after which others may continue. The test's own lines call these too, between two runs."""
 
     def wake(resource: object, /, *args: Any, **options: Any) -> Any:
-        _holders.pop(resource, None)
         result = original(resource, *args, **options)
+        if resource in _holders and not (type(resource) is _RLOCK and _RLOCK._is_owned(resource)):
+            del _holders[resource]
         if resource in _waiting:
             for thread in [*_waiting.get(resource, ())]:
                 if thread.scheduler.loop.thread == _thread.get_ident():
@@ -84,13 +85,19 @@ def _is_of_app(file: str) -> bool:
     return not is_of_library(file)
 
 
+def _is_of_tracer(lock: object) -> bool:
+    """The tracer of coverage.py takes its lock from C, so the caller seems to be the app."""
+    acquire = getattr(sys.gettrace(), "lock_data", None)
+    return getattr(acquire, "__self__", None) is lock
+
+
 @stand_in(_LOCK, "acquire", "__enter__")
 @stand_in(_RLOCK, "acquire", "__enter__")
-def _acquire(scheduler: Scheduler, _: Function, lock: Any, blocking: bool = True, timeout: float = -1) -> bool:
+def _acquire(scheduler: Scheduler, original: Function, lock: Any, blocking: bool = True, timeout: float = -1) -> bool:
     acquire = partial(_ACQUIRE[_LOCK if type(lock) is _LOCK else _RLOCK], lock)
     # Another thread may come between two critical sections of the app. Those of libraries are no such places: they
     # guard caches, so the first run in a Python process would have more of them than the second.
-    is_of_app = _is_of_app(sys._getframe(2).f_code.co_filename)
+    is_of_app = _is_of_app(sys._getframe(2).f_code.co_filename) and not _is_of_tracer(lock)
     if is_of_app:
         scheduler.let_others_run()
     is_taken: bool = acquire(False)
@@ -98,7 +105,9 @@ def _acquire(scheduler: Scheduler, _: Function, lock: Any, blocking: bool = True
         if timeout < 0 and not scheduler.threads:
             is_taken = acquire(True, OUTSIDE_S)
         is_taken = is_taken or _wait(scheduler, lock, partial(acquire, False), None if timeout < 0 else timeout)
-    if is_taken and is_of_app and (process := scheduler.process) is not None and process.alive:
+    # A library also takes a plain lock to wait for a signal, but never by ``with``.
+    is_mutex = scheduler.current is not None and (type(lock) is _RLOCK or original.__name__ == "__enter__")
+    if is_taken and (is_of_app or is_mutex) and (process := scheduler.process) is not None and process.alive:
         _holders[lock] = process, scheduler.current
         process.on_end.setdefault(_release_all, None)
     return is_taken
@@ -134,7 +143,7 @@ def _notifying(original: Function) -> Function:
     def notify(condition: Any, n: int = 1) -> None:
         # A thread of a crashed process would use up the notice, and its successor would keep waiting.
         for waiter in [*condition._waiters]:
-            if any(thread.process and not thread.process.alive for thread in _waiting.get(waiter, ())):
+            if any(thread.is_dead for thread in _waiting.get(waiter, ())):
                 condition._waiters.remove(waiter)
         original(condition, n)
 

@@ -17,6 +17,7 @@ import inspect
 import math
 import sys
 import threading
+import traceback
 import warnings
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import AbstractContextManager, nullcontext
@@ -25,6 +26,7 @@ from weakref import WeakSet
 
 from greenlet import getcurrent, greenlet
 
+from sim.base.dead_code import keep_forever, may_unwind
 from sim.base.errors import NotSimulated
 from sim.base.occurrence import OWNER, Occurrence
 from sim.base.seed import Seed, exponential
@@ -42,7 +44,7 @@ _acquire, _release = _thread.LockType.acquire, _thread.LockType.release  # the r
 
 
 class ThreadEnded(BaseException):
-    """Unwinds a thread when its world is closed."""
+    """Unwinds a thread that runs no code of an app, when its world is closed."""
 
 
 class Scheduler:
@@ -105,7 +107,7 @@ class Scheduler:
             thread.block()
 
     def close(self) -> None:
-        """Unwind all threads. Those of crashed processes have waited for this, so that no ``finally`` ran before."""
+        """End all threads, also those of crashed processes. No code of an app runs, not even a ``finally`` block."""
         self.is_closed = True
         if not self.threads:
             return
@@ -115,7 +117,7 @@ class Scheduler:
                 for thread in reversed([*self.threads]):
                     thread.take_turn()
                 _discard_unstarted(self.handed_over)
-                self.loop.close()  # unwinds the tasks
+                self.loop.close()
         finally:
             Scheduler.running = running
 
@@ -141,6 +143,11 @@ class SimThread:
     def is_runnable(self) -> bool:
         """Whether it only waits for its turn."""
         return self._is_woken and not self.has_ended
+
+    @property
+    def is_dead(self) -> bool:
+        """Whether its process or its world has ended."""
+        return self.scheduler.is_closed or (self.process is not None and not self.process.alive)
 
     def wake(self, after_ns: int | None = None) -> None:
         """Give it a turn after that time, by default a drawn one."""
@@ -183,7 +190,8 @@ class SimThread:
         timer: Occurrence | None = None
         if seconds is not None and seconds < threading.TIMEOUT_MAX:
             # Rounded up, and never zero: callers wait again for what is left of a deadline.
-            deadline = loop.now + max(WAKE_LEAST_NS, math.ceil(seconds * 1e9))
+            now = loop.now if self.process is None else self.process.machine.readings.peek(loop.now)
+            deadline = now + max(WAKE_LEAST_NS, math.ceil(seconds * 1e9))
             timer = loop.at(deadline, lambda: self.wake(0), self.scheduler.source)
         try:
             while not is_ready():
@@ -197,7 +205,7 @@ class SimThread:
 
     def block(self) -> None:
         """End its turn, and return after the next ``wake``."""
-        if not self.scheduler.is_closed or self._unwinds >= UNWINDS_MAX:
+        if not self.scheduler.is_closed:
             self._switch_out()
         if (on_wait := self.scheduler.loop.on_wait) is not None and self.process is not None and self.process.alive:
             on_wait(self.process, None, True)
@@ -205,10 +213,17 @@ class SimThread:
                 self.wake(0)
                 self._switch_out()
         if self.scheduler.is_closed:
-            self._unwinds += 1
-            raise ThreadEnded
+            self._leave_closed_world()
         while self.interruptions:
             self.interruptions.pop(0)()
+
+    def _leave_closed_world(self) -> None:
+        """Does not return."""
+        self._unwinds += 1
+        if self._unwinds <= UNWINDS_MAX and may_unwind(frame for frame, _ in traceback.walk_stack(sys._getframe())):
+            raise ThreadEnded
+        keep_forever(getcurrent())
+        self._abandon()
 
     def halt(self) -> NoReturn:
         """Block for good, because its process has ended."""
@@ -230,17 +245,22 @@ class SimThread:
     def _switch_out(self) -> None:
         raise NotImplementedError
 
+    def _abandon(self) -> None:
+        """End it without unwinding its calls."""
+        raise NotImplementedError
+
 
 class _Greenlet(SimThread):
     """Shares the test's thread. So it swaps what asyncio keeps for each thread at every switch."""
 
     _greenlet: greenlet
+    _blocked: greenlet | None = None  # another one if a library has greenlets of its own, as SQLAlchemy does
 
     def _switch_in(self) -> None:
         running, hooks = asyncio._get_running_loop(), sys.get_asyncgen_hooks()
         self._greenlet.parent = getcurrent()
         try:
-            self._greenlet.switch()
+            (self._greenlet if self._blocked is None else self._blocked).switch()
         finally:
             asyncio._set_running_loop(running)
             sys.set_asyncgen_hooks(*hooks)
@@ -253,12 +273,16 @@ class _Greenlet(SimThread):
         if task is not None:
             asyncio._leave_task(task.get_loop(), task)
         self.scheduler.current = None
+        self._blocked = getcurrent()
         assert self._greenlet.parent is not None
         self._greenlet.parent.switch(None)
         asyncio._set_running_loop(running)
         sys.set_asyncgen_hooks(*hooks)
         if task is not None:
             asyncio._enter_task(task.get_loop(), task)
+
+    def _abandon(self) -> None:
+        self._switch_out()
 
 
 class MainThread(_Greenlet):
@@ -295,7 +319,12 @@ class BlockedCallback(_Greenlet):
 
 
 class OsThread(SimThread):
-    """A ``threading.Thread``. An exception that ends it fails the run."""
+    """A ``threading.Thread``. An exception that ends it fails the run.
+
+    Its function runs in a greenlet, so that the real thread can end while the function stays suspended.
+    """
+
+    _outermost: greenlet
 
     def __init__(self, scheduler: Scheduler, thread: threading.Thread) -> None:
         super().__init__(scheduler, scheduler.process)
@@ -313,7 +342,8 @@ class OsThread(SimThread):
         _acquire(self._its_turn)
         try:
             if not self.scheduler.is_closed:
-                self._context.run(self._target)
+                self._outermost = getcurrent()
+                greenlet(self._context.run).switch(self._target)
         except (SystemExit, ThreadEnded):
             pass
         except BaseException as error:  # noqa: BLE001 - part of the verdict
@@ -346,13 +376,19 @@ class OsThread(SimThread):
         for _ in range(round(STUCK_S / LOOK_S)):
             if _acquire(self._turn_over, True, LOOK_S):
                 return
-        if sys.gettrace() is not None:  # a debugger may have stopped it
+        if self._is_debugged():
             _acquire(self._turn_over)
             return
         raise NotSimulated(
             f"a thread has waited for {STUCK_S} s for something that is not simulated, such as a terminal or a C "
             "driver: replace that in the test"
         )
+
+    def _is_debugged(self) -> bool:
+        """Whether a debugger may have stopped it. ``breakpoint()`` traces only the thread that calls it."""
+        frame = sys._current_frames().get(self.thread.ident or 0)
+        calls = () if frame is None else traceback.walk_stack(frame)
+        return sys.gettrace() is not None or any(call.f_globals.get("__name__") == "bdb" for call, _ in calls)
 
     def _place(self) -> str:
         """The line that it runs now."""
@@ -370,6 +406,9 @@ class OsThread(SimThread):
     def _switch_out(self) -> None:
         _release(self._turn_over)
         _acquire(self._its_turn)
+
+    def _abandon(self) -> None:
+        self._outermost.switch()
 
 
 def _closed_gate() -> _thread.LockType:
