@@ -183,10 +183,15 @@ class Network:
         for send in held:
             send()
 
-    def datagram(self, sender: Machine, receiver: Machine, raw: bytes, deliver: Callable[[], None]) -> None:
-        """Send one datagram: it arrives once, or never; late ones arrive out of order."""
+    def datagram(
+        self, sender: Machine, receiver: Machine, raw: bytes, deliver: Callable[[], None], name: str = ""
+    ) -> None:
+        """Send one datagram: it arrives once, or never; late ones arrive out of order.
+
+        The trace has ``name`` instead of a checksum, if it is given.
+        """
         self.datagrams["sent"] += 1
-        text = f"{len(raw)} {mark(raw)}"
+        text = f"{len(raw)} {name or mark(raw)}"
         self.trace.record(self.loop.now, f"{sender.name}>{receiver.name}", f"datagram {text}")
         self._datagram(sender, receiver, len(raw), text, deliver)
         if self.rules and self.path(sender, receiver).repeats():

@@ -48,8 +48,8 @@ class Flow:
 
     __slots__ = (
         "_attempts", "_busy_until", "_checksum", "_last_arrival", "_loop", "_network", "_stalled", "_stalled_since",
-        "_tie", "_unacked", "_unacked_since", "far", "flying", "give_up_ns", "halted", "label", "near", "path", "queue",
-        "unarrived", "unread",
+        "_tie", "_unacked", "_unacked_since", "far", "flying", "give_up_ns", "halted", "is_of_app", "label", "near",
+        "path", "queue", "unarrived", "unread",
     )  # fmt: skip
 
     def __init__(self, path: Path, near: SimConduit, label: str) -> None:
@@ -59,6 +59,7 @@ class Flow:
         self.far: SimConduit
         self.label = label
         self.give_up_ns = GIVE_UP_NS
+        self.is_of_app = False  # then the trace has lengths only, since an app's bytes contain masks and keys
         self._checksum = adler32(f"{path.name} {label}".encode())
         self._tie = path.source.tie()  # one for all its packets: no two of them arrive at the same time
         self.queue: deque[Packet] = deque()
@@ -82,7 +83,7 @@ class Flow:
         frames["bytes"] += size
         path.frames += 1
         path.bytes += size
-        self._checksum = checksum = adler32(message, self._checksum)
+        self._checksum = checksum = adler32(size.to_bytes(4) if self.is_of_app else message, self._checksum)
         trace.packets += now * checksum
         if trace.is_kept:
             text = self._keep("send", message)
@@ -98,7 +99,7 @@ class Flow:
 
     def _keep(self, verb: str, message: bytes) -> str:
         """Keep its line of the trace. Returns what it is called there."""
-        text = f"{self.label} {len(message)} {mark(message)}"
+        text = f"{self.label} {len(message)} {'bytes' if self.is_of_app else mark(message)}"
         self._network.trace.keep(self._loop.now, self.path.name, f"{verb} {text}")
         return text
 

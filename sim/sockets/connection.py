@@ -70,6 +70,7 @@ class Connection:
         self._keepalive: Probing | None = None
         self._probe_timer: Occurrence | None = None
         flow.give_up_ns = GIVE_UP_NS
+        flow.is_of_app = True
         conduit.on_message = self._on_packet
         conduit.on_close = self._on_close
         conduit.on_drained = self._on_window

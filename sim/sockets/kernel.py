@@ -6,7 +6,8 @@ import errno
 import itertools
 import socket
 from asyncio import sslproto
-from collections import deque
+from collections import defaultdict, deque
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
 
 from sim.base.occurrence import OWNER
@@ -32,6 +33,7 @@ class Kernel:
         self.machine = machine
         self.process = Process(machine)  # its own: a kernel accepts and acknowledges while the program is paused
         self.sockets: dict[SimSocket, None] = {}
+        self.datagram_numbers = kernels.datagram_numbers[machine]
         self._bound: dict[tuple[int, int], list[SimSocket]] = {}  # by type and port
         self._lingering: deque[Flow] = deque()
 
@@ -125,6 +127,7 @@ class Kernels:
         self._outsider = Machine(*OUTSIDER, network.loop, network.seed)
         self.resolver = Resolver(network, self._outsider)
         self.descriptors = itertools.count(FIRST_DESCRIPTOR)
+        self.datagram_numbers: defaultdict[Machine, Iterator[int]] = defaultdict(itertools.count)
         self.sockets: dict[int, SimSocket] = {}  # the open ones, by descriptor
         self.transports: dict[int, Any] = {}  # asyncio enters them
         self._kernels: dict[Machine, Kernel] = {}

@@ -59,7 +59,8 @@ class UdpSocket(SimSocket):
         target, own_host = self.kernel.route(host)
         if target is not None:
             deliver = partial(UdpSocket._deliver, self, target, data, (own_host, self.local[1]), (host, port))
-            self.kernel.network.datagram(self.kernel.machine, target, data, deliver)
+            name = f"#{next(self.kernel.datagram_numbers)}"  # an app's bytes contain masks and keys
+            self.kernel.network.datagram(self.kernel.machine, target, data, deliver, name)
         elif host == ALIASES["<broadcast>"] or ipaddress.ip_address(host).is_multicast:
             raise NotSimulated(f"UDP broadcast and multicast ({host}) are not simulated: send to each host by name")
         return len(data)

@@ -20,7 +20,6 @@ from sim.machine.env import SimEnv
 from sim.machine.machine import Machine, Process
 from sim.machine.network import Network
 from sim.machine.stream import Flow
-from sim.sockets.udp import UdpSocket
 from sim.tools.cause import Failures
 from sim.tools.message_text import Describer, Said
 from sim.tools.taps.output import tap_output
@@ -102,12 +101,11 @@ class Recorder:
             path = flow.path
             self.said[path.name, text] = self._describer.describe(raw, path.sender.name, path.receiver.name)
 
-    def _on_datagram(self, _: Network, sender: Machine, receiver: Machine, raw: bytes, deliver: Any) -> None:
-        is_of_app = getattr(deliver, "func", None) is UdpSocket._deliver
-        if is_of_app and len(self.said) < SAID_MAX:
-            self.said[f"{sender.name}>{receiver.name}", f"{len(raw)} {mark(raw)}"] = Said(
-                "message", f"UDP · {preview(raw)}"
-            )
+    def _on_datagram(
+        self, _: Network, sender: Machine, receiver: Machine, raw: bytes, deliver: object, name: str = ""
+    ) -> None:
+        if name and len(self.said) < SAID_MAX:  # only an app's datagrams have names
+            self.said[f"{sender.name}>{receiver.name}", f"{len(raw)} {name}"] = Said("message", f"UDP · {preview(raw)}")
 
     def _on_step(self) -> None:
         now = self._world.loop.now
