@@ -33,6 +33,8 @@ BUSY_START_S = 0.1  # a program whose threads never all wait counts as started a
 NODE_START_S = 30.0  # the same if its node does not finish starting
 STOP_WITHIN_S = 90.0  # as long as systemd waits
 
+_HAVE_STARTED: set[str] = set()  # programs, in any world: libraries keep their globals from one world to the next
+
 
 class Host(SimNode["Node"]):
     """A machine that runs a program at each start. It has all the faults of a ``SimNode``.
@@ -115,6 +117,7 @@ class Host(SimNode["Node"]):
             if world.now - began >= (NODE_START_S if is_joining else BUSY_START_S if is_busy else 0.0):
                 break
         self.started = True
+        _HAVE_STARTED.add(self._entry.name)
 
     def _on_node(self, node: Any, *, has_started: bool) -> None:
         if self._node is None or self._node._env is None:
@@ -143,6 +146,8 @@ class Host(SimNode["Node"]):
         except BaseException as error:  # noqa: BLE001 - part of the verdict
             if not process.alive:
                 return
+            if not self.started and self._entry.app is not None and self._entry.name in _HAVE_STARTED:
+                error.add_note(self._entry.app.advice(error))
             self._world.loop.failures.append((process, f"in {self._entry.name}", from_the_app(error)))
             status = error.code if isinstance(error, SystemExit) and isinstance(error.code, int) else 1
         self._exit(process, status)

@@ -13,7 +13,7 @@ from sim.machine.env import OwnEnv, SimEnv, settle_disk
 from sim.machine.machine import Machine, Process
 from sim.machine.storage import Fate
 from sim.node_faults import NodeFaults
-from sim.process.threads import adapt_anyio
+from sim.process.libraries import adapt_libraries
 from sim.program import Factory, P, detach_agents
 
 if TYPE_CHECKING:
@@ -76,7 +76,7 @@ class SimNode(NodeFaults, Generic[P]):
         return self.process
 
     def _new_process(self) -> Process:
-        adapt_anyio()
+        adapt_libraries()
         process = self.machine.boot()
         process.context.run(SIMULATED.set, _OwnNodes(self._world, process, self._on_node))
         return process

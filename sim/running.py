@@ -238,7 +238,8 @@ class Course:
                 raise wrong  # an observer of the tester's own saw a law broken
             name = owner.name if isinstance(owner, Process) else "the test"
             said = "" if wrong is None else f": {type(wrong).__name__}: {wrong}"
-            raise NodeFailed(f"{name} raised {text} at {self.now:.6f} s{said}") from wrong
+            notes = "".join(f". {note}" for note in getattr(wrong, "__notes__", ()))
+            raise NodeFailed(f"{name} raised {text} at {self.now:.6f} s{said}{notes}") from wrong
 
 
 def _waits_at(task: asyncio.Task[Any]) -> str:

@@ -7,19 +7,23 @@ import logging
 import os
 import sys
 import time
+import traceback
 from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from types import ModuleType
 from typing import Any
 
 from sim.base.place import is_of_library
+from sim.machine.ambient import REPLACEMENTS
+from sim.process.libraries import adapt_libraries
 from sim.process.scheduler import Scheduler
 from sim.process.stand_ins import Function, stand_in
-from sim.process.threads import adapt_anyio
 
 _NEVER = ("gossamer", "conftest", "__main__")  # are loaded anew, wherever they lie
-# Django keeps the app's settings, models and views in its globals. So it and its add-ons count as part of the app.
-_ALWAYS = ("django", "rest_framework", "channels.", "ninja.")
+# These keep the app's settings, models, views or metrics in their globals. So they count as part of the app, and so do
+# their add-ons, whose names begin alike.
+_REGISTRIES = ("django", "rest_framework", "channels.", "ninja.", "prometheus_", "starlette_exporter.", "sqlmodel.")
+_NOT_TO_RELOAD = {*_NEVER, "sim", "mesh", "crdt", *sys.stdlib_module_names}
 _LOGGING: Any = logging
 
 
@@ -28,7 +32,8 @@ class AppModules:
 
     def __init__(self, folder: Path, reloaded: Collection[str], shared: Collection[str]) -> None:
         self._folder = folder.resolve()
-        self._reloaded = tuple(f"{name}." for name in reloaded) + _ALWAYS
+        self._named = tuple(f"{name}." for name in reloaded)
+        self._reloaded = self._named + _REGISTRIES
         self._shared = tuple(f"{name}." for name in (*shared, *_NEVER))
         self._seen: set[str] = set()
         self.names: set[str] = set()
@@ -42,12 +47,24 @@ class AppModules:
 
     def is_named(self, name: str) -> bool:
         """Whether the module is in one of the packages ``reloaded``."""
+        return f"{name}.".startswith(self._named)
+
+    def is_reloaded(self, name: str) -> bool:
+        """Whether each process loads the module anew, even if it is installed."""
         return f"{name}.".startswith(self._reloaded)
+
+    def advice(self, error: BaseException) -> str:
+        """For a program that has started before, and now fails to start with ``error``."""
+        modules = (str(frame.f_globals.get("__name__")) for frame, _ in traceback.walk_tb(error.__traceback__))
+        self.refresh()
+        packages = {name.partition(".")[0] for name in modules if name not in self.names} - _NOT_TO_RELOAD
+        names = ", ".join(map(repr, sorted(packages))) or "…"
+        return f"It has started before. If a library remembers that in its globals, add reload=[{names}] to the host"
 
     def _is_of_app(self, name: str) -> bool:
         if f"{name}.".startswith(self._shared):
             return False
-        if self.is_named(name):
+        if self.is_reloaded(name):
             return True
         attributes = getattr(sys.modules.get(name), "__dict__", {})  # ``getattr`` would import lazy ones
         file = attributes.get("__file__")
@@ -141,10 +158,12 @@ def _change_variable(scheduler: Scheduler, original: Function, name: str | bytes
 def _import(scheduler: Scheduler, original: Function, spec: Any) -> Any:
     """A library is imported once for all runs. So that happens in the real world, or the first run would differ."""
     own = _own(scheduler)
-    is_reloaded = own is not None and own.app is not None and own.app.is_named(spec.name)
+    is_reloaded = own is not None and own.app is not None and own.app.is_reloaded(spec.name)
     if is_reloaded or not is_of_library(spec.origin or ""):
         return original(spec)
     with scheduler.loop.outside():
         module = original(spec)
-    adapt_anyio()
+    adapt_libraries()
+    if REPLACEMENTS.running is not None:
+        REPLACEMENTS.running.generators.seed(spec.name)
     return module

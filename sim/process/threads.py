@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import _thread
 import asyncio
-import sys
 import threading
 import time
 from collections.abc import Callable
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
-from functools import cache
 from typing import Any, TypeVar
 
 from mesh.core.function_threads import KilledOnCancel
 from sim.process.scheduler import OsThread, Scheduler, ThreadEnded
-from sim.process.stand_ins import STAND_INS, Function, dispatching, stand_in
+from sim.process.stand_ins import STAND_INS, Function, stand_in
 
 T = TypeVar("T")
 
@@ -154,25 +152,6 @@ def _submit(scheduler: Scheduler, original: Function, pool: Any, /, *args: Any, 
 @stand_in(ThreadPoolExecutor, "shutdown")
 def _shutdown(scheduler: Scheduler, original: Function, pool: Any, *args: Any, **options: Any) -> None:
     original(_own(scheduler, pool), *args, **options)
-
-
-def adapt_anyio() -> None:
-    """Give each process its own copy of the global pool of AnyIO, which runs FastAPI's plain routes, if it is imported.
-
-    Its older versions have a pool for each event loop instead.
-    """
-    if kind := getattr(sys.modules.get("anyio._backends._asyncio"), "WorkerThreadPool", None):
-        _separate_pools(kind)
-
-
-@cache
-def _separate_pools(kind: Any) -> None:
-    def submit(scheduler: Scheduler, original: Function, _: object, *args: Any, **options: Any) -> Any:
-        if kind not in scheduler.locals:
-            scheduler.locals[kind] = kind()
-        return original(scheduler.locals[kind], *args, **options)
-
-    kind.submit = dispatching(submit, kind.submit)
 
 
 _DEFAULT_POOL = ThreadPoolExecutor(POOL_SIZE, "asyncio")  # only its copies ever have threads

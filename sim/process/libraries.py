@@ -1,0 +1,54 @@
+"""Adapts libraries that keep threads or event loops of their own, or that ask a subprocess about the system."""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes.util
+import platform
+import sys
+from functools import cache
+from typing import Any
+
+from sim.process.scheduler import Scheduler
+from sim.process.stand_ins import Function, dispatching, stand_in
+
+
+def adapt_libraries() -> None:
+    """Adapt those that are imported by now."""
+    if kind := getattr(sys.modules.get("anyio._backends._asyncio"), "WorkerThreadPool", None):
+        _separate_pools(kind)
+    if hasattr(uvloop := sys.modules.get("uvloop"), "run"):
+        _replace_loop(uvloop)
+
+
+@cache
+def _separate_pools(kind: Any) -> None:
+    """Give each process its own copy of AnyIO's global pool, which runs FastAPI's plain routes.
+
+    Its older versions have a pool for each event loop instead.
+    """
+
+    def submit(scheduler: Scheduler, original: Function, _: object, *args: Any, **options: Any) -> Any:
+        if kind not in scheduler.locals:
+            scheduler.locals[kind] = kind()
+        return original(scheduler.locals[kind], *args, **options)
+
+    kind.submit = dispatching(submit, kind.submit)
+
+
+@cache
+def _replace_loop(uvloop: Any) -> None:
+    def run(_: Scheduler, __: Function, main: Any, *, debug: bool | None = None, **options: object) -> Any:
+        return asyncio.run(main, debug=debug)
+
+    uvloop.run = dispatching(run, uvloop.run)
+    uvloop.new_event_loop = dispatching(lambda *_: asyncio.new_event_loop(), uvloop.new_event_loop)
+
+
+@stand_in(vars(platform)["_Processor"], "get")
+@stand_in(platform, "_syscmd_file", "_syscmd_ver")
+@stand_in(ctypes.util, "find_library")
+def _ask_the_system(scheduler: Scheduler, original: Function, *args: Any, **options: Any) -> Any:
+    """Python runs programs such as ``uname`` for these. Their answers are the same in each run."""
+    with scheduler.loop.outside():
+        return original(*args, **options)
