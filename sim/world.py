@@ -35,7 +35,7 @@ from sim.machine.ambient import REPLACEMENTS, Ambient, Logged
 from sim.machine.machine import Machine
 from sim.machine.network import Network
 from sim.node import SimNode
-from sim.process import locks, sqlite  # noqa: F401 - they add their stand-ins
+from sim.process import locks, sockets, sqlite  # noqa: F401 - they add their stand-ins
 from sim.process.entry_point import Main, entry_point
 from sim.process.event_loop import WorldLoop
 from sim.process.scheduler import Scheduler

@@ -54,6 +54,8 @@ STOPWATCHES = (
     ("subprocess", "_time"),
     ("threading", "_time"),
 )
+# Libraries bind the built-in functions of these modules at their import, so the functions themselves are changed.
+REDIRECTED = frozenset({"time", "random", "os", "io", "select", "sqlite3"})
 _REAL_NOW = vars(datetime)["now"]
 
 
@@ -248,7 +250,7 @@ class _Replacements:
         original = getattr(module, name, None)
         if original is None:
             return  # not every system has it
-        if (module in (time, random) or name == "urandom") and can_redirect(original):
+        if getattr(module, "__name__", "") in REDIRECTED and can_redirect(original):
             real = self._real[id(original)] = copy_of(original)
             answer = make(real)
             self._redirects.append(redirect(original, answer))

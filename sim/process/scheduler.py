@@ -54,6 +54,7 @@ class Scheduler:
 
     def __init__(self, loop: KernelLoop, seed: Seed) -> None:
         self.loop = loop
+        loop.caller = self.caller
         self.seed = seed
         self.source = seed.source("threads")
         self.current: SimThread | None = None

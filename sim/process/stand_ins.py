@@ -7,7 +7,6 @@ from functools import partial
 from typing import Any, TypeVar
 
 from sim.process.scheduler import Scheduler
-from sim.sockets.system_calls import SYSTEM_CALLS
 
 Function = Callable[..., Any]
 F = TypeVar("F", bound=Function)
@@ -37,11 +36,3 @@ def dispatching(function: Function, original: Function) -> Function:
         return function(scheduler, original, *args, **options)
 
     return dispatch
-
-
-def _on_network(call: Function, scheduler: Scheduler, _: Function, /, *args: Any, **options: Any) -> Any:
-    return call(scheduler.loop, *args, **options)
-
-
-for _owner, _name, _call in SYSTEM_CALLS:
-    stand_in(_owner, _name)(partial(_on_network, _call))

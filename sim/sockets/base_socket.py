@@ -5,12 +5,12 @@ from __future__ import annotations
 import _socket
 import errno
 import socket
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any, Final, NoReturn, Self
 
 from sim.base.errors import NotSimulated
 from sim.sockets.connection import os_error
-from sim.sockets.kernel import Kernel
+from sim.sockets.kernel import Kernel, Waitable
 from sim.sockets.names import ANY, Address, in_family
 from sim.sockets.watcher import Watcher
 
@@ -18,14 +18,7 @@ MSG_DONTWAIT: Final[int] = getattr(socket, "MSG_DONTWAIT", 0)
 SO_REUSEPORT: Final[int] = getattr(socket, "SO_REUSEPORT", 0)
 
 
-def refuse_blocking(call: str) -> NoReturn:
-    raise NotSimulated(
-        f"socket.{call}: blocking sockets are not simulated. Use a library for asyncio, such as httpx.AsyncClient, "
-        "or replace the call in the test"
-    )
-
-
-class SimSocket(socket.socket):
+class SimSocket(socket.socket, Waitable):
     """A socket without a real descriptor, so an inherited method fails with ``EBADF`` and reaches no network."""
 
     # Plain attributes hide the read-only ones of the base class.
@@ -46,7 +39,10 @@ class SimSocket(socket.socket):
         return sock
 
     def _set_up(self, kernel: Kernel) -> None:
+        Waitable.__init__(self)
         self.kernel = kernel
+        self.is_open = True
+        self.timeout = socket.getdefaulttimeout()
         self.local: Address = (ANY, 0)
         self.peer: Address | None = None
         self.reader: Watcher | None = None
@@ -68,37 +64,54 @@ class SimSocket(socket.socket):
             self.reader.poll()
         if self.writer is not None:
             self.writer.poll()
+        if self.waiting:
+            self.wake_waiting()
 
     def _check_open(self) -> None:
-        if self._closed:
+        if not self.is_open:
             raise os_error(errno.EBADF)
 
-    def _check_nonblocking(self, call: str, flags: int = 0) -> None:
-        self._check_open()
-        if self.timeout != 0 and not flags & MSG_DONTWAIT:
-            refuse_blocking(call)
+    def wait_until(self, is_ready: Callable[[], bool], flags: int = 0, began: int | None = None) -> None:
+        """Block if this socket does. Raises ``TimeoutError`` when its timeout has passed since ``began``, or now."""
+        if self.timeout != 0 and self.is_open and not flags & MSG_DONTWAIT and not is_ready():
+            left_s = self.timeout
+            if left_s is not None and began is not None:
+                left_s -= (self.kernel.network.loop.now - began) / 1e9
+            if not self.kernel.kernels.wait([self], lambda: not self.is_open or is_ready(), left_s):
+                raise TimeoutError("timed out")
+        if not self.is_open:
+            raise os_error(errno.EBADF)
+
+    def has_error(self) -> bool:
+        return bool(self._error)
 
     def _take_error(self) -> int:
         error, self._error = self._error, 0
         return error
 
     def fileno(self) -> int:
-        return -1 if self._closed else self._descriptor
+        return self._descriptor if self.is_open else -1
 
-    def close(self) -> None:
-        if self._closed:
+    def release(self) -> None:
+        """Close the descriptor. The inherited ``close`` calls this once the files of ``makefile`` are closed too."""
+        if not self.is_open:
             return
         self.kernel.remove(self)
-        self._closed = True
+        self.is_open = False
         for watcher in (self.reader, self.writer):
             if watcher is not None:
                 watcher.handle.cancel()
         self.reader = self.writer = None
+        self.wake_waiting()
+
+    def _real_close(self) -> None:
+        self.release()
 
     def dup(self) -> NoReturn:
         raise NotSimulated("socket.dup and socket.detach are not simulated: pass the socket itself")
 
-    detach = dup
+    def detach(self) -> int:
+        return self.dup() if self.is_open else -1  # ``SSLSocket`` calls it after it has taken over
 
     # -- addresses ---------------------------------------------------------------------------------------------------
 
@@ -118,11 +131,17 @@ class SimSocket(socket.socket):
         if not self.local[1]:
             self.local = self.kernel.bind(self, ANY, 0)
 
+    def _connect(self, address: Any) -> None:
+        raise NotImplementedError
+
+    def connect(self, address: Any) -> None:
+        self._connect(address)
+
     def connect_ex(self, address: Any) -> int:
         try:
-            self.connect(address)
+            self._connect(address)
         except OSError as error:
-            return error.errno or 0
+            return error.errno or errno.EAGAIN  # a timeout has no number
         return 0
 
     def getsockname(self) -> Any:
@@ -153,7 +172,9 @@ class SimSocket(socket.socket):
         return bool(self.getsockopt(socket.SOL_SOCKET, SO_REUSEPORT))
 
     def settimeout(self, timeout: float | None) -> None:
-        self.timeout = timeout
+        if timeout is not None and timeout < 0:
+            raise ValueError("Timeout value out of range")
+        self.timeout = None if timeout is None else float(timeout)
 
     def gettimeout(self) -> float | None:
         return self.timeout
@@ -173,8 +194,9 @@ class SimSocket(socket.socket):
     # -- other forms of ``send`` and ``recvfrom`` --------------------------------------------------------------------
 
     def sendall(self, data: Any, flags: int = 0) -> None:
-        rest = bytes(data)
+        rest, began = memoryview(bytes(data)), self.kernel.network.loop.now
         while rest:
+            self.wait_until(self.is_writable, flags, began)
             rest = rest[self.send(rest, flags) :]
 
     def sendmsg(self, buffers: Iterable[Any], ancillary: object = (), flags: int = 0, address: Any = None) -> int:

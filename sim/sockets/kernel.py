@@ -7,8 +7,8 @@ import itertools
 import socket
 from asyncio import sslproto
 from collections import defaultdict, deque
-from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable, Iterator, Sequence
+from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from sim.base.occurrence import OWNER
 from sim.machine.machine import Machine, Process
@@ -22,6 +22,26 @@ if TYPE_CHECKING:
 
 FIRST_DESCRIPTOR: Final = 1 << 30  # above all real ones, so a system call that gets one fails
 OUTSIDER: Final = ("the-test", "10.255.0.1")
+
+
+class Thread(Protocol):
+    """What a socket needs of a simulated thread."""
+
+    def wake(self) -> None: ...
+
+    def wait(self, is_ready: Callable[[], object], seconds: float | None) -> bool: ...
+
+
+class Waitable:
+    """Something at which threads block, each until its own condition is true."""
+
+    def __init__(self) -> None:
+        self.waiting: dict[Thread, Callable[[], object]] = {}
+
+    def wake_waiting(self) -> None:
+        for thread, is_ready in self.waiting.items():
+            if is_ready():
+                thread.wake()
 
 
 class Kernel:
@@ -75,6 +95,13 @@ class Kernel:
         self.kernels.sockets[descriptor] = sock
         return descriptor
 
+    def replace(self, old: SimSocket, new: SimSocket) -> None:
+        """Give the descriptor and the port of ``old`` to ``new``."""
+        self.sockets[new] = self.sockets.pop(old)
+        self.kernels.sockets[new.fileno()] = new
+        bound = self.bound_to(old.type, old.local[1])
+        bound[:] = [new if sock is old else sock for sock in bound]
+
     def remove(self, sock: SimSocket) -> None:
         del self.sockets[sock]
         del self.kernels.sockets[sock.fileno()]
@@ -98,7 +125,7 @@ class Kernel:
             self.network.loop.graveyard += [transport, sock.reader, sock.writer]
             if transport is not None:
                 _disarm(transport)
-            sock.close()
+            sock.release()
 
     def cut_power(self) -> None:
         self.process.alive = self.process.running = False
@@ -122,8 +149,9 @@ def _disarm(transport: Any) -> None:
 class Kernels:
     """All kernels of a world. The test's own coroutines have a machine too, which is on no side of any partition."""
 
-    def __init__(self, network: Network) -> None:
+    def __init__(self, network: Network, caller: Callable[[], Thread]) -> None:
         self.network = network
+        self._caller = caller
         self._outsider = Machine(*OUTSIDER, network.loop, network.seed)
         self.resolver = Resolver(network, self._outsider)
         self.descriptors = itertools.count(FIRST_DESCRIPTOR)
@@ -137,6 +165,22 @@ class Kernels:
         """The machine of the calling code."""
         owner = OWNER.get()
         return owner.machine if isinstance(owner, Process) else self._outsider
+
+    def wait(self, places: Sequence[Waitable], is_ready: Callable[[], object], seconds: float | None) -> bool:
+        """Block the calling thread until ``is_ready()``, which ``places`` may change. False after ``seconds``."""
+        if not self.network.loop.is_running():
+            raise RuntimeError(
+                "a simulated socket blocks only while time passes: "
+                "call it with world.run_in(host, asyncio.to_thread(function))"
+            )
+        thread = self._caller()
+        for place in places:
+            place.waiting[thread] = is_ready
+        try:
+            return thread.wait(is_ready, seconds)
+        finally:
+            for place in places:
+                del place.waiting[thread]
 
     def of(self, machine: Machine) -> Kernel:
         if machine not in self._kernels:

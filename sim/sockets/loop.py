@@ -15,7 +15,7 @@ from sim.base.errors import NotSimulated
 from sim.loop.loop import SimLoop
 from sim.machine.network import Network
 from sim.sockets.base_socket import SimSocket
-from sim.sockets.kernel import FIRST_DESCRIPTOR, Kernels
+from sim.sockets.kernel import FIRST_DESCRIPTOR, Kernels, Thread
 from sim.sockets.watcher import Watcher
 
 
@@ -149,9 +149,11 @@ for _name in dir(BaseSelectorEventLoop):
 class KernelLoop(SocketLoop, SimLoop):
     """The loop of a world, which has the kernels of all its machines."""
 
+    caller: Callable[[], Thread]  # returns the thread that is about to block
+
     @cached_property
     def kernels(self) -> Kernels:
-        return Kernels(self.network)
+        return Kernels(self.network, self.caller)
 
     def close(self) -> None:
         if "kernels" in vars(self):

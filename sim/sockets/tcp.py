@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import _socket
 import errno
 import socket
 import struct
 from collections import deque
+from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, Self
 
 from mesh.transport.base import MILLISECOND, SECOND, Conduit, DialFailed, DialFault
+from sim.base.errors import NotSimulated
 from sim.machine.dial import Dial, Door, split
 from sim.machine.stream import RESET, WINDOW_BYTES, SimConduit
 from sim.sockets.base_socket import MSG_DONTWAIT, SimSocket
@@ -21,6 +24,7 @@ CONNECT_NS: Final = 127 * SECOND  # Linux with tcp_syn_retries = 6
 BACKLOG_MAX: Final = 4096  # Linux' somaxconn
 SEND_BYTES_MAX: Final = 2 * WINDOW_BYTES  # one call never takes more, so the rest of a large buffer is not copied
 CONNECT_ERRORS: Final = {DialFault.REFUSED: errno.ECONNREFUSED, DialFault.TIMEOUT: errno.ETIMEDOUT}
+MSG_WAITALL: Final = int(socket.MSG_WAITALL)
 NO_LINGER: Final = struct.pack("ii", 1, 0)
 
 
@@ -36,6 +40,22 @@ class TcpSocket(SimSocket):
         self.backlog: deque[Connection] | None = None  # while it listens
         self._dial: Dial | None = None
         self._connection: Connection | None = None
+
+    @classmethod
+    def take_over(cls, old: TcpSocket) -> Self:
+        """Return a socket that has the descriptor and the state of ``old``, which is closed from now on."""
+        if old._dial is not None:
+            raise NotSimulated("TLS on a socket that is still connecting is not simulated: wait for the connection")
+        new = _socket.socket.__new__(cls)
+        vars(new).update(vars(old))
+        new._io_refs, new._closed = 0, False
+        old.kernel.replace(old, new)
+        old.is_open = False
+        if new._connection is not None:
+            new._connection.on_change = new._on_change
+        if new.backlog is not None:
+            _update_door(new.kernel, new.local[1])
+        return new
 
     def is_readable(self) -> bool:
         if self._connection is not None:
@@ -62,7 +82,7 @@ class TcpSocket(SimSocket):
         self._on_change()
 
     def accept(self) -> tuple[TcpSocket, Any]:
-        self._check_nonblocking("accept")
+        self.wait_until(lambda: self.backlog is None or bool(self.backlog))
         if not self.backlog:
             raise os_error(errno.EINVAL if self.backlog is None else errno.EAGAIN)
         connection = self.backlog.popleft()
@@ -72,8 +92,8 @@ class TcpSocket(SimSocket):
         accepted._attach(connection, split(connection.conduit.remote))
         return accepted, accepted.getpeername()
 
-    def connect(self, address: Any) -> None:
-        self._check_nonblocking("connect")
+    def _connect(self, address: Any) -> None:
+        self._check_open()
         if self._connection is not None or self.backlog is not None:
             raise os_error(errno.EISCONN)
         if self._dial is not None:
@@ -92,7 +112,11 @@ class TcpSocket(SimSocket):
             origin=f"{own_host}:{self.local[1]}",
             target=target,
         )
-        raise os_error(errno.EINPROGRESS)
+        if self.timeout == 0:
+            raise os_error(errno.EINPROGRESS)
+        self.wait_until(lambda: self._dial is None)
+        if self._connection is None:
+            raise os_error(self._take_error())
 
     def _on_dialed(self, peer: Address, outcome: Conduit | DialFailed) -> None:
         self._dial = None
@@ -109,43 +133,78 @@ class TcpSocket(SimSocket):
         connection.on_change = self._on_change
         self._apply_options()
 
-    def _connected(self, call: str, flags: int) -> Connection:
-        if self._closed or self.timeout != 0:
-            self._check_nonblocking(call, flags)
+    def _established(self, is_ready: Callable[[], bool], flags: int) -> Connection:
+        """Return the connection, after waiting for it if this socket blocks."""
+        if self._connection is None and self._dial is None:
+            flags |= MSG_DONTWAIT
+        self.wait_until(is_ready, flags)
         if self._connection is None:
             raise os_error(errno.EAGAIN if self._dial is not None else self._take_error() or errno.ENOTCONN)
         return self._connection
 
     def send(self, data: Any, flags: int = 0) -> int:
+        if self.timeout is not None or flags & MSG_DONTWAIT:
+            return self._send_some(data, flags)
+        view = memoryview(data).cast("B")  # without a timeout, the call returns only when the kernel has all of it
+        sent = self._send_some(view, flags)
+        while sent < len(view):
+            sent += self._send_some(view[sent:], flags)
+        return sent
+
+    def _send_some(self, data: Any, flags: int) -> int:
         if type(data) is not bytes:
             data = bytes(memoryview(data).cast("B")[:SEND_BYTES_MAX])
+        connection = self._established(self.is_writable, flags)
         if (on_send := self.kernel.network.loop.on_send) is not None:
             on_send()
-        return self._connected("send", flags).send(data)
+        return connection.send(data)
 
     def recv(self, size: int, flags: int = 0) -> bytes:
-        return self._connected("recv", flags).receive(size, peek=bool(flags and flags & socket.MSG_PEEK))
+        if flags and flags & MSG_WAITALL and self.timeout is None:
+            return self._receive_all(size)
+        # Not ``self.is_readable``, which under TLS also counts the records that OpenSSL has.
+        connection = self._established(partial(TcpSocket.is_readable, self), flags)
+        return connection.receive(size, peek=bool(flags and flags & socket.MSG_PEEK))
+
+    def _receive_all(self, size: int) -> bytes:
+        data = b""
+        while len(data) < size and (piece := self.recv(size - len(data))):
+            data += piece
+        return data
 
     def recvfrom(self, size: int, flags: int = 0) -> tuple[bytes, Any]:
         return self.recv(size, flags), None
 
     def shutdown(self, how: int) -> None:
-        connection = self._connected("shutdown", MSG_DONTWAIT)
-        connection.shutdown(reading=how != socket.SHUT_WR, writing=how != socket.SHUT_RD)
+        self._check_open()
+        if self.backlog is not None:  # programs end a thread's ``accept`` in this way
+            self._stop_listening()
+        elif self._connection is None:
+            raise os_error(errno.ENOTCONN)
+        else:
+            self._connection.shutdown(reading=how != socket.SHUT_WR, writing=how != socket.SHUT_RD)
 
-    def close(self) -> None:
-        if self._closed:
+    def _stop_listening(self) -> None:
+        backlog, self.backlog = self.backlog or (), None
+        _update_door(self.kernel, self.local[1])
+        for connection in backlog:
+            connection.close(reset=True)
+        self.wake_waiting()
+
+    def release(self) -> None:
+        if not self.is_open:
             return
-        super().close()
+        super().release()
         if self._dial is not None:
             self._dial.cancel()
         if self._connection is not None:
             self._connection.close(reset=self._options.get((socket.SOL_SOCKET, socket.SO_LINGER)) == NO_LINGER)
             self.kernel.linger(self._connection.conduit.flow)
         if self.backlog is not None:
-            _update_door(self.kernel, self.local[1])
-            while self.backlog:
-                self.backlog.popleft().close(reset=True)
+            self._stop_listening()
+
+    def has_error(self) -> bool:
+        return bool(self._error if self._connection is None else self._connection.error)
 
     def _take_error(self) -> int:
         return super()._take_error() if self._connection is None else self._connection.take_error()
@@ -170,6 +229,21 @@ class TcpSocket(SimSocket):
     def _tcp_option(self, name: str, default: int) -> int:
         option = getattr(socket, name, -1)  # macOS lacks some
         return self._options.get((socket.IPPROTO_TCP, option)) or default
+
+
+def connected_pair(kernel: Kernel) -> tuple[TcpSocket, TcpSocket]:
+    """``socket.socketpair``: two sockets that are connected over loopback."""
+    path = kernel.network.path(kernel.machine, kernel.machine)
+    path.dials += 1
+    label = f"{path.name}#{path.dials}"
+    one, other = (TcpSocket.open(kernel, socket.AF_INET, 0) for _ in range(2))
+    one.bind((LOOPBACK, 0))
+    other.bind((LOOPBACK, 0))
+    near, far = (SimConduit(kernel.process, f"{LOOPBACK}:{peer.local[1]}", b"", path, label) for peer in (other, one))
+    near.flow.far, far.flow.far = far, near
+    one._attach(Connection(near), other.local)
+    other._attach(Connection(far), one.local)
+    return one, other
 
 
 def _update_door(kernel: Kernel, port: int) -> None:

@@ -21,7 +21,7 @@ QUEUED_MAX: Final = 256  # about as many small datagrams as Linux' default buffe
 
 
 class UdpSocket(SimSocket):
-    """Sending never waits, so a blocking socket may send too."""
+    """Sending never waits."""
 
     type = socket.SOCK_DGRAM
 
@@ -35,7 +35,7 @@ class UdpSocket(SimSocket):
     def is_writable(self) -> bool:
         return True
 
-    def connect(self, address: Any) -> None:
+    def _connect(self, address: Any) -> None:
         self._check_open()
         self._ensure_port()
         self.peer = self._resolve(address)
@@ -85,7 +85,7 @@ class UdpSocket(SimSocket):
         return self.recvfrom(size, flags)[0]
 
     def recvfrom(self, size: int, flags: int = 0) -> tuple[bytes, Any]:
-        self._check_nonblocking("recvfrom", flags)
+        self.wait_until(self.is_readable, flags)
         if self._error or not self._inbox:
             raise os_error(self._take_error() or errno.EAGAIN)
         data, origin = self._inbox[0] if flags & socket.MSG_PEEK else self._inbox.popleft()

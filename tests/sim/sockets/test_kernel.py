@@ -280,8 +280,6 @@ def test_names_and_loopback_belong_to_one_machine():
 @pytest.mark.parametrize(
     ("attempt", "named"),
     [
-        (lambda loop, real, address: socket.socket().connect(address), "blocking sockets"),
-        (lambda loop, real, address: socket.create_connection(address), "blocking sockets"),
         (lambda loop, real, address: loop.sock_connect(real, address), "real socket"),
         (lambda loop, real, address: loop.create_connection(asyncio.Protocol, sock=real), "real socket"),
         (lambda loop, real, address: loop.add_reader(real, print), "real file descriptor"),
@@ -292,6 +290,7 @@ def test_names_and_loopback_belong_to_one_machine():
 def test_the_real_network_is_not_reached(attempt, named):
     async def leave(real, address):
         assert await error_of(asyncio.open_connection(*address)) == "ECONNREFUSED"
+        assert await error_of(asyncio.to_thread(socket.create_connection, address)) == "ECONNREFUSED"
         with pytest.raises(NotSimulated, match=named):
             await attempt(asyncio.get_running_loop(), real, address)
 

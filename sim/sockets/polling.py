@@ -1,0 +1,148 @@
+"""``select``, ``poll`` and ``epoll``, which wait for simulated sockets in virtual time."""
+
+from __future__ import annotations
+
+import errno
+import math
+import select
+from collections.abc import Iterable
+from typing import Any, Final, Self
+
+from sim.base.errors import NotSimulated
+from sim.loop.redirect import copy_of
+from sim.sockets.connection import os_error
+from sim.sockets.kernel import FIRST_DESCRIPTOR, Waitable
+from sim.sockets.loop import KernelLoop, descriptor_of
+
+IN: Final = 1  # the values of Linux, for ``poll`` and ``epoll`` alike
+OUT: Final = 4
+ERROR: Final = 8 | 16  # with the hang-up
+INVALID: Final = 32
+EDGE_TRIGGERED: Final = 1 << 31 | 1 << 30  # EPOLLET and EPOLLONESHOT
+REAL_LOOK_S: Final = 0.01  # between two looks at a pipe that is watched together with sockets
+
+_real_select = copy_of(select.select)
+_real_poll = copy_of(select.poll) if hasattr(select, "poll") else None
+
+
+class _Poller(Waitable):
+    """Descriptors, each with the events that are wanted of it."""
+
+    def __init__(self, loop: KernelLoop) -> None:
+        super().__init__()
+        self._loop = loop
+        self._masks: dict[int, int] = {}
+        self._changes = 0
+
+    def register(self, fd: Any, eventmask: int = IN | OUT) -> None:
+        if eventmask & EDGE_TRIGGERED:
+            raise NotSimulated("edge-triggered epoll is not simulated: let the library use poll or select")
+        self._masks[descriptor_of(fd)] = eventmask
+        self._changes += 1
+        self.wake_waiting()
+
+    modify = register
+
+    def unregister(self, fd: Any) -> None:
+        del self._masks[descriptor_of(fd)]
+
+    def wait(self, seconds: float | None) -> list[tuple[int, int]]:
+        """Return the descriptors that are ready, with their events, as soon as there are any."""
+        if _are_real(self._masks):
+            return _poll_real(self._masks, seconds)
+        loop = self._loop
+        deadline = math.inf if seconds is None else loop.now + math.ceil(seconds * 1e9)
+        while not (ready := self._ready()) and loop.now < deadline:
+            left_s = (deadline - loop.now) / 1e9
+            has_real = any(descriptor < FIRST_DESCRIPTOR for descriptor in self._masks)
+            self._block(min(left_s, REAL_LOOK_S) if has_real else left_s)
+        return ready
+
+    def _block(self, seconds: float) -> None:
+        kernels, changes = self._loop.kernels, self._changes
+        sockets = [kernels.sockets[descriptor] for descriptor in self._masks if descriptor in kernels.sockets]
+        kernels.wait([self, *sockets], lambda: self._changes != changes or self._ready(), seconds)
+
+    def _ready(self) -> list[tuple[int, int]]:
+        found = [(descriptor, self._events(descriptor, mask)) for descriptor, mask in self._masks.items()]
+        return [(descriptor, events) for descriptor, events in found if events]
+
+    def _events(self, descriptor: int, mask: int) -> int:
+        if descriptor < FIRST_DESCRIPTOR:
+            return sum(events for _, events in _poll_real({descriptor: mask}, 0))
+        if (sock := self._loop.kernels.sockets.get(descriptor)) is None:
+            return INVALID
+        return (IN * sock.is_readable() | OUT * sock.is_writable()) & mask | ERROR * sock.has_error()
+
+
+class Poll(_Poller):
+    """``select.poll``."""
+
+    def poll(self, timeout: float | None = None) -> list[tuple[int, int]]:
+        return self.wait(None if timeout is None or timeout < 0 else timeout / 1000)
+
+
+class Epoll(_Poller):
+    """``select.epoll``, level-triggered."""
+
+    def __init__(self, loop: KernelLoop, sizehint: int = -1, flags: int = 0) -> None:
+        super().__init__(loop)
+        self.closed = False
+
+    def poll(self, timeout: float | None = None, maxevents: int = -1) -> list[tuple[int, int]]:
+        ready = self.wait(None if timeout is None or timeout < 0 else timeout)
+        return ready[:maxevents] if maxevents > 0 else ready
+
+    def _events(self, descriptor: int, mask: int) -> int:
+        return super()._events(descriptor, mask) & ~INVALID  # a socket leaves the set when it is closed
+
+    def close(self) -> None:
+        self.closed = True
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+def wait_for_any(
+    loop: KernelLoop,
+    readers: Iterable[Any],
+    writers: Iterable[Any],
+    others: Iterable[Any],
+    timeout: float | None = None,
+) -> Any:
+    """``select.select``."""
+    readers, writers, others = [*readers], [*writers], [*others]
+    descriptors = [*map(descriptor_of, (*readers, *writers, *others))]
+    if _are_real(descriptors):
+        return _real_select(readers, writers, others, timeout)
+    if min(descriptors, default=0) < 0:
+        raise ValueError("file descriptor cannot be a negative integer (-1)")
+    masks = dict.fromkeys(map(descriptor_of, readers), IN)
+    for descriptor in map(descriptor_of, writers):
+        masks[descriptor] = masks.get(descriptor, 0) | OUT
+    poller = _Poller(loop)
+    for descriptor, mask in masks.items():
+        poller.register(descriptor, mask)
+    ready = dict(poller.wait(timeout))
+    if INVALID in ready.values():
+        raise os_error(errno.EBADF)
+    readable = [file for file in readers if ready.get(descriptor_of(file), 0) & ~OUT]
+    writable = [file for file in writers if ready.get(descriptor_of(file), 0) & OUT]
+    return readable, writable, []
+
+
+def _are_real(descriptors: Iterable[int]) -> bool:
+    """C drivers and debuggers keep working. A wait for no descriptor is a sleep."""
+    return max(descriptors, default=FIRST_DESCRIPTOR) < FIRST_DESCRIPTOR
+
+
+def _poll_real(masks: dict[int, int], seconds: float | None) -> list[tuple[int, int]]:
+    if _real_poll is None:
+        raise NotSimulated("real and simulated sockets cannot be watched together: create them inside the program")
+    poller = _real_poll()
+    for descriptor, mask in masks.items():
+        poller.register(descriptor, mask)
+    return [*poller.poll(None if seconds is None else seconds * 1000)]
