@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
 from collections.abc import Coroutine, Mapping, Sequence
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from mesh.transport.base import SECOND
@@ -13,10 +15,10 @@ from sim.base.faults import Fault
 from sim.base.place import from_the_app
 from sim.machine.machine import Machine, Process
 from sim.machine.storage import Fate
-from sim.node import SimNode
+from sim.node import Disks, SimNode
 from sim.process.entry_point import EntryPoint
-from sim.process.files import OpenFiles
 from sim.process.modules import Globals, close_log_handlers
+from sim.process.open_files import OpenFiles
 from sim.process.scheduler import MainThread
 from sim.process.signals import Signals
 from sim.process.threads import join_all
@@ -83,6 +85,17 @@ class Host(SimNode["Node"]):
             own: Process = self.inside.env.process
             return own
         return next((sibling for sibling in self.process.siblings if sibling.event_loop.is_running()), self.process)
+
+    def path(self, name: str | os.PathLike[str]) -> Path:
+        """Return where the test finds the file that this host knows as ``name``. It need not exist yet.
+
+        With ``World(disks=True)`` it is in a temporary folder, which is deleted when the world ends.
+        """
+        if (files := self.machine.files) is None:
+            return Path(name).absolute()
+        if self._world.loop.is_closed():
+            raise ValueError(f"the disk of {self.name} has ended with its world: read it inside `with World()`")
+        return files.real_path(str(Path(files.folder.project, name)))
 
     # -- start -----------------------------------------------------------------------------------------------------
 
@@ -162,6 +175,15 @@ class Host(SimNode["Node"]):
     def _end(self, *, power: bool, fates: Sequence[Fate], kind: str) -> Fault:
         self._world.start_hosts()
         return super()._end(power=power, fates=fates, kind=kind)
+
+    def _lose_power(self, disk: Disks) -> None:
+        super()._lose_power(disk)
+        if (files := self.machine.files) is None:
+            return
+        if disk in ("wiped", "replaced"):
+            files.wipe()
+        else:
+            self._world.count("files.damaged", len(files.cut_power(None if disk == "drawn" else Fate(disk))))
 
     def signal(self, number: int) -> None:
         """Send a signal, such as ``signal.SIGHUP``. Its handler runs when time next passes."""

@@ -37,7 +37,7 @@ class SimNode(NodeFaults, Generic[P]):
         self._options = options
         self.node: P
         self._env: SimEnv
-        self._down: Fault | None = None  # what ended it, until it runs again
+        self._down: Fault | None = None  # what ended it last
         self._spared = False  # a replay left its last crash out
         self.started = False
 
@@ -117,14 +117,16 @@ class SimNode(NodeFaults, Generic[P]):
         """
         fates: Sequence[Fate] = POWER_CUT if disk in ("drawn", "wiped", "replaced") else (Fate(disk),)
         fault = self._end(power=True, fates=fates, kind="crash")
-        if fault.muted:
-            return fault
+        if not fault.muted:
+            self._lose_power(disk)
+        return fault
+
+    def _lose_power(self, disk: Disks) -> None:
         self.machine.disk.power_cut()
         if disk in ("wiped", "replaced"):
             self._world.lost_disk(self, disk)  # first: an oracle looks at what is lost with it
             self.machine.disk.wipe(keep_keys=disk == "wiped")
             self._world.count(f"disk.{disk}")
-        return fault
 
     def kill(self) -> Fault:
         """Kill the process, like ``kill -9``. The kernel closes its connections, and no ``finally`` block runs."""
@@ -180,9 +182,10 @@ class SimNode(NodeFaults, Generic[P]):
         if self._spared and self.alive:
             self._spared = False  # the replay left its crash out
             return
+        down = self._down
         self._world.launch([self])
-        if self._down is not None:
-            down, self._down = self._down, None
+        if down is not None:
+            down.undo_with(lambda: None)  # another fault may have ended the new process while it started
             down.remove()
         self._world.count("restart")
 

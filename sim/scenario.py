@@ -48,6 +48,7 @@ class Scenario:
         seeds: Iterable[int],
         program: Callable[..., Any] | None,
         options: dict[str, Any],
+        disks: bool = False,
     ) -> None:
         functools.update_wrapper(self, story)
         self.takes, self.others = _arguments(story)
@@ -56,6 +57,7 @@ class Scenario:
         self.module = story.__module__
         self.file = inspect.getsourcefile(story) or ""
         self.program, self.options = program, options
+        self.disks = disks
 
     @property
     def needs_pytest(self) -> bool:
@@ -121,7 +123,7 @@ class Scenario:
 
     def world(self, seed: int, plan: Plan | None = None, *, keep_trace: bool = False) -> World[Any]:
         """A world for it, in which nobody is yet."""
-        return World(seed, program=self.program, keep_trace=keep_trace, plan=plan)
+        return World(seed, program=self.program, keep_trace=keep_trace, plan=plan, disks=self.disks)
 
     def populate(self, world: World[Any]) -> None:
         """Spawn its nodes, unless they are there."""
@@ -149,18 +151,23 @@ def scenario(story: Story, /) -> Any: ...
 
 @overload
 def scenario(
-    *, nodes: int = 0, seeds: Iterable[int] = range(3), program: Callable[..., Any] | None = None, **options: Any
+    *,
+    nodes: int = 0,
+    seeds: Iterable[int] = range(3),
+    program: Callable[..., Any] | None = None,
+    disks: bool = False,
+    **options: Any,
 ) -> Callable[[Story], Any]: ...
 
 
 def scenario(
     story: Story | None = None, /, *, nodes: int = 0, seeds: Iterable[int] = range(3),
-    program: Callable[..., Any] | None = None, **options: Any,
+    program: Callable[..., Any] | None = None, disks: bool = False, **options: Any,
 ) -> Any:  # fmt: skip
     """Decorator: turn a function of a ``World`` into a scenario. Under pytest it is a test for each of ``seeds``.
 
     The world starts with ``nodes`` nodes; with ``nodes=0`` the function spawns its own. ``options`` are keyword
-    arguments for the nodes. ``program`` replaces ``Node``.
+    arguments for the nodes. ``program`` replaces ``Node``. ``disks`` gives each host its own files, as in ``World``.
     """
 
     def wrap(story: Story) -> Any:
@@ -170,7 +177,7 @@ def scenario(
             raise TypeError(
                 f"{story.__name__} has to be a function that returns: `def` or `async def`, without `yield`"
             )
-        made = Scenario(story, nodes, seeds, program, options)
+        made = Scenario(story, nodes, seeds, program, options, disks)
         is_test = "pytest" in sys.modules and story.__name__.startswith("test")
         return _test_of(made) if is_test else made
 
@@ -235,7 +242,7 @@ def _test_of(made: Scenario) -> Any:
 
 def _in_a_world(made: Scenario, drawn: Story) -> Story:
     """What Hypothesis runs for each example of a story: it is given a seed for the world."""
-    example = Scenario(drawn, made.nodes, made.seeds, made.program, made.options)
+    example = Scenario(drawn, made.nodes, made.seeds, made.program, made.options, made.disks)
 
     @functools.wraps(drawn)
     def tell(*positional: Any, **named: Any) -> None:

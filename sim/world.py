@@ -15,6 +15,7 @@ from contextlib import nullcontext, redirect_stderr, redirect_stdout, suppress
 from functools import cached_property, partial
 from io import StringIO
 from types import TracebackType
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Generic, Literal, cast, get_args, overload
 
 from mesh.base.escaping import escape
@@ -32,10 +33,11 @@ from sim.loop.clock import EPOCH
 from sim.loop.signatures import Memory, StandIn
 from sim.loop.unhandled import parts_of
 from sim.machine.ambient import REPLACEMENTS, Ambient, Logged
+from sim.machine.file_system import FileSystem
 from sim.machine.machine import Machine
 from sim.machine.network import Network
 from sim.node import SimNode
-from sim.process import locks, sockets, sqlite  # noqa: F401 - they add their stand-ins
+from sim.process import files, locks, sockets, sqlite  # noqa: F401 - they add their stand-ins
 from sim.process.entry_point import Main, entry_point
 from sim.process.event_loop import WorldLoop
 from sim.process.scheduler import Scheduler
@@ -88,6 +90,7 @@ class World(Course, Trouble, Generic[P]):
     - ``latency``: the minimum and mean delay of the network, in seconds.
     - ``invited``: each node gets an invitation instead of the secret, as a writer or with ``spawn(role="reader")``.
     - ``skip_idle``: time jumps while only the upkeep of nodes runs. By default it does in a world with a ``host``.
+    - ``disks``: each host has its own copy of the working directory, and a power cut loses what it has not synced.
 
     The end of the block raises ``NodeFailed`` for an unhandled exception in a node, and ``NeverFired`` for a fault that
     the test asked for and that had no effect.
@@ -109,11 +112,13 @@ class World(Course, Trouble, Generic[P]):
         plan: Plan | None = None,
         invited: bool = False,
         skip_idle: bool | None = None,
+        disks: bool = False,
     ) -> None:
         Course.__init__(self)
         Trouble.__init__(self)
         self.seed = Seed(seed)
         self._is_invited = invited
+        self._project = str(Path.cwd().resolve()) if disks else None
         self.plan = plan or Plan()
         self.loop: WorldLoop = WorldLoop(self.seed.stream("sched") if order == "random" else None)
         self.trace = Trace(keep_trace)
@@ -220,7 +225,10 @@ class World(Course, Trouble, Generic[P]):
             raise TypeError("args, reload and share are lists of strings")
         entry = entry_point(main, reload, share)
         self._ambient.generators.seed_all()
-        host = Host(self, self._new_machine(name), entry, args, environ or {})
+        machine = self._new_machine(name)
+        if self._project is not None:
+            machine.files = FileSystem(self.loop, self._project, self.seed.stream(f"files/{name}"))
+        host = Host(self, machine, entry, args, environ or {})
         self.nodes.append(cast("SimNode[P]", host))
         if self.skip_idle is None:
             self.skip_idle = True
@@ -479,6 +487,9 @@ class World(Course, Trouble, Generic[P]):
                 detach_agents(getattr(node, "node", None))
         self._end_threads()
         self.loop.close()
+        for node in self.nodes:
+            if node.machine.files is not None:
+                node.machine.files.wipe()
         REPLACEMENTS.release(self._ambient)
         RECENT.extend(map(escape, [*logged_lines(self.logged), *self.warnings]))
         for line in (*self._ambient.left_out(), *self.warnings):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import sys
 import sysconfig
 import traceback
@@ -12,7 +13,7 @@ from sim.base.errors import NotSimulated, SimError
 _HERE = Path(__file__).parents[1]  # the simulator
 _LIBRARY = (
     *(sysconfig.get_path(each) for each in ("stdlib", "purelib", "platlib")),
-    *(str(_HERE.parent / each) for each in ("sim", "mesh", "transport", "crdt")),
+    *(f"{_HERE.parent / each}{os.sep}" for each in ("sim", "mesh", "transport", "crdt")),
     str(Path(sys.base_exec_prefix, "DLLs")),  # Python's compiled modules on Windows
     "<frozen",
 )

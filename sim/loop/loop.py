@@ -51,7 +51,7 @@ class SimLoop(Border):
     """The event loop of a world, in virtual time. ``picks`` chooses among ready tasks; ``None`` runs them in order.
 
     Internal: ``calendar``, ``timers``, ``tasks``, ``machines``, ``graveyard``, ``skipped``, ``has_ready``, ``thread``,
-    ``add_timer``, ``on_wait``, ``on_send``, ``next_number``, ``outside``.
+    ``add_timer``, ``on_wait``, ``on_send``, ``on_call``, ``next_number``, ``outside``.
     """
 
     __slots__ = ("_instant_began", "_upkeep_at", "calendar", "now", "steps")  # faster than a dict of over 30 entries
@@ -86,6 +86,8 @@ class SimLoop(Border):
         # Called with True before a handle runs and with False after it; without a handle where a thread waits.
         self.on_wait: Callable[[Owner | None, asyncio.Handle | None, bool], None] | None = None
         self.on_send: Callable[[], None] | None = None  # called when a program writes to a TCP socket
+        # Called before (False) and after (True) a call that changes a file, with its name and whether it may pause.
+        self.on_call: Callable[[Owner, str, bool, bool], None] | None = None
 
     # -- time ------------------------------------------------------------------------------------------------------
 

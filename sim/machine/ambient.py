@@ -45,6 +45,7 @@ from sim.machine.machine import Process
 REPEATS_MAX = 20  # lines of one text that nodes log in one world; what follows is counted
 TEXTS_MAX = 10_000  # different ones that are counted; others are all shown
 LOGGED_MAX = 1000  # errors kept: the first ones
+WRITTEN_MAX = 5  # real files that get a warning each
 # Clocks that time the test itself, or its real waits. They are simulated only while the world's time passes.
 STOPWATCHES = (
     ("_pytest.timing", "time"),
@@ -78,6 +79,7 @@ class Ambient:
         self.is_logging = False  # whether a record of ``logging`` is being made
         self.logged: list[Logged] = []
         self.warnings: dict[str, str] = {}  # by subject
+        self._written: set[str] = set()
         self._said: dict[tuple[str, str], int] = {}  # what nodes logged, by logger and text, and how often
 
     def wall(self, clock: str = "") -> int:
@@ -128,11 +130,17 @@ class Ambient:
         task = asyncio.current_task() if is_of_test else None  # the test's own coroutine may expect the error
         self._loop.tasks.unhandled.add(owner, "the program needs what is not simulated", error, if_it_ends=task)
 
-    def on_unsimulated(self, what: str, target: object) -> None:
-        """List a machine's first use of files, or of a C driver."""
-        machine = _machine_name()
-        if machine and what not in self.warnings and (line := unsimulated.describe(what, machine, target)):
-            self.warnings[what] = line
+    def on_unsimulated(self, what: str, path: str = "") -> None:
+        """List a machine's first use of real files, or of a C driver."""
+        if (machine := _machine_name()) and what not in self.warnings:
+            self.warnings[what] = unsimulated.describe(what, machine, path)
+
+    def on_shared_write(self, path: str) -> None:
+        """List the first write to each real file, for the first few of them."""
+        if (machine := _machine_name()) and path not in self._written and len(self._written) < WRITTEN_MAX:
+            subject = f"write {path}" if self._written else unsimulated.FILES  # the first replaces the general warning
+            self.warnings[subject] = unsimulated.describe_write(machine, path)
+            self._written.add(path)
 
     @property
     def steps(self) -> int:
@@ -256,7 +264,7 @@ class _Replacements:
             self._redirects.append(redirect(original, answer))
         else:
             answer = self._answers[id(original)] = make(original)
-        self._set(module, name, answer)
+            self._set(module, name, answer)
 
     def _install(self) -> None:
         clocks: dict[str, Callable[..., float]] = {
@@ -283,8 +291,8 @@ class _Replacements:
         for name in ("_generate_time_safe", "_last_timestamp", "_last_timestamp_v6", "_last_timestamp_v7"):
             if hasattr(uuid, name):  # ids from the clock are made in Python, and do not follow those made before
                 self._set(uuid, name, None)
-        for owner, name, what in unsimulated.entry_points():
-            self._replace(owner, name, partial(self._listing, what))
+        for driver in unsimulated.drivers():
+            self._replace(driver, "connect", partial(self._listing, driver.__name__))
         self._set(NotSimulated, "_observer", self._on_refusal)
         for name in random.__all__:
             if isinstance(getattr(getattr(random, name), "__self__", None), Random):
@@ -321,7 +329,7 @@ class _Replacements:
     def _listing(self, what: str, original: Callable[..., Any]) -> Callable[..., Any]:
         def use(*args: Any, **options: Any) -> Any:
             if (world := self._around()) is not None:
-                world.on_unsimulated(what, args[0] if args else None)
+                world.on_unsimulated(what)
             return original(*args, **options)
 
         return use

@@ -15,6 +15,7 @@ from sim.base.occurrence import OWNER, Occurrence
 from sim.base.seed import Seed, Source
 from sim.loop.clock import Readings, WallClock
 from sim.loop.loop import SimLoop
+from sim.machine.file_system import FileSystem
 from sim.machine.storage import Disk
 
 if TYPE_CHECKING:
@@ -30,8 +31,8 @@ class Machine:
     """What stays when its process dies. ``address`` is its only interface beside loopback."""
 
     __slots__ = (
-        "_next_port", "address", "clock", "disk", "doors", "epoch", "loop", "name", "powered", "process",
-        "readings", "seed", "slowness", "step",
+        "_next_port", "address", "clock", "disk", "doors", "epoch", "files", "loop", "name", "powered",
+        "process", "readings", "seed", "slowness", "step",
     )  # fmt: skip
 
     def __init__(self, name: str, address: str, loop: SimLoop, seed: Seed) -> None:
@@ -42,6 +43,7 @@ class Machine:
         self.clock = WallClock()
         self.readings = Readings()
         self.disk = Disk(seed.stream(f"disk/{name}"))
+        self.files: FileSystem | None = None  # of a host in a world with disks
         self.powered = True
         self.epoch = 0  # processes started so far
         self.process: Process | None = None

@@ -1,59 +1,37 @@
-"""Files are real. But a process that ends loses its buffers and its locks, and waits for a lock in virtual time."""
+"""Opening, writing, syncing and locking files. A process waits for a lock or a slow disk in virtual time."""
 
 from __future__ import annotations
 
-import builtins
 import errno
 import io
+import mmap
 import os
+import stat
 import time
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
 from importlib import import_module
 from importlib.util import find_spec
 from typing import Any
-from weakref import WeakKeyDictionary
 
-from sim.machine.machine import Process
-from sim.process.scheduler import Scheduler, ThreadEnded
+from sim.machine.ambient import REPLACEMENTS
+from sim.machine.folder import status_of
+from sim.machine.machine import Machine, Process
+from sim.machine.unsimulated import FILES
+from sim.process.open_files import Descriptor, OpenFiles
+from sim.process.paths import Target, changing, files_with_disk, locate, really, touch
+from sim.process.scheduler import Scheduler
 from sim.process.stand_ins import Function, stand_in
 
 LOCK_POLL_S = 0.01
 LOCKING_TRIES = 10  # of ``msvcrt.locking``, a second apart
+SHOWN_BYTES_MAX = 120  # of a write, in the report
 _LOCKS: Any = import_module("fcntl" if find_spec("fcntl") else "msvcrt")
-
-
-class OpenFiles:
-    """The files that one process writes or has locked."""
-
-    def __init__(self, process: Process) -> None:
-        self.written: WeakKeyDictionary[Any, None] = WeakKeyDictionary()
-        self.locked: dict[int, tuple[os.stat_result, Callable[[], object]]] = {}  # by descriptor, with its release
-        process.on_end[self._abandon] = None
-
-    @staticmethod
-    def of(process: Process) -> OpenFiles:
-        if OpenFiles not in process.locals:
-            process.locals[OpenFiles] = OpenFiles(process)
-        files: OpenFiles = process.locals[OpenFiles]
-        return files
-
-    def flush(self) -> None:
-        """As Python does when a program exits."""
-        for file in [*self.written]:
-            with suppress(OSError, ValueError):
-                file.flush()
-
-    def _abandon(self, _: Process) -> None:
-        for descriptor, (status, unlock) in self.locked.items():
-            with suppress(OSError):
-                if os.path.samestat(os.fstat(descriptor), status):  # else it was closed, and is another file's now
-                    unlock()
-        for file in [*self.written]:
-            with suppress(OSError, ValueError, AttributeError):
-                buffer = getattr(file, "buffer", file)
-                getattr(buffer, "raw", buffer).close()
+_WRITES = os.O_WRONLY | os.O_RDWR | os.O_CREAT
+_EXCLUSIVE = os.O_CREAT | os.O_EXCL
+_NO_FOLLOW = getattr(os, "O_NOFOLLOW", 0)
+_SYNCED = getattr(os, "O_SYNC", 0) | getattr(os, "O_DSYNC", 0)
 
 
 def _host(scheduler: Scheduler) -> Process | None:
@@ -61,18 +39,194 @@ def _host(scheduler: Scheduler) -> Process | None:
     return process if process is not None and process.is_hosted else None
 
 
-@stand_in(builtins, "open")
-@stand_in(io, "open")
-def _open(scheduler: Scheduler, original: Function, file: Any, mode: str = "r", *args: Any, **options: Any) -> Any:
-    is_written = bool(set(mode) & set("wax+"))
-    if is_written and scheduler.is_closed:
-        raise ThreadEnded  # a ``finally`` block of a process that has ended
-    if is_written:  # reads also fill the caches of libraries, once in a Python process
-        scheduler.let_others_run()
-    opened = original(file, mode, *args, **options)
-    if is_written and (process := _host(scheduler)) is not None:
-        OpenFiles.of(process).written[opened] = None
+# -- opening -----------------------------------------------------------------------------------------------------------
+
+
+@stand_in(io, "open")  # which is also the built-in ``open``
+def _open(scheduler: Scheduler, original: Function, file: Any, *args: Any, **options: Any) -> Any:
+    if (process := scheduler.process) is None:
+        return original(file, *args, **options)
+    if options.get("opener") is None and len(args) < 7:  # the eighth parameter
+        options["opener"] = partial(os.open, mode=0o666)
+    opened = original(file, *args, **options)
+    files, raw = OpenFiles.of(process), getattr(opened, "buffer", opened)
+    if getattr(raw, "raw", raw).closefd:
+        files.bare.discard(opened.fileno())
+    if process.is_hosted and (opened.writable() or opened.fileno() in files.descriptors):
+        files.objects[opened] = None
     return opened
+
+
+@stand_in(os, "open")
+def _open_descriptor(
+    scheduler: Scheduler, original: Function, path: Any, flags: int, mode: int = 0o777, *, dir_fd: int | None = None
+) -> int:
+    if (process := scheduler.process) is None:
+        descriptor: int = original(path, flags, mode, dir_fd=dir_fd)
+        return descriptor
+    target = locate(scheduler, path, dir_fd, follow=not flags & _NO_FOLLOW and flags & _EXCLUSIVE != _EXCLUSIVE)
+    if target.disk is None and target.is_data and REPLACEMENTS.running is not None:
+        REPLACEMENTS.running.on_unsimulated(FILES, target.name)
+    call = "truncate" if flags & os.O_TRUNC else "open"
+    # A read is no place for a fault: reads also fill the caches of libraries, once in a Python process.
+    with changing(scheduler, call, target) if flags & _WRITES else nullcontext():
+        with really(scheduler, target):
+            descriptor, is_changed = _open_target(original, target, flags, mode)
+        _add_descriptor(OpenFiles.of(process), descriptor, target, flags)
+        if is_changed:
+            touch(scheduler, descriptor)
+    return descriptor
+
+
+def _open_target(original: Function, target: Target, flags: int, mode: int) -> tuple[int, bool]:
+    """Return the descriptor, and whether this has created or truncated a file on a host's disk."""
+    if (disk := target.disk) is None:
+        return original(target.real, flags, mode, dir_fd=target.dir_fd), False
+    if not flags & _WRITES:
+        return original(disk.folder.for_reading(target.real), flags, mode), False
+    is_new = status_of(target.real) is None
+    disk.folder.fill(target.real)
+    disk.cache.before_write(target.real)
+    descriptor = original(target.real, flags, mode)
+    if is_new:
+        disk.cache.created(target.real)
+    if flags & os.O_TRUNC:
+        disk.cache.truncated(os.fstat(descriptor).st_ino, 0)
+    return descriptor, is_new or bool(flags & os.O_TRUNC)
+
+
+def _add_descriptor(files: OpenFiles, descriptor: int, target: Target, flags: int) -> None:
+    status = os.fstat(descriptor)
+    is_own = target.disk is not None
+    files.descriptors.pop(descriptor, None)
+    if stat.S_ISDIR(status.st_mode) or (stat.S_ISREG(status.st_mode) and target.is_data):
+        files.descriptors[descriptor] = Descriptor(target.path, target.name, flags, status, is_own)
+    if is_own:
+        files.bare.add(descriptor)
+    if is_own and flags & os.O_RDWR:
+        files.mappable[status.st_ino] = None
+
+
+@stand_in(os, "close")
+def _close(scheduler: Scheduler, original: Function, fd: int) -> None:
+    if (files := files_with_disk(scheduler)) is not None:
+        files.bare.discard(fd)
+    original(fd)
+
+
+# -- writing -----------------------------------------------------------------------------------------------------------
+
+
+def _entry(scheduler: Scheduler, file: Any) -> Descriptor | None:
+    """What the calling process knows of this descriptor or file object."""
+    process = scheduler.process
+    return None if process is None else OpenFiles.of(process).find(_descriptor(file))
+
+
+def _descriptor(file: Any) -> int:
+    return file if isinstance(file, int) else int(file.fileno())
+
+
+def _machine(scheduler: Scheduler) -> Machine:
+    assert scheduler.process is not None
+    return scheduler.process.machine
+
+
+@stand_in(io.FileIO, "write")
+@stand_in(os, "write", "pwrite", "writev", "sendfile")
+def _write(scheduler: Scheduler, original: Function, file: Any, /, *args: Any, **options: Any) -> Any:
+    """Nothing waits here, since the buffer of a file holds a real lock meanwhile."""
+    if (entry := _entry(scheduler, file)) is None:
+        return original(file, *args, **options)
+    if entry.is_own:
+        _fail_if_asked(scheduler)
+    count = original(file, *args, **options)
+    if entry.is_own:
+        touch(scheduler, _descriptor(file))
+    if entry.is_own and entry.flags & _SYNCED:
+        _store(scheduler, entry.status.st_ino)
+    if count:
+        start = f": {bytes(args[0])[:SHOWN_BYTES_MAX]!r}" if isinstance(args[0], bytes | memoryview) else ""
+        scheduler.report("file", f"write {count} bytes to {entry.name}{start}")
+        scheduler.after_call("write", may_pause=False)
+    return count
+
+
+@stand_in(io.FileIO, "truncate")
+@stand_in(os, "ftruncate")
+def _truncate(scheduler: Scheduler, original: Function, file: Any, /, *size: int | None) -> Any:
+    result = original(file, *size)
+    if (entry := _entry(scheduler, file)) is not None:
+        length = os.fstat(_descriptor(file)).st_size
+        if entry.is_own and (disk := _machine(scheduler).files) is not None:
+            disk.cache.truncated(entry.status.st_ino, length)
+            touch(scheduler, _descriptor(file))
+        scheduler.report("file", f"truncate {entry.name} to {length} bytes")
+        scheduler.after_call("truncate", may_pause=False)
+    return result
+
+
+def _fail_if_asked(scheduler: Scheduler) -> None:
+    if (reason := _machine(scheduler).disk.refusal()) is not None:
+        raise OSError(errno.ENOSPC, reason)
+
+
+def wait_for_disk(process: Process) -> None:
+    """Take the time that ``slow_disk`` adds."""
+    if delay_ns := process.machine.slowness(process.stream("files")):
+        time.sleep(delay_ns / 1e9)
+
+
+# -- syncing -----------------------------------------------------------------------------------------------------------
+
+
+@stand_in(os, "fsync", "fdatasync")
+def _sync(scheduler: Scheduler, original: Function, fd: Any) -> None:
+    if (process := scheduler.process) is None:
+        original(fd)
+        return
+    entry = _entry(scheduler, fd)
+    scheduler.before_call("fsync")
+    # The real call would only take time. A descriptor from ``os.dup`` has no entry, but its inode is known.
+    if process.machine.files is not None and (entry is None or entry.is_own):
+        number = os.fstat(_descriptor(fd)).st_ino
+        _fail_if_asked(scheduler)
+        wait_for_disk(process)
+        _store(scheduler, number)
+    else:
+        original(fd)
+    scheduler.report("file", "fsync" if entry is None else f"fsync {entry.name}")
+    scheduler.after_call("fsync")
+
+
+def _store(scheduler: Scheduler, number: int) -> None:
+    machine = _machine(scheduler)
+    if machine.disk.lying:
+        machine.disk.on_lie()
+    elif machine.files is not None:
+        with scheduler.loop.outside():
+            machine.files.cache.sync(number)
+
+
+@stand_in(os, "sync")
+def _sync_all(scheduler: Scheduler, original: Function) -> None:
+    if (files := files_with_disk(scheduler)) is None or files.disk is None:
+        original()
+        return
+    with scheduler.loop.outside():
+        files.disk.cache.sync_all()
+
+
+@stand_in(mmap.mmap, "flush")
+def _sync_mapping(scheduler: Scheduler, original: Function, *args: Any, **options: Any) -> Any:
+    """A mapping does not reveal its file, so this syncs all that could be it."""
+    if (files := files_with_disk(scheduler)) is not None:
+        for number in files.mappable:
+            _store(scheduler, number)
+    return original(*args, **options)
+
+
+# -- locking -----------------------------------------------------------------------------------------------------------
 
 
 def _note_lock(scheduler: Scheduler, descriptor: int, unlock: Callable[[], object], *, is_held: bool) -> None:

@@ -61,6 +61,7 @@ class Scheduler:
         self.threads: dict[SimThread, None] = {}
         self.is_closed = False
         self.handed_over: WeakSet[Coroutine[Any, Any, Any]] = WeakSet()  # by threads to their event loops
+        self.report: Callable[[str, str], None] = lambda kind, text: None  # adds a row to the report of the run
         self._of_test: dict[object, Any] = {}
 
     @staticmethod
@@ -106,6 +107,28 @@ class Scheduler:
         if isinstance(thread := self.current, OsThread):
             thread.wake()
             thread.block()
+
+    def before_call(self, name: str) -> None:
+        """The calling code is about to change a file or to call SQLite. A fault may stop it here, in any thread."""
+        if isinstance(thread := self.current, OsThread):
+            thread.wake()
+            thread.give_way()
+        self._on_call(name, is_over=False, may_pause=True)
+
+    def after_call(self, name: str, *, may_pause: bool = True) -> None:
+        self._on_call(name, is_over=True, may_pause=may_pause)
+
+    def _on_call(self, name: str, *, is_over: bool, may_pause: bool) -> None:
+        if (process := self.process) is None:
+            return
+        if not process.alive:
+            self.caller().halt()  # it has crashed its own machine
+        if self.loop.on_call is not None and not process.stops:
+            self.loop.on_call(process, name, is_over, may_pause)
+            if process.stops:
+                thread = self.caller()
+                thread.wake(0)
+                thread.give_way()
 
     def close(self) -> None:
         """End all threads, also those of crashed processes. No code of an app runs, not even a ``finally`` block."""
@@ -206,17 +229,21 @@ class SimThread:
 
     def block(self) -> None:
         """End its turn, and return after the next ``wake``."""
-        if not self.scheduler.is_closed:
-            self._switch_out()
-        if (on_wait := self.scheduler.loop.on_wait) is not None and self.process is not None and self.process.alive:
+        self.give_way()
+        if (on_wait := self.scheduler.loop.on_wait) is not None and self.process is not None:
             on_wait(self.process, None, True)
             if self.process.stops:  # a fault has struck here
                 self.wake(0)
-                self._switch_out()
-        if self.scheduler.is_closed:
-            self._leave_closed_world()
+                self.give_way()
         while self.interruptions:
             self.interruptions.pop(0)()
+
+    def give_way(self) -> None:
+        """The same, at a place that does not count as a wait of the app."""
+        if not self.scheduler.is_closed:
+            self._switch_out()
+        if self.scheduler.is_closed:
+            self._leave_closed_world()
 
     def _leave_closed_world(self) -> None:
         """Does not return."""

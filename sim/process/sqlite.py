@@ -1,40 +1,74 @@
 """SQLite is real. But it waits for its locks in virtual time, and a process that ends loses its transactions.
 
-SQLite's own wait sleeps in C, where the thread that holds the lock would never get a turn.
+SQLite's own wait sleeps in C, where the thread that holds the lock would never get a turn. On a host's disk, a
+commit survives a power cut.
 """
 
 from __future__ import annotations
 
+import os
+import re
 import sqlite3
 import threading
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
-from functools import lru_cache
-from typing import Any, Literal
+from functools import lru_cache, partial
+from typing import Any, Literal, NamedTuple
+from urllib.parse import unquote, urlsplit
 from weakref import WeakSet
 
+from sim.machine.ambient import REPLACEMENTS
 from sim.machine.machine import Process
+from sim.process.files import wait_for_disk
+from sim.process.open_files import close_later
+from sim.process.paths import locate, warn_if_shared
 from sim.process.scheduler import Scheduler
+from sim.process.sqlite_functions import simulate_functions
 from sim.process.stand_ins import Function, stand_in
 
 PAUSE_S = (0.001, 0.1)  # the first and the longest between two tries, as in SQLite's busy handler
 _PARAMETERS = ("database", "timeout", "detect_types", "isolation_level", "check_same_thread", "factory")
+_WRITES = re.compile(r"\s*(INSERT|UPDATE|DELETE|REPLACE|CREATE|DROP|ALTER)\b", re.IGNORECASE)
+_OTHER_FILE = re.compile(  # the statement, and the text or parameter that names the file
+    r"""((?:^|;)\s*(?:ATTACH(?:\s+DATABASE)?|VACUUM(?:\s+\w+)?\s+INTO)\s+)('(?:[^']|'')*'|"[^"]*"|[?:@$]\w*)""",
+    re.IGNORECASE,
+)
 
 
 class _Connection(sqlite3.Connection):
     _timeout_s = 0.0
     _thread: int | None = None  # checked here instead of in C, so that a crash can roll back from any thread
+    _has_writes = False  # that are not committed yet
+    _is_on_disk = False  # of a host
+    _is_in_memory = False
+    _has_disk = False  # its machine has one
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
         self._cursors: WeakSet[sqlite3.Cursor] = WeakSet()
 
     def _call(self, method: Function, *args: Any) -> Any:
+        """Run a statement or a commit. Faults may strike before it, and after it if it has committed a write."""
         if self._thread not in (None, threading.get_ident()):
             raise sqlite3.ProgrammingError("SQLite objects created in a thread can only be used in that same thread")
-        if (scheduler := Scheduler.here()) is not None:
-            scheduler.let_others_run()
+        if (scheduler := Scheduler.here()) is None or (process := scheduler.process) is None:
+            return self._retry(method, *args)
+        scheduler.before_call("a statement" if args else "the commit")
+        is_write = bool(_WRITES.match(args[0])) if args else self._has_writes
+        if is_write and self._is_on_disk and process.machine.disk.refusal() is not None:
+            raise _full_disk()
+        changes = self.total_changes
+        result = self._retry(method, *args)
+        self._has_writes |= is_write or self.total_changes != changes
+        if self._has_writes and not self.in_transaction:
+            self._has_writes = False
+            scheduler.after_call("the commit")
+            if self._is_on_disk:
+                wait_for_disk(process)
+        return result
+
+    def _retry(self, method: Function, *args: Any) -> Any:
         changes = self.total_changes
         waited_s = 0.0
         pause_s = PAUSE_S[0]
@@ -57,6 +91,10 @@ class _Connection(sqlite3.Connection):
             cursor.execute("PRAGMA busy_timeout = 0")
             self._timeout_s = timeout_ms / 1000 or self._timeout_s
 
+    def set_trace_callback(self, trace_callback: Callable[[str], object] | None) -> None:
+        """A connection has only one, which the report needs too."""
+        super().set_trace_callback(partial(_on_statement, trace_callback))
+
     def cursor(self, factory: Any = sqlite3.Cursor) -> Any:
         cursor = super().cursor(_extended(factory, _Cursor))
         self._cursors.add(cursor)
@@ -74,6 +112,10 @@ class _Connection(sqlite3.Connection):
     def commit(self) -> None:
         self._call(super().commit)
 
+    def rollback(self) -> None:
+        self._has_writes = False
+        super().rollback()
+
     def __exit__(self, *error: Any) -> Literal[False]:
         try:
             if error[0] is None:
@@ -86,6 +128,8 @@ class _Connection(sqlite3.Connection):
 class _Cursor(sqlite3.Cursor):
     def _run(self, method: Function, sql: str, *args: Any) -> Any:
         connection: Any = self.connection
+        if connection._has_disk:
+            sql = _OTHER_FILE.sub(r"\1host_path(\2)", sql)
         connection._call(method, sql, *args)
         connection._take_timeout(sql)
         return self
@@ -108,25 +152,88 @@ def _extended(factory: Any, ours: type) -> Any:
     return ours if issubclass(ours, factory) else type(factory.__name__, (factory, ours), {})
 
 
+def _on_statement(tracer_of_app: Callable[[str], object] | None, sql: str) -> None:
+    if (scheduler := Scheduler.here()) is not None:
+        scheduler.report("sql", sql.strip())
+    if tracer_of_app is not None:
+        tracer_of_app(sql)
+
+
+def _full_disk() -> sqlite3.OperationalError:
+    error = sqlite3.OperationalError("database or disk is full")
+    error.sqlite_errorcode = sqlite3.SQLITE_FULL
+    error.sqlite_errorname = "SQLITE_FULL"
+    return error
+
+
 @stand_in(sqlite3, "connect")
-@stand_in(sqlite3.dbapi2, "connect")
 def _connect(scheduler: Scheduler, original: Function, *args: Any, **options: Any) -> Any:
     given = dict(zip(_PARAMETERS, args, strict=False)) | options
     process, factory = scheduler.process, given.get("factory", sqlite3.Connection)
     if process is None or len(args) > len(_PARAMETERS) or not isinstance(factory, type):
         return original(*args, **options)
+    database = _locate(scheduler, os.fsdecode(given.pop("database")))
     ours = {"timeout": 0, "check_same_thread": False, "factory": _extended(factory, _Connection)}
-    connection = original(given.pop("database"), **given | ours)
+    connection = original(database.real, **given | ours)
     connection._timeout_s = given.get("timeout", 5.0)
     connection._thread = threading.get_ident() if given.get("check_same_thread", True) else None
+    connection._is_on_disk = database.is_on_disk
+    connection._is_in_memory = database.is_in_memory
+    if process.machine.files is not None:
+        _simulate(connection)
+    elif REPLACEMENTS.running is not None:
+        REPLACEMENTS.running.on_unsimulated("sqlite3")
+    connection.set_trace_callback(None)
     process.locals.setdefault(_Connection, WeakSet()).add(connection)
-    process.on_end[_roll_back] = None
+    process.on_end[_abandon] = None
     return connection
 
 
-def _roll_back(process: Process) -> None:
+class _Database(NamedTuple):
+    real: str
+    is_on_disk: bool = False
+    is_in_memory: bool = False
+
+
+def _locate(scheduler: Scheduler, name: str) -> _Database:
+    """Find the file of a database's name or URI."""
+    uri = urlsplit(name) if name.startswith("file:") else None
+    path, query = (name, "") if uri is None else (unquote(uri.path), uri.query)
+    if path in ("", ":memory:") or "mode=memory" in query:
+        return _Database(name, is_in_memory=True)
+    target = locate(scheduler, path)
+    if target.disk is None:
+        if "mode=ro" not in query:
+            warn_if_shared(target)
+        return _Database(name if uri is not None else target.real)
+    real = target.disk.real_path(target.path)
+    with scheduler.loop.outside():
+        target.disk.cache.leave_to_database(str(real))
+    return _Database(str(real) if uri is None else f"{real.as_uri()}?{query}", is_on_disk=True)
+
+
+def _simulate(connection: _Connection) -> None:
+    """For a connection of a host with a disk."""
+
+    def host_path(name: str) -> str:
+        scheduler = Scheduler.here()
+        return name if scheduler is None else _locate(scheduler, name).real
+
+    connection._has_disk = True
+    connection.create_function("host_path", 1, host_path)
+    simulate_functions(connection)
+    with suppress(sqlite3.Error):  # the program's first statement reports a damaged or locked file
+        sqlite3.Cursor(connection).execute("PRAGMA synchronous = OFF")  # a real sync would only take time
+
+
+def _abandon(process: Process) -> None:
     for connection in [*process.locals[_Connection]]:
-        with suppress(sqlite3.Error):  # it is closed, or has no transaction
+        with suppress(sqlite3.Error), process.loop.outside():  # it is closed already
             for cursor in [*connection._cursors]:
                 cursor.close()
-            sqlite3.Cursor(connection).execute("ROLLBACK")
+            if connection.in_transaction:
+                sqlite3.Cursor(connection).execute("ROLLBACK")
+            if connection._is_on_disk:
+                sqlite3.Connection.close(connection)
+            elif not connection._is_in_memory:
+                close_later(connection)

@@ -78,7 +78,7 @@ class ScriptScenario(Scenario):
     """A script instead of a test. What it prints is shown in the report only, and it reads no input."""
 
     def __init__(self, run: ScriptRun) -> None:
-        super().__init__(run.run, run.nodes, (), None, {})
+        super().__init__(run.run, run.nodes, (), None, {}, disks=True)
         self._run = run
         self.name = Path(run.script).stem
         self.file = run.script

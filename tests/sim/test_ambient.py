@@ -13,7 +13,6 @@ import socket
 import subprocess
 import threading
 import time
-import urllib.request
 import uuid
 from collections.abc import Callable
 from contextlib import suppress
@@ -176,10 +175,7 @@ def test_another_loop_beside_an_open_world_is_refused() -> None:
 @pytest.mark.parametrize(
     "leave",
     [
-        lambda: socket.socket().connect(("127.0.0.1", 1)),
-        lambda: socket.socketpair(),
-        lambda: socket.create_connection(("127.0.0.1", 1)),
-        lambda: urllib.request.urlopen("http://127.0.0.1:1/"),
+        lambda: socket.socket(type=socket.SOCK_RAW),
         lambda: subprocess.run(["true"], check=False),
         lambda: os.system("true"),
     ],
@@ -198,13 +194,13 @@ def test_who_leaves_the_world_fails_the_run_though_everybody_expects_errors() ->
 
     @scenario(nodes=2)
     def shop(world: World) -> None:
-        """A handler that asks a real server."""
+        """A handler that starts a real program."""
         a, b = world.nodes
         world.run_for(1.0)
 
         @a.node.on("price")
         async def price(request: Any) -> None:
-            socket.create_connection(("127.0.0.1", 1))
+            os.system("true")  # noqa: ASYNC221
 
         async def ask() -> None:
             with suppress(Exception):
@@ -213,7 +209,7 @@ def test_who_leaves_the_world_fails_the_run_though_everybody_expects_errors() ->
         world.run(ask())
 
     told = shop.tell(1).explain()
-    assert "NodeFailed: n1/1 raised" in told and "blocking sockets are not simulated" in told, told
+    assert "NodeFailed: n1/1 raised" in told and "a subprocess leads out" in told, told
     assert re.search(r"\(test_ambient\.py:\d+ in price; seed 1", told), told
 
 

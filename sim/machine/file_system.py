@@ -1,0 +1,41 @@
+"""The files of a host in ``World(disks=True)``."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+from random import Random
+
+from sim.loop.loop import SimLoop
+from sim.machine.folder import Folder
+from sim.machine.page_cache import FATES, PageCache
+from sim.machine.storage import Fate
+
+
+class FileSystem:
+    """``folder`` has the files, and ``cache`` knows what of them is not synced."""
+
+    def __init__(self, loop: SimLoop, project: str, rng: Random) -> None:
+        self._loop = loop
+        self.folder = Folder(project)
+        self.cache = PageCache(self.folder, rng)
+
+    def real_path(self, path: str) -> Path:
+        """Where code that is not simulated finds the file that the host knows by this absolute path."""
+        with self._loop.outside():
+            real = self.folder.locate(path)
+            if self.folder.owns(real):
+                self.folder.fill_all(real)
+        return Path(real)
+
+    def cut_power(self, fate: Fate | None) -> list[str]:
+        """Lose what was not synced, in that way or as the seed decides. Returns a line for each loss."""
+        fates: Sequence[Fate] = FATES if fate is None else (fate,)
+        with self._loop.outside():
+            return self.cache.cut_power(fates)
+
+    def wipe(self) -> None:
+        """Leave only the project's files."""
+        with self._loop.outside():
+            self.cache.clear()
+            self.folder.remove()

@@ -1,0 +1,248 @@
+"""What a host has written to its files but not synced, and what a power cut makes of it.
+
+The files always have their newest content, as a program sees it. This module remembers what is on the disk instead:
+the synced content of each file, and how to undo each change of a name. The rules are those that a program may rely on
+with the usual file systems of Linux (Pillai et al. 2014, "All File Systems Are Not Created Equal"):
+
+- ``fsync`` of a file stores its content, and its name if the file is new.
+- A rename or removal is stored by ``fsync`` of its folder. Until then, such changes are lost from the newest backwards.
+- New and removed folders are stored at once.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from random import Random
+
+from sim.machine.folder import Folder, is_below, status_of
+from sim.machine.storage import Fate
+
+CHANGES_MAX = 256  # of names, that wait for a sync; older ones count as stored
+FATES = (Fate.LOST, Fate.TORN, Fate.KEPT)
+EMPTY_CHANCE = 0.3  # that a torn file has none of its new bytes, which is the usual result on ext4
+
+
+@dataclass(eq=False, slots=True)
+class _Inode:
+    """A file or folder. Inode numbers are used again, so changes refer to these objects."""
+
+    real: str  # where it was last seen
+    synced: bytes | None = None  # ``None``: a folder, or a file that a power cut leaves alone
+    untruncated: int = 0  # its smallest size since the sync
+
+
+@dataclass(eq=False, slots=True)
+class _Change:
+    text: str
+    paths: Sequence[str]
+    stored_by: Sequence[_Inode]  # the sync of any of these
+    undo: Callable[[Sequence[Fate]], object]
+
+
+class PageCache:
+    """All paths are real ones in ``folder``. Call its methods in the real world."""
+
+    def __init__(self, folder: Folder, rng: Random) -> None:
+        self._folder = folder
+        self._rng = rng
+        self._inodes: dict[int, _Inode] = {}
+        self._changes: list[_Change] = []
+        self._databases: set[str] = set()
+
+    # -- what programs do --------------------------------------------------------------------------------------------
+
+    def before_write(self, real: str) -> None:
+        """An existing file is about to be opened for writing."""
+        status = status_of(real)
+        if status is not None and stat.S_ISREG(status.st_mode) and self._inode(real).synced is None:
+            self._remember(self._inode(real))
+
+    def created(self, real: str) -> None:
+        """A new file, or another name for one."""
+        if os.lstat(real).st_nlink == 1:
+            self._inodes.pop(os.lstat(real).st_ino, None)
+            self._remember(self._inode(real))
+        stored_by = [self._inode(real), self._parent(real)]
+        self._add(f"the creation of {self._name(real)}", [real], stored_by, lambda _: self._unlink(real))
+
+    def truncated(self, number: int, size: int) -> None:
+        """The file with this inode number has been cut to ``size``."""
+        if (inode := self._inodes.get(number)) is not None:
+            inode.untruncated = min(inode.untruncated, size)
+
+    def remove(self, real: str, call: Callable[[], object]) -> None:
+        """Remove a file by ``call``."""
+        restore = self._replacing(real, call)
+        self._add(f"the removal of {self._name(real)}", [real], [self._parent(real)], restore)
+
+    def rename(self, source: str, target: str, call: Callable[[], object]) -> None:
+        """Rename a file or folder by ``call``."""
+        restore = self._replacing(target, call)
+        if os.path.lexists(source):
+            return  # both were names of one file, so nothing has changed
+
+        def undo(fates: Sequence[Fate]) -> None:
+            Path(target).rename(source)
+            restore(fates)
+
+        text = f"the renaming of {self._name(source)} to {self._name(target)}"
+        self._add(text, [source, target], [self._parent(source), self._parent(target)], undo)
+
+    def move_across(self, real: str, call: Callable[[], object]) -> None:
+        """Move a file between ``real`` and a place outside of the disk, by ``call``. That is stored at once."""
+        self._folder.fill_all(real)
+        self._replacing(real, call)
+        self.store_name(real)
+
+    def _replacing(self, real: str, call: Callable[[], object]) -> Callable[[Sequence[Fate]], object]:
+        """Make a call that takes the name ``real`` from what has it. Returns the function that brings that back."""
+        self._folder.fill(real)
+        status = status_of(real)
+        restore: Callable[[Sequence[Fate]], object] = lambda _: None  # noqa: E731
+        if status is not None and stat.S_ISLNK(status.st_mode):
+            restore = partial(_restore_link, real, os.readlink(real))
+        elif status is not None and stat.S_ISREG(status.st_mode):
+            restore = partial(self._restore, real, status, self._inode(real), Path(real).read_bytes())
+        call()
+        if status is not None and (status.st_nlink == 1 or stat.S_ISDIR(status.st_mode)):
+            self._inodes.pop(status.st_ino, None)
+        return restore
+
+    def sync(self, number: int) -> None:
+        """``fsync`` of the file or folder with this inode number."""
+        if (inode := self._inodes.get(number)) is None:
+            return
+        if inode.synced is not None and self._find(number, inode):
+            self._remember(inode)
+        self._store(lambda change: inode in change.stored_by)
+
+    def sync_all(self) -> None:
+        self._inodes = {number: inode for number, inode in self._inodes.items() if self._find(number, inode)}
+        for number in self._inodes:
+            self.sync(number)
+        self._changes.clear()
+
+    def store_name(self, *paths: str) -> None:
+        """These names change in a way that is stored at once. So their earlier changes cannot be undone any more."""
+        self._store(lambda change: _overlap(change.paths, paths))
+
+    def leave_to_database(self, real: str) -> None:
+        """SQLite keeps this file, and syncs it at each commit."""
+        self._databases.add(real)
+        self.store_name(real, f"{real}-journal", f"{real}-wal", f"{real}-shm")
+        if status_of(real) is not None:
+            self._inode(real).synced = None
+
+    # -- the power cut -----------------------------------------------------------------------------------------------
+
+    def cut_power(self, fates: Sequence[Fate]) -> list[str]:
+        """Give the files what the disk has, by one of ``fates`` for each. Returns a line for each loss."""
+        losses = []
+        paths = {os.lstat(real).st_ino: real for real in self._folder.files()}
+        for number, inode in self._inodes.items():
+            if inode.synced is not None and number in paths and (loss := self._damage(paths[number], inode, fates)):
+                losses.append(loss)
+        count = len(self._changes)
+        kept = {Fate.LOST: 0, Fate.TORN: self._rng.randint(0, count), Fate.KEPT: count}[self._rng.choice(fates)]
+        for change in reversed(self._changes[kept:]):
+            change.undo(fates)
+            losses.append(f"{change.text} is undone, because its folder was not synced")
+        self.clear()
+        return losses
+
+    def clear(self) -> None:
+        self._inodes.clear()
+        self._changes.clear()
+        self._databases.clear()
+
+    def _damage(self, real: str, inode: _Inode, fates: Sequence[Fate]) -> str:
+        written = Path(real).read_bytes()
+        left = self._surviving(inode, written, fates)
+        if left == written:
+            return ""
+        _overwrite(real, left, os.lstat(real))
+        what = "its old content" if left == inode.synced else f"{len(left)} bytes, a part of its new content"
+        return f"{self._name(real)} has {what}, because it was not synced"
+
+    def _surviving(self, inode: _Inode, written: bytes, fates: Sequence[Fate]) -> bytes:
+        if inode.synced is None or inode.synced == written:
+            return written
+        fate = self._rng.choice(fates)
+        if fate is not Fate.TORN:
+            return inode.synced if fate is Fate.LOST else written
+        old = inode.synced[: inode.untruncated]
+        same = len(old) if written.startswith(old) else len(os.path.commonprefix([old, written]))
+        share = 0.0 if self._rng.random() < EMPTY_CHANCE else self._rng.random()
+        end = same + int(share * (len(written) - same))
+        return written[:end] + old[end:]
+
+    def _restore(self, real: str, status: os.stat_result, inode: _Inode, written: bytes, fates: Sequence[Fate]) -> None:
+        _overwrite(real, self._surviving(inode, written, fates), status)
+
+    def _unlink(self, real: str) -> None:
+        Path(real).unlink(missing_ok=True)
+
+    # -- the books ---------------------------------------------------------------------------------------------------
+
+    def _inode(self, real: str) -> _Inode:
+        inode = self._inodes.setdefault(os.lstat(real).st_ino, _Inode(real))
+        inode.real = real
+        return inode
+
+    def _parent(self, real: str) -> _Inode:
+        return self._inode(os.path.dirname(real.rstrip(os.sep)))
+
+    def _name(self, real: str) -> str:
+        return self._folder.name_of(real)
+
+    def _find(self, number: int, inode: _Inode) -> bool:
+        """Update its path, since it may have been renamed while it was open. False if it has none any more."""
+        if (status := status_of(inode.real)) is not None and status.st_ino == number:
+            return True
+        for real in self._folder.files():
+            if os.lstat(real).st_ino == number:
+                inode.real = real
+                return True
+        return False
+
+    def _remember(self, inode: _Inode) -> None:
+        if inode.real not in self._databases:
+            inode.synced = Path(inode.real).read_bytes()
+            inode.untruncated = len(inode.synced)
+
+    def _add(
+        self, text: str, paths: Sequence[str], stored_by: Sequence[_Inode], undo: Callable[[Sequence[Fate]], object]
+    ) -> None:
+        self._changes.append(_Change(text, [path.rstrip(os.sep) for path in paths], stored_by, undo))
+        del self._changes[:-CHANGES_MAX]
+
+    def _store(self, is_stored: Callable[[_Change], bool]) -> None:
+        """Forget how to undo these changes, and the earlier ones of the same names, on which they build."""
+        paths: set[str] = set()
+        for change in self._changes[::-1]:
+            if is_stored(change) or _overlap(change.paths, paths):
+                paths.update(change.paths)
+                self._changes.remove(change)
+
+
+def _overlap(paths: Iterable[str], others: Iterable[str]) -> bool:
+    return any(is_below(path, other) or is_below(other, path) for path in paths for other in others)
+
+
+def _overwrite(real: str, content: bytes, status: os.stat_result) -> None:
+    """Give a file this content, and the mode and times of ``status``."""
+    file = Path(real)
+    if file.exists():
+        file.chmod(stat.S_IWUSR)
+    file.write_bytes(content)
+    file.chmod(status.st_mode)
+    os.utime(real, ns=(status.st_atime_ns, status.st_mtime_ns))
+
+
+def _restore_link(real: str, target: str, _: Sequence[Fate]) -> None:
+    Path(real).symlink_to(target)

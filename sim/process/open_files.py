@@ -1,0 +1,96 @@
+"""What a process holds of files: its working directory, descriptors, buffers and locks. It loses all at its end."""
+
+from __future__ import annotations
+
+import os
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, NamedTuple
+from weakref import WeakKeyDictionary, ref
+
+from sim.machine.machine import Process
+
+LEFT_OPEN_MAX = 100  # real files of ended processes; older ones are closed
+
+_left_open: deque[Callable[[], Any]] = deque()  # each returns one, or None if it has been freed
+
+
+class Descriptor(NamedTuple):
+    """A file that a process has opened by its name."""
+
+    path: str  # absolute, as the process knows it
+    name: str  # for the report
+    flags: int
+    status: os.stat_result
+    is_own: bool  # it is on the host's disk
+
+
+class OpenFiles:
+    """The files of one process."""
+
+    def __init__(self, process: Process) -> None:
+        self.disk = process.machine.files
+        self.directory = "" if self.disk is None else self.disk.folder.project
+        self.objects: WeakKeyDictionary[Any, None] = WeakKeyDictionary()  # results of ``open``
+        self.descriptors: dict[int, Descriptor] = {}
+        self.bare: set[int] = set()  # descriptors on the host's disk that no object owns
+        self.mappable: dict[int, None] = {}  # inode numbers of the files that it has opened to read and write
+        self.locked: dict[int, tuple[os.stat_result, Callable[[], object]]] = {}  # by descriptor, with its release
+        process.on_end[self._abandon] = None
+
+    @staticmethod
+    def of(process: Process) -> OpenFiles:
+        if OpenFiles not in process.locals:
+            process.locals[OpenFiles] = OpenFiles(process)
+        files: OpenFiles = process.locals[OpenFiles]
+        return files
+
+    def find(self, descriptor: int) -> Descriptor | None:
+        """Python closes descriptors in C, so an entry may belong to an earlier file with the same number."""
+        entry = self.descriptors.get(descriptor)
+        return entry if entry is not None and _is_open(descriptor, entry.status) else None
+
+    def flush(self) -> None:
+        """As Python does when a program exits."""
+        for file in [*self.objects]:
+            with suppress(OSError, ValueError):
+                file.flush()
+
+    def _abandon(self, process: Process) -> None:
+        with process.loop.outside():
+            for descriptor, (status, unlock) in self.locked.items():
+                if _is_open(descriptor, status):
+                    unlock()
+            for file in [*self.objects]:
+                with suppress(OSError, ValueError):
+                    self._close(file)
+            for descriptor in self.bare:
+                if self.find(descriptor) is not None:
+                    os.close(descriptor)
+
+    def _close(self, file: Any) -> None:
+        buffer = getattr(file, "buffer", file)
+        raw = getattr(buffer, "raw", buffer)
+        entry = self.find(raw.fileno())
+        if raw.writable() or (entry is not None and entry.is_own):
+            raw.close()  # without its buffers
+        else:
+            close_later(raw)
+
+
+def _is_open(descriptor: int, status: os.stat_result) -> bool:
+    try:
+        return os.path.samestat(os.fstat(descriptor), status)
+    except OSError:
+        return False
+
+
+def close_later(file: Any) -> None:
+    """For a real file or database of an ended process, which the test may still use through a shared global.
+
+    The code of that process is never freed, so without a limit a long test would run out of descriptors.
+    """
+    _left_open.append(ref(file))
+    if len(_left_open) > LEFT_OPEN_MAX and (oldest := _left_open.popleft()()) is not None:
+        oldest.close()

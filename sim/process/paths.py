@@ -1,0 +1,353 @@
+"""The functions of ``os`` that take a path. On a host with a disk, they get the path in its own folder.
+
+``open``, ``pathlib``, ``shutil`` and ``tempfile`` are built on them. A call that changes a file is also a place at
+which a fault may strike, with or without a disk.
+"""
+
+from __future__ import annotations
+
+import dbm
+import errno
+import importlib.machinery
+import os
+import ssl
+import stat
+import sys
+import tempfile
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
+from functools import partial
+from types import BuiltinFunctionType
+from typing import Any, NamedTuple, Self
+
+from sim.machine.ambient import REPLACEMENTS
+from sim.machine.file_system import FileSystem
+from sim.machine.unsimulated import is_data
+from sim.process.open_files import OpenFiles
+from sim.process.scheduler import Scheduler
+from sim.process.stand_ins import Function, stand_in
+
+_NEVER_FOLLOW = ("lstat", "readlink", "lchown", "lchmod", "mkfifo", "_path_islink", "_path_lexists")
+
+
+class Target(NamedTuple):
+    """The file that a call is about."""
+
+    given: Any
+    real: Any  # what the real function gets instead, with ``dir_fd``
+    dir_fd: int | None = None
+    path: str = ""  # absolute, as a host with a disk knows it
+    disk: FileSystem | None = None  # if the file is on one
+
+    @property
+    def name(self) -> str:
+        """How warnings and reports name it."""
+        return os.fsdecode(self.given) if self.disk is None else self.disk.folder.name_of(self.real)
+
+    @property
+    def is_data(self) -> bool:
+        """Whether it belongs to the app, and is no code or file of the system."""
+        return self.disk is not None or (not isinstance(self.given, int) and is_data(os.fsdecode(self.given)))
+
+
+def files_with_disk(scheduler: Scheduler) -> OpenFiles | None:
+    """Those of the calling process, if its machine has a disk."""
+    process = scheduler.process
+    return None if process is None or process.machine.files is None else OpenFiles.of(process)
+
+
+def locate(scheduler: Scheduler, path: Any, dir_fd: int | None = None, *, follow: bool = True) -> Target:
+    given = os.fspath(path) if isinstance(path, os.PathLike) else path
+    files = files_with_disk(scheduler)
+    if files is None or files.disk is None or not given or not isinstance(given, str | bytes):
+        return Target(given, given, dir_fd)
+    start = files.directory
+    if dir_fd is not None and not os.path.isabs(given):
+        if (folder := files.find(dir_fd)) is None:
+            return Target(given, given, dir_fd)
+        start = folder.path
+    absolute = os.path.join(start, os.fsdecode(given))
+    with scheduler.loop.outside():
+        real = files.disk.folder.locate(absolute, follow=follow)
+    return Target(given, real, None, absolute, files.disk if files.disk.folder.owns(real) else None)
+
+
+@contextmanager
+def really(scheduler: Scheduler, *targets: Target) -> Iterator[None]:
+    """Run the block in the real world. Its errors name the paths that the program gave."""
+    try:
+        with scheduler.loop.outside():
+            yield
+    except OSError as error:
+        for attribute, target in zip(("filename", "filename2"), targets, strict=False):
+            if getattr(error, attribute) is not None:
+                setattr(error, attribute, target.given)
+        raise
+
+
+@contextmanager
+def changing(scheduler: Scheduler, call: str, *targets: Target) -> Iterator[None]:
+    """Around a call that changes files: let faults strike before and after it, and list it in the report."""
+    if not any(target.is_data for target in targets):
+        yield
+        return
+    scheduler.before_call(call)
+    yield
+    warn_if_shared(*targets)
+    scheduler.report("file", f"{call} {' to '.join(target.name for target in targets)}")
+    scheduler.after_call(call)
+
+
+def warn_if_shared(*targets: Target) -> None:
+    """These are written."""
+    for target in targets:
+        if target.disk is None and target.is_data and REPLACEMENTS.running is not None:
+            REPLACEMENTS.running.on_shared_write(target.name)
+
+
+def touch(scheduler: Scheduler, file: str | int) -> None:
+    """Give a real path or descriptor the time of the calling machine, instead of the real time."""
+    if (process := scheduler.process) is not None:
+        now = process.machine.clock.read(scheduler.loop.now)
+        with scheduler.loop.outside(), suppress(OSError, TypeError):  # Windows takes no descriptor
+            os.utime(file, ns=(now, now))
+
+
+def _options(target: Target, name: str = "dir_fd") -> dict[str, int]:
+    return {} if target.dir_fd is None else {name: target.dir_fd}
+
+
+# -- calls that change no name and no content --------------------------------------------------------------------------
+
+
+@stand_in(os, "stat", "lstat", "access", "readlink", "statvfs", "pathconf", "mkfifo", "getxattr", "listxattr")
+@stand_in(os, "chmod", "lchmod", "chown", "lchown", "chflags", "utime", "setxattr", "removexattr")
+def _on_path(scheduler: Scheduler, original: Function, /, *args: Any, **options: Any) -> Any:
+    if files_with_disk(scheduler) is None:
+        return original(*args, **options)
+    path, *rest = args or (options.pop("path", "."),)
+    follow = options.get("follow_symlinks", original.__name__ not in _NEVER_FOLLOW)
+    target = locate(scheduler, path, options.pop("dir_fd", None), follow=follow)
+    with really(scheduler, target):
+        result = original(target.real, *rest, **options, **_options(target))
+    if original.__name__ == "utime" and not any(rest) and not options.get("times") and "ns" not in options:
+        touch(scheduler, target.real)
+    return os.fsencode(result) if isinstance(target.given, bytes) and isinstance(result, str) else result
+
+
+for _name in ("exists", "lexists", "isdir", "isfile", "islink"):
+    if isinstance(getattr(os.path, _name), BuiltinFunctionType):  # on Windows, from Python 3.12 on
+        stand_in(os.path, _name)(_on_path)
+
+
+@stand_in(os, "listdir")
+def _list(scheduler: Scheduler, original: Function, path: Any = None) -> Any:
+    if files_with_disk(scheduler) is None:
+        return original(path)
+    with os.scandir(path) as entries:
+        return [entry.name for entry in entries]
+
+
+@stand_in(os, "scandir")
+def _scan(scheduler: Scheduler, original: Function, path: Any = None) -> Any:
+    if files_with_disk(scheduler) is None:
+        return original(path)
+    target = locate(scheduler, "." if path is None else path)
+    with really(scheduler, target), original(target.real) as found:
+        entries = sorted(found, key=lambda entry: entry.name)  # the real order differs from one folder to the next
+    return _Entries(entries if isinstance(path, int) else [_Entry(entry, target.given) for entry in entries])
+
+
+class _Entries(AbstractContextManager["_Entries"]):
+    """The result of ``os.scandir``."""
+
+    def __init__(self, entries: list[Any]) -> None:
+        self._entries = iter(entries)
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Any:
+        return next(self._entries)
+
+    def close(self, *_: object) -> None:
+        self._entries = iter(())
+
+    __exit__ = close
+
+
+class _Entry:
+    """An ``os.DirEntry`` with the path that the program knows."""
+
+    def __init__(self, real: os.DirEntry[str], folder: Any) -> None:
+        self._real = real
+        self.name = os.fsencode(real.name) if isinstance(folder, bytes) else real.name
+        self.path = os.path.join(folder, self.name)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._real, name)
+
+    def __fspath__(self) -> Any:
+        return self.path
+
+    # A link may have an absolute target, which the real file system would look for in the project.
+    def stat(self, *, follow_symlinks: bool = True) -> os.stat_result:
+        return os.stat(self) if follow_symlinks and self._real.is_symlink() else self._real.stat(follow_symlinks=False)
+
+    def is_dir(self, *, follow_symlinks: bool = True) -> bool:
+        is_followed = follow_symlinks and self._real.is_symlink()
+        return os.path.isdir(self) if is_followed else self._real.is_dir(follow_symlinks=False)
+
+    def is_file(self, *, follow_symlinks: bool = True) -> bool:
+        is_followed = follow_symlinks and self._real.is_symlink()
+        return os.path.isfile(self) if is_followed else self._real.is_file(follow_symlinks=False)
+
+
+# -- calls that change names -------------------------------------------------------------------------------------------
+
+
+@stand_in(os, "mkdir", "rmdir")
+def _change_folder(
+    scheduler: Scheduler, original: Function, path: Any, *args: Any, dir_fd: int | None = None, **options: Any
+) -> None:
+    target = locate(scheduler, path, dir_fd, follow=False)
+    with really(scheduler, target):
+        original(target.real, *args, **options, **_options(target))
+        if target.disk is not None:
+            target.disk.cache.store_name(target.real)
+    if target.disk is not None:
+        touch(scheduler, target.real)
+
+
+@stand_in(os, "symlink")
+def _symlink(
+    scheduler: Scheduler, original: Function, src: Any, dst: Any, *args: Any, dir_fd: int | None = None, **options: Any
+) -> None:
+    link = locate(scheduler, dst, dir_fd, follow=False)
+    with changing(scheduler, "symlink", link), really(scheduler, Target(os.fspath(src), src), link):
+        original(src, link.real, *args, **options, **_options(link))
+        if link.disk is not None:
+            link.disk.cache.store_name(link.real)
+
+
+@stand_in(os, "remove", "unlink")
+def _remove(scheduler: Scheduler, original: Function, path: Any, *, dir_fd: int | None = None) -> None:
+    target = locate(scheduler, path, dir_fd, follow=False)
+    remove = partial(original, target.real, **_options(target))
+    with changing(scheduler, "remove", target), really(scheduler, target):
+        remove() if target.disk is None else target.disk.cache.remove(target.real, remove)
+
+
+@stand_in(os, "rename", "replace", "link")
+def _rename(
+    scheduler: Scheduler,
+    original: Function,
+    src: Any,
+    dst: Any,
+    *,
+    src_dir_fd: int | None = None,
+    dst_dir_fd: int | None = None,
+    **options: Any,
+) -> None:
+    old, new = locate(scheduler, src, src_dir_fd, follow=False), locate(scheduler, dst, dst_dir_fd, follow=False)
+    call = partial(
+        original, old.real, new.real, **options, **_options(old, "src_dir_fd"), **_options(new, "dst_dir_fd")
+    )
+    is_link = original.__name__ == "link"
+    with changing(scheduler, "link" if is_link else "rename", old, new), really(scheduler, old, new):
+        if old.disk is not None and new.disk is None:
+            old.disk.cache.move_across(old.real, call)
+        elif new.disk is None:
+            call()
+        elif old.disk is None:
+            new.disk.cache.move_across(new.real, call)
+        elif is_link:
+            new.disk.folder.fill(old.real)
+            call()
+            new.disk.cache.created(new.real)
+        else:
+            new.disk.cache.rename(old.real, new.real, call)
+
+
+@stand_in(os, "truncate")
+def _truncate(scheduler: Scheduler, original: Function, path: Any, length: int) -> None:
+    if scheduler.process is None:
+        original(path, length)
+    elif isinstance(path, int):
+        os.ftruncate(path, length)
+    else:
+        with open(path, "r+b", buffering=0) as file:
+            file.truncate(length)
+
+
+# -- the working directory, and temporary files ------------------------------------------------------------------------
+
+
+@stand_in(os, "getcwd", "getcwdb")
+def _get_directory(scheduler: Scheduler, original: Function) -> Any:
+    if (files := files_with_disk(scheduler)) is None:
+        return original()
+    return files.directory if original.__name__ == "getcwd" else os.fsencode(files.directory)
+
+
+@stand_in(os, "chdir", "fchdir")
+def _change_directory(scheduler: Scheduler, original: Function, path: Any) -> None:
+    if (files := files_with_disk(scheduler)) is None:
+        original(path)
+        return
+    if isinstance(path, int):
+        path = files.descriptors[path].path
+    if not stat.S_ISDIR(os.stat(path).st_mode):
+        raise OSError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), os.fspath(path))
+    files.directory = os.path.realpath(os.fsdecode(path))
+
+
+@stand_in(tempfile, "_gettempdir")
+def _temporary_folder(scheduler: Scheduler, original: Function) -> Any:
+    if (files := files_with_disk(scheduler)) is None or files.disk is None:
+        return original()
+    with scheduler.loop.outside():
+        return files.disk.folder.temporary_files
+
+
+@stand_in(tempfile, "_get_candidate_names")
+def _temporary_names(scheduler: Scheduler, original: Function) -> Any:
+    """A new sequence draws from the seed."""
+    if files_with_disk(scheduler) is None:
+        return original()
+    return scheduler.locals.setdefault(tempfile, vars(tempfile)["_RandomNameSequence"]())
+
+
+# -- code that opens files without ``os`` ------------------------------------------------------------------------------
+
+
+def _with_real_paths(*parameters: str) -> Callable[..., Any]:
+    """For a function in C whose first parameters have these names. Those that are "" take no path."""
+
+    def call(scheduler: Scheduler, original: Function, /, *args: Any, **options: Any) -> Any:
+        def real(name: str, value: Any) -> Any:
+            target = locate(scheduler, value) if name and name in parameters else Target(value, value)
+            return value if target.disk is None else str(target.disk.real_path(target.path))
+
+        given = [*map(real, parameters, args), *args[len(parameters) :]]
+        return original(*given, **{name: real(name, value) for name, value in options.items()})
+
+    return call
+
+
+stand_in(ssl.SSLContext, "load_cert_chain")(_with_real_paths("", "certfile", "keyfile"))
+stand_in(ssl.SSLContext, "load_verify_locations")(_with_real_paths("", "cafile", "capath"))
+stand_in(dbm, "open")(_with_real_paths("file"))
+
+
+@stand_in(vars(importlib)["_bootstrap"], "_find_spec")
+@stand_in(importlib.machinery.SourceFileLoader, "get_code")
+def _load_code(scheduler: Scheduler, original: Function, *args: Any, **options: Any) -> Any:
+    """Modules come from the project itself. Their caches are no files of the app, and a disk keeps them out of it."""
+    writes_none = sys.dont_write_bytecode
+    sys.dont_write_bytecode = writes_none or files_with_disk(scheduler) is not None
+    try:
+        with scheduler.loop.outside():
+            return original(*args, **options)
+    finally:
+        sys.dont_write_bytecode = writes_none
