@@ -11,7 +11,7 @@ import pytest
 from gossamer.sim import Nemesis, Plan, World, draw_plan
 from sim.outcome import Outcome
 from sim.tools.shrink import Shrinker
-from tests.sim.planted import meshes, services  # noqa: F401 - they fill ``APPS``
+from tests.sim.planted import meshes, services, storage  # noqa: F401 - they fill ``APPS``
 from tests.sim.planted.support import APPS, PORT, BugFound, call, repeat, scenario_of
 
 
@@ -25,7 +25,7 @@ def first_failure(name: str, *, fixed: bool, seeds: range = range(100)) -> Outco
 def test_the_bugs_are_found() -> None:
     outcomes = {name: first_failure(name, fixed=False) for name in APPS}
     found = {name for name, outcome in outcomes.items() if outcome and isinstance(outcome.error, BugFound)}
-    assert len(APPS) == 20 and len(found) >= 18, APPS.keys() - found
+    assert len(APPS) == 32 and len(found) >= 29, APPS.keys() - found
     assert found >= {"lock_without_fencing", "race_of_threads", "state_in_a_global", "foreign_monotonic"}
 
 

@@ -4,7 +4,7 @@ import argparse
 import logging
 import time
 
-from tests.sim.planted import meshes, services  # noqa: F401 - they fill ``APPS``
+from tests.sim.planted import meshes, services, storage  # noqa: F401 - they fill ``APPS``
 from tests.sim.planted.support import APPS, BugFound, scenario_of
 
 parser = argparse.ArgumentParser()
