@@ -15,8 +15,9 @@ from sim.base.errors import SimError
 from sim.base.faults import Bandwidth, Clog, Cut, Duplicates, Fault, Flapping, Latency, Loss, OneWay, Rule
 from sim.base.plan import Plan, Planned
 from sim.base.seed import Seed, Source, chance
-from sim.loop.loop import SimLoop
 from sim.machine.network import Network
+from sim.machine.stream import SimConduit
+from sim.sockets.loop import KernelLoop
 
 if TYPE_CHECKING:
     from sim.node import SimNode
@@ -34,10 +35,10 @@ class NeverFired(SimError, AssertionError):
 class Trouble:
     """The part of a ``World`` that breaks its network. Each fault is a context manager and has ``remove``.
 
-    Internal: ``planned``.
+    Internal: ``planned``, ``connections``.
     """
 
-    loop: SimLoop
+    loop: KernelLoop
     network: Network
     nodes: list[SimNode[Any]]
     plan: Plan
@@ -138,6 +139,29 @@ class Trouble:
     def clog(self, sender: Any, receiver: Any) -> Rule:
         """Hold back everything from ``sender`` to ``receiver``. It arrives in a burst when the fault is removed."""
         return self._rule(Clog(*_from_to(sender, receiver)))
+
+    def reset_connections(self, one: Any, other: Any) -> Fault:
+        """Reset the open connections between two nodes or groups, as a firewall or a proxy may.
+
+        Data that is under way is lost, and both ends get ``ECONNRESET``. New connections work at once.
+        """
+        fault = self.fault("reset", shapes.islands(names_of(one), names_of(other)).text)
+        if not fault.muted:
+            self.note(f"{fault.key} {fault.text}")
+            for conduit in [*self.connections(one, other), *self.connections(other, one)]:
+                if not conduit.gone:
+                    conduit.reset()
+                    fault.fire()
+            fault.remove()
+        return fault
+
+    def connections(self, one: Any, other: Any) -> list[SimConduit]:
+        """The ends that ``one`` has of its open connections with ``other``: those of nodes, and of sockets."""
+        machines = [node.machine for node in self.nodes if node.name in names_of(one)]
+        processes = [machine.process for machine in machines if machine.process is not None]
+        processes += [self.loop.kernels.of(machine).process for machine in machines]
+        ends = [conduit for process in processes for conduit in process.conduits if conduit.is_established]
+        return [conduit for conduit in ends if conduit.flow.path.receiver.name in names_of(other)]
 
     def swizzle(self, seconds: float, nodes: Sequence[SimNode[Any] | str] | None = None) -> Fault:
         """Clog nodes one after another during the first half of the time, then release them in another order.

@@ -34,7 +34,7 @@ class Fault:
 
     A fault that a replay leaves out is ``muted``: it is still listed, but has no effect.
 
-    Internal: ``key``, ``asked``, ``gauge``, ``on_end``.
+    Internal: ``key``, ``asked``, ``gauge``, ``on_end``, ``source_line``.
     """
 
     kind = "fault"
@@ -42,6 +42,7 @@ class Fault:
     def __init__(self, text: str) -> None:
         self.key = self.kind  # made unique by the world
         self.text = text
+        self.source_line = ""  # of the app, at which it struck
         self.active = True
         self.muted = False
         self.began = 0  # ns of the world's time

@@ -29,8 +29,9 @@ class BadReplay(ValueError):
 class Planned:
     """A scheduled fault. ``begin`` and ``length`` are in nanoseconds, and ``parameters`` are plain values.
 
-    A pause, crash or kill with the parameters ``(node, "at an await", place, seconds)`` waits up to ``length`` for that
-    place in the app's code, or with "" for one that the seed picks. It strikes there, and lasts ``seconds``.
+    A pause, crash, kill, reset or stall with the parameters ``(node, "at an await", place, seconds)`` waits up to
+    ``length`` for that place in the app's code, or with "" for one that the seed picks. It strikes there, and lasts
+    ``seconds``.
     """
 
     begin: int

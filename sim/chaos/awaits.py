@@ -1,6 +1,6 @@
-"""Finds the moments at which the app's own code waits, so that a pause or a crash can fall there.
+"""Finds the moments at which the app's own code waits, writes or sends, so that a fault can fall there.
 
-A fault at a random time seldom hits the millisecond between two writes. An aimed one strikes where the app waits. Each
+A fault at a random time seldom hits the millisecond between two writes. An aimed one strikes at such a place. Each
 place has the same chance per second, so a rare ``await`` is hit about as often as one in a busy loop. The place is then
 recorded, and a replay strikes there also when it leaves out other faults.
 """
@@ -8,10 +8,11 @@ recorded, and a replay strikes there also when it leaves out other faults.
 from __future__ import annotations
 
 import asyncio
+import linecache
 import sys
 from bisect import insort
 from collections import defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import cache
 from itertools import chain, takewhile
@@ -26,6 +27,7 @@ from sim.base.occurrence import OWNER, Owner
 from sim.base.place import is_of_library
 from sim.base.seed import Seed
 from sim.machine.machine import Process
+from sim.machine.stream import Flow
 
 PLACES_MAX = 1000  # known for one machine
 STRIKES_PER_S = (0.5, 1.5, 4.0)  # on one machine, by seed: few let an app get far, and many try more places
@@ -39,18 +41,26 @@ _is_of_library = cache(is_of_library)
 
 
 class Visit(NamedTuple):
-    """The app has reached ``place``. ``frames`` are its waiting calls, and empty after an answer."""
+    """The app has reached ``place``, at the ``moment`` that people are shown. ``frames`` are its open calls."""
 
     place: str
     weight: float
-    frames: list[FrameType]
+    moment: str
+    frames: Sequence[FrameType] = ()
+    is_answer: bool = False  # it cannot be stopped here, so a crash follows when its answer has left
+    is_call: bool = False  # of a file or of SQLite
+    may_pause: bool = True
+    flow: Flow | None = None  # on which it is about to send
 
     def __str__(self) -> str:
-        calls = [
-            f"{Path(frame.f_code.co_filename).name}:{frame.f_lineno} in {frame.f_code.co_name}"
-            for frame in reversed(self.frames[-3:])
-        ]
-        return f"{self.place.split()[0]} the wait at {' < '.join(calls)}" if calls else self.place
+        return f"{self.moment} at {describe_calls(self.frames)}" if self.frames else self.moment
+
+    @property
+    def source_line(self) -> str:
+        """The text of the innermost line."""
+        if not self.frames:
+            return ""
+        return linecache.getline(self.frames[-1].f_code.co_filename, self.frames[-1].f_lineno).strip()
 
 
 @dataclass(slots=True, eq=False)
@@ -74,7 +84,7 @@ class _Place:
 
 
 class Traps:
-    """The aimed faults of a world that wait for their moment. ``on_wait`` and ``on_send`` are for ``SimLoop``."""
+    """The aimed faults of a world that wait for their moment. The methods ``on_…`` are for ``SimLoop``."""
 
     def __init__(self, seed: Seed, now: int) -> None:
         self._seed = seed
@@ -96,10 +106,24 @@ class Traps:
         if (process := self._target(owner)) and (visit := _visit(process, handle, is_over)):
             self._on_visit(process, visit)
 
-    def on_send(self) -> None:
+    def on_send(self, flow: Flow) -> None:
         """A server may answer without ever waiting, and before its writes are safe."""
         if process := self._target(OWNER.get()):
-            self._on_visit(process, Visit("after sending on a socket", 1.0, []))
+            moment, frames = f"after sending to {flow.path.receiver.name}", _of_app(_thread_frames(), process)
+            self._on_visit(process, Visit("after sending on a socket", 1.0, moment, frames, is_answer=True))
+
+    def on_call(self, owner: Owner, name: str, is_over: bool, may_pause: bool) -> None:
+        """Blocking code changes files and databases without ever waiting."""
+        if (process := self._target(owner)) and (frames := _of_app(_thread_frames(), process)):
+            moment = f"{'after' if is_over else 'before'} {name}"
+            place, weight = f"{moment} in {_place_of(frames)}", 1.0 if is_over else LESS
+            self._on_visit(process, Visit(place, weight, moment, frames, is_call=True, may_pause=may_pause))
+
+    def on_connection(self, flow: Flow) -> None:
+        """For faults of the connection on which the app is about to send."""
+        if flow.path.sender is not flow.path.receiver and (process := self._target(OWNER.get())):
+            moment, frames = f"while sending to {flow.path.receiver.name}", _of_app(_thread_frames(), process)
+            self._on_visit(process, Visit(f"{moment} in {_place_of(frames)}", 1.0, moment, frames, flow=flow))
 
     def _target(self, owner: Owner | None) -> Process | None:
         """The process of ``owner``, if it runs and a trap is left for it."""
@@ -156,18 +180,34 @@ def _visit(process: Process, handle: Any, is_over: bool) -> Visit | None:
         stack = _task_frames(task)
     if not (frames := _of_app(stack, process)):
         return None
-    # Lines count from the start of their function, so that a replay survives edits elsewhere.
-    calls = [f"{frame.f_code.co_name}+{frame.f_lineno - frame.f_code.co_firstlineno}" for frame in frames]
+    when = "after" if is_over else "during"
     weight = (1.0 if is_over else LESS) * (LESS if _is_idle(stack[-1]) else 1.0)
-    return Visit(f"{'after' if is_over else 'during'} {'>'.join(calls)}", weight, frames)
+    return Visit(f"{when} {_place_of(frames)}", weight, f"{when} the wait", frames)
+
+
+def _place_of(frames: Sequence[FrameType]) -> str:
+    """Lines count from the start of their function, so that a replay survives edits elsewhere."""
+    return ">".join(f"{frame.f_code.co_name}+{frame.f_lineno - frame.f_code.co_firstlineno}" for frame in frames)
+
+
+def describe_calls(frames: Sequence[FrameType]) -> str:
+    """The innermost three, each with its file and line."""
+    return " < ".join(
+        f"{Path(frame.f_code.co_filename).name}:{frame.f_lineno} in {frame.f_code.co_name}"
+        for frame in reversed(frames[-3:])
+    )
 
 
 def _end_of(task: asyncio.Task[Any], *, is_handler: bool) -> Visit | None:
     """A handler may answer without ever waiting, and before its writes are safe."""
     code = getattr(task.get_coro(), "cr_code", None)
     if code is not None and not _is_of_library(code.co_filename):
-        return Visit(f"at the end of {code.co_name}", LESS, [])
-    return Visit("at the end of a handler", 1.0, []) if is_handler else None
+        place, weight = f"at the end of {code.co_name}", LESS
+    elif is_handler:
+        place, weight = "at the end of a handler", 1.0
+    else:
+        return None
+    return Visit(place, weight, place, is_answer=True)
 
 
 def _is_idle(innermost: FrameType) -> bool:

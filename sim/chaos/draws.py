@@ -4,7 +4,7 @@ Half the seeds draw a random subset of the fault classes (Groce et al. 2012: swa
 measured on toy protocols, each half finds bugs that the other misses. Each class draws from a stream of its own, so
 leaving one out changes no other's times.
 
-Pauses, crashes and kills are drawn twice: at random times, and aimed at the app's awaits (``awaits.py``).
+Pauses, crashes, kills, resets and stalls are drawn twice: at random times, and aimed at the app (``awaits.py``).
 """
 
 from __future__ import annotations
@@ -87,14 +87,20 @@ CLASSES: dict[str, tuple[int, int, Draw]] = {
     "slow_disk": (15 * SECOND, 5 * SECOND, _one_and((0.02, 0.5))),
     "failing_disk": (25 * SECOND, 2 * SECOND, _one_and((0.3, 1.0))),
     "rot": (25 * SECOND, 0, _one),
+    "reset": (8 * SECOND, 0, _two),
+    "stall": (8 * SECOND, 2 * SECOND, _two),
 }
+OF_CONNECTIONS = ("reset", "stall")
+FOR_GOOD = ("wipe", "death")
+# Few apps are written to outlive a disk or a machine, so these would hide every other result.
+ON_REQUEST = (*FOR_GOOD, "failing_disk", "rot")
 SWIZZLE_LEAST_NS = 2 * SECOND  # it ends by itself, so it has to be long enough to bite
 ONCE = frozenset({"wipe", "death"})  # of these one at most: whoever else had it must be there to give it back
 # Nobody can promise that a point is passed, that a record is there to break, or that who is clogged is not cut off.
-MAY_MISS = frozenset({"point", "rot", "swizzle"})
+MAY_MISS = frozenset({"point", "rot", "swizzle", *OF_CONNECTIONS})
 # One trace on every Python: how many steps a task takes, and so what a busy program does, differs between them.
-CORE = tuple(kind for kind in CLASSES if kind != "busy")
-BETWEEN_MACHINES = frozenset({"partition", "one_way", "flapping", "clog", "swizzle"})
+CORE = tuple(kind for kind in CLASSES if kind not in ("busy", *OF_CONNECTIONS))
+BETWEEN_MACHINES = frozenset({"partition", "one_way", "flapping", "clog", "swizzle", *OF_CONNECTIONS})
 
 AIM_WITHIN_NS = 10 * SECOND  # an aimed fault waits this long for its place
 SHORT_PAUSES_S = (0.2, 0.6, 1.2, 1.2, 2.5, 5.0)  # let others overtake, and let timeouts expire
@@ -107,6 +113,8 @@ MIXED: Aims = {
     "pause": (6 * SECOND, SHORT_PAUSES_S * 2 + LONG_PAUSES_S),
     "crash": (12 * SECOND, DOWN_S),
     "kill": (12 * SECOND, DOWN_S),
+    "reset": (12 * SECOND, (0.0,)),
+    "stall": (6 * SECOND, SHORT_PAUSES_S),
 }
 # Under all faults at once an app gets little done, and seldom reaches its critical lines. So some seeds have one of
 # these, and no other class of faults.
@@ -114,6 +122,7 @@ FOCUSED: Sequence[Aims] = (
     {"pause": (SECOND // 2, SHORT_PAUSES_S)},
     {"pause": (2 * SECOND, LONG_PAUSES_S)},
     {"crash": (2 * SECOND, DOWN_S), "kill": (2 * SECOND, DOWN_S)},
+    {"reset": (3 * SECOND, (0.0,)), "stall": (SECOND // 2, SHORT_PAUSES_S)},
 )
 FOCUS_CHANCE = 0.6
 UNAIMED_CHANCE = 0.3  # that such a seed also has faults of its class at random times
@@ -121,16 +130,20 @@ ONE_VICTIM_CHANCE = 0.6  # that all aimed faults are for one machine, so that th
 
 
 def draw_plan(
-    world: World, seconds: float, classes: Sequence[str] = tuple(CLASSES), *, aimed: bool = True
+    world: World, seconds: float, classes: Sequence[str] | None = None, *, aimed: bool = True
 ) -> list[Planned]:
     """Draw faults for the next ``seconds`` from the world's seed, ordered by their start.
 
-    ``classes`` are the kinds of faults to draw. If the machines run an app, some pauses, crashes and kills fall at its
-    own awaits, and such a pause lasts up to 75 s. ``aimed=False`` leaves those out. In a replay, this returns the
-    recorded faults.
+    ``classes`` are the kinds of faults to draw. With hosts, the default leaves out "wipe" and "death", and with
+    ``disks=True`` also "failing_disk" and "rot". Without hosts, it leaves out "reset" and "stall".
+
+    If the machines run an app, some faults fall where its own code waits, writes or sends, and such a pause lasts up
+    to 75 s. ``aimed=False`` leaves those out. In a replay, this returns the recorded faults.
     """
     if world.plan.faults is not None:
         return list(world.plan.faults)
+    if classes is None:
+        classes = _usual_classes(world)
     some = world.seed.stream("nemesis").random() < 0.5
     names = [each.name for each in world.nodes]
     plan: list[Planned] = []
@@ -141,11 +154,11 @@ def draw_plan(
         within = chance(rng, SWARM_CHANCE) or not some
         if aims in FOCUSED:
             within = kind in aims
-        if not within or len(names) < (2 if kind in BETWEEN_MACHINES else 1):
+        if not within or not names:
             continue
         if kind in aims:
             plan += _aimed(world.seed.stream(f"nemesis/{kind}/aimed"), kind, aims, victims, round(seconds * 1e9))
-        if aims in FOCUSED and not chance(rng, UNAIMED_CHANCE):
+        if (aims in FOCUSED and not chance(rng, UNAIMED_CHANCE)) or (kind in BETWEEN_MACHINES and len(names) < 2):
             continue
         between, lasts, parameters = CLASSES[kind]
         at, number = exponential(rng, between), 0
@@ -164,6 +177,13 @@ def draw_plan(
     return plan
 
 
+def _usual_classes(world: World) -> list[str]:
+    left_out: Sequence[str] = OF_CONNECTIONS
+    if hosts := [node for node in world.nodes if isinstance(node, Host)]:
+        left_out = FOR_GOOD if hosts[0].machine.files is None else ON_REQUEST
+    return [kind for kind in CLASSES if kind not in left_out]
+
+
 def _runs_an_app(node: SimNode[Any]) -> bool:
     """Whether the machine has more than a bare ``Node``."""
     if isinstance(node, Host) or not hasattr(node.node, "_runtime"):
@@ -173,8 +193,8 @@ def _runs_an_app(node: SimNode[Any]) -> bool:
 
 def _draw_aims(world: World, classes: Sequence[str]) -> Aims:
     rng = world.seed.stream("nemesis/focus")
-    focus = rng.choice(FOCUSED)
-    return focus if chance(rng, FOCUS_CHANCE) and focus.keys() & classes else MIXED
+    focus = rng.choice([aims for aims in FOCUSED if aims.keys() & classes] or [MIXED])
+    return focus if chance(rng, FOCUS_CHANCE) else MIXED
 
 
 def _draw_victims(world: World) -> list[str]:

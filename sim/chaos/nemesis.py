@@ -13,18 +13,20 @@ from sim.base import shapes
 from sim.base.plan import Planned
 from sim.chaos.awaits import Trap, Traps, Visit
 from sim.chaos.crash_points import arm
-from sim.chaos.draws import AIM_WITHIN_NS, CLASSES, MAY_MISS, is_about
+from sim.chaos.draws import AIM_WITHIN_NS, CLASSES, MAY_MISS, OF_CONNECTIONS, is_about
 from sim.host import Host
 
 if TYPE_CHECKING:
     from sim.base.faults import Fault
+    from sim.machine.stream import Flow
     from sim.node import SimNode
     from sim.world import World
 
 RETRY_NS = SECOND  # a node whose start failed is started again
 AGAIN_NS = SECOND // 4  # a fault that could not begin, or has not bitten when its time is over, is looked at again
 GRACE_NS = 15 * SECOND  # and so much longer than the faults' time at most
-OVERTIME_NS = 4 * SECOND  # after the first long pause, for the aimed faults that it has kept from their turn
+QUIET_NS = 2 * SECOND  # after a long pause no aimed fault strikes, so that a late write can do its damage
+OVERTIME_NS = QUIET_NS + 4 * SECOND  # after the first long pause, for the aimed faults that it has kept from their turn
 WITNESS_NS = 2 * SECOND  # after a restart no aimed crash ends another machine, which may be about to see the damage
 LONG_PAUSE_S = 5.0  # of the aimed pauses beyond this, one lasts at a time: the others must be able to take over
 
@@ -48,6 +50,7 @@ class Nemesis:
         self._number = 0
         self._began = 0
         self._traps = Traps(world.seed, world.loop.now)
+        self._connection_traps = Traps(world.seed, world.loop.now)
         self._overtime = 0  # the end of ``OVERTIME_NS``
         self._aimed_pauses: dict[Fault, float] = {}  # with their seconds
         # A host may use no disk, clock or datagram. Waiting for those faults to bite would only prolong each run.
@@ -81,11 +84,18 @@ class Nemesis:
                 self._run_to(world.loop.now + AGAIN_NS)
                 world.stretched[number] = world.loop.now - began
         finally:
-            world.loop.on_wait = world.loop.on_send = None
+            world.loop.on_wait = world.loop.on_send = world.loop.on_call = None
 
     def _is_unfinished(self, until: int) -> bool:
         now = self._world.loop.now
-        return now < max(self._paused_until(), self._overtime) or (now < until + GRACE_NS and bool(self._waits()))
+        if now < max(self._paused_until(), self._overtime) or self._is_quiet():
+            return True
+        return now < until + GRACE_NS and bool(self._waits())
+
+    def _is_quiet(self) -> bool:
+        """Whether a long pause has just ended."""
+        ends = (fault.ended for fault, seconds in self._aimed_pauses.items() if seconds > LONG_PAUSE_S)
+        return any(end is not None and self._world.loop.now < end + QUIET_NS for end in ends)
 
     def _run_to(self, until: int) -> None:
         world = self._world
@@ -185,10 +195,11 @@ class Nemesis:
         world = self._world
         name, mark, wanted, seconds = planned.parameters
         node = world.named(name)
-        act = self._pause_at if planned.kind == "pause" else self._crash_at
+        is_of_connection = planned.kind in OF_CONNECTIONS
+        act = self._break_at if is_of_connection else self._pause_at if planned.kind == "pause" else self._crash_at
 
         def strike(visit: Visit) -> bool:
-            if not act(planned, node, seconds, visit):
+            if self._is_quiet() or not act(planned, node, seconds, visit):
                 return False
             begin = world.loop.now - self._began
             parameters = (name, mark, visit.place, seconds)
@@ -197,17 +208,47 @@ class Nemesis:
 
         self._record(replace(planned, length=0))
         begin = self._began + planned.begin
-        self._traps.add(name, Trap(begin, begin + planned.length, wanted, strike))
+        traps = self._connection_traps if is_of_connection else self._traps
+        traps.add(name, Trap(begin, begin + planned.length, wanted, strike))
         world.loop.on_wait = self._traps.on_wait
-        world.loop.on_send = self._traps.on_send
+        world.loop.on_call = self._traps.on_call
+        world.loop.on_send = self._on_send
+
+    def _on_send(self, flow: Flow) -> None:
+        self._connection_traps.on_connection(flow)
+        self._traps.on_send(flow)
+
+    def _break_at(self, planned: Planned, node: SimNode, seconds: float, visit: Visit) -> bool:
+        """Reset or stall the connection on which the app is about to send."""
+        world, flow = self._world, visit.flow
+        assert flow is not None
+        if flow.stall is not None or not flow.near.is_established or planned.name in world.plan.left_out:
+            return False
+        with world.naming(planned.name):
+            fault = world.fault(planned.kind, flow.path.name + (f" for {seconds:g} s" if seconds else ""))
+        fault.text += f" {visit}"
+        fault.source_line = visit.source_line
+        fault.asked = False
+        self._faults.append(fault)
+        world.note(f"{fault.key} {flow.label}")
+        if planned.kind == "stall":
+            flow.hold_back(fault)
+        else:
+            fault.fire()
+            world.loop.soon(flow.near.reset)
+        world.loop.at(world.loop.now + round(seconds * 1e9), fault.remove, world.source)
+        return True
 
     def _pause_at(self, planned: Planned, node: SimNode, seconds: float, visit: Visit) -> bool:
         process = node.process
-        if process is None or not node.answers or (seconds > LONG_PAUSE_S and self._paused_until(LONG_PAUSE_S)):
+        if process is None or not node.answers or not visit.may_pause:
+            return False
+        if seconds > LONG_PAUSE_S and self._paused_until(LONG_PAUSE_S):
             return False
         with self._world.naming(planned.name):
             fault = node.pause(seconds)
         fault.text += f" {visit}"
+        fault.source_line = visit.source_line
         fault.asked = False
         self._faults.append(fault)
         self._aimed_pauses[fault] = seconds
@@ -219,27 +260,29 @@ class Nemesis:
 
     def _crash_at(self, planned: Planned, node: SimNode, seconds: float, visit: Visit) -> bool:
         world, process = self._world, node.process
-        if process is None or not node.answers or planned.name in world.plan.left_out:
+        is_recovering = visit.is_call and isinstance(node, Host)  # a program may also crash while it starts
+        if process is None or not (node.answers or is_recovering) or planned.name in world.plan.left_out:
             return False
 
         if any(other is not node and world.loop.now < until for other, until in self._recovering.items()):
             return False
         down_ns = max(AGAIN_NS, round(seconds * 1e9))
         self._recovering[node] = world.loop.now + down_ns + WITNESS_NS
-        place = str(visit)
+        place, source_line = str(visit), visit.source_line
 
         def crash() -> None:
             if process.alive:
                 with world.naming(planned.name):
                     fault = node.kill() if planned.kind == "kill" else node.crash()
                 fault.text += f" {place}"
+                fault.source_line = source_line
                 self._at(world.loop.now + down_ns, lambda: self._restart(node))
 
-        if visit.frames:
+        if visit.is_answer:
+            world.loop.at(world.loop.now + 1, crash, world.source)  # the answer leaves first
+        else:
             process.pause()  # it makes no further step, and ends as soon as none of its code is on the stack
             world.loop.soon(crash)
-        else:
-            world.loop.at(world.loop.now + 1, crash, world.source)  # the answer leaves first
         return True
 
     def _over(self, planned: Planned, fault: Fault, due: int) -> None:
@@ -267,6 +310,10 @@ class Nemesis:
                 return world.flapping(*values[:2], down=values[2], up=values[3])
             case "clog":
                 return world.clog(*values)
+            case "reset":
+                return world.reset_connections(*values)
+            case "stall":
+                return self._stall_one(*values)
             case "swizzle":
                 return world.swizzle(planned.length / 1e9)
             case "loss":
@@ -279,6 +326,17 @@ class Nemesis:
                 return world.bandwidth(values[0], queue_bytes=values[1] if len(values) > 1 else None)
             case _:
                 raise ValueError(f"there is no fault called {planned.kind}")
+
+    def _stall_one(self, sender: str, receiver: str) -> Fault:
+        """Hold back what one of the open connections sends, if there is any."""
+        world = self._world
+        fault = world.fault("stall", f"{sender}>{receiver}")
+        flows = [conduit.flow for conduit in world.connections(sender, receiver) if conduit.flow.stall is None]
+        if flows and not fault.muted:
+            flow = world.seed.stream(f"stall/{fault.key}").choice(flows)
+            world.note(f"{fault.key} {flow.label}")
+            flow.hold_back(fault)
+        return fault
 
     def _of_a_node(self, planned: Planned, node: SimNode, due: int) -> Fault | None:
         """``None``: it is over as soon as it has begun, but for a restart."""
@@ -320,7 +378,7 @@ class Nemesis:
 
 _OF_A_NODE = frozenset(CLASSES) - {
     "partition", "one_way", "flapping", "clog", "swizzle", "loss", "duplicates", "latency",
-    "bandwidth",
+    "bandwidth", *OF_CONNECTIONS,
 }  # fmt: skip
 
 

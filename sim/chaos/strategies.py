@@ -15,12 +15,12 @@ from hypothesis import strategies as st
 from sim.base import shapes
 from sim.base.plan import Planned
 from sim.chaos.crash_points import POINTS
-from sim.chaos.draws import CLASSES
+from sim.chaos.draws import CLASSES, FOR_GOOD, OF_CONNECTIONS
 
 Parameters = Callable[[list[str]], st.SearchStrategy[tuple[Any, ...]]]
 
 MILLISECOND = 1_000_000
-KINDS = tuple(kind for kind in CLASSES if kind not in ("wipe", "death", "point"))  # after which all can be as before
+KINDS = tuple(kind for kind in CLASSES if kind not in (*FOR_GOOD, "point", *OF_CONNECTIONS))
 LENGTHS_MS = (100, 500, 2_000, 5_000)  # how long a fault lasts; the first is the simplest
 
 
@@ -29,8 +29,8 @@ def schedules(
 ) -> st.SearchStrategy[list[Planned]]:
     """A Hypothesis strategy for lists of up to ``faults_max`` faults among ``nodes``, starting within ``seconds``.
 
-    ``kinds`` may also include "wipe" (a lost disk), "death" (a permanent crash) and "point" (a crash at a named crash
-    point).
+    ``kinds`` may also include "wipe" (a lost disk), "death" (a permanent crash), "point" (a crash at a named crash
+    point), and "reset" and "stall" (of connections).
     """
     names = list(nodes)
     unknown = [kind for kind in kinds if kind not in CLASSES]
@@ -103,6 +103,8 @@ _PARAMETERS: dict[str, Parameters] = {  # the mildest value first
         lambda two: two[0] + two[1]
     ),
     "clog": _of_two,
+    "reset": _of_two,
+    "stall": _of_two,
     "swizzle": _of(),
     "loss": _of((0.02, 0.1, 0.3), (0.0, 0.75)),
     "duplicates": _of((0.1, 0.5)),

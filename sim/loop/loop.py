@@ -85,7 +85,7 @@ class SimLoop(Border):
         self._drives = 0
         # Called with True before a handle runs and with False after it; without a handle where a thread waits.
         self.on_wait: Callable[[Owner | None, asyncio.Handle | None, bool], None] | None = None
-        self.on_send: Callable[[], None] | None = None  # called when a program writes to a TCP socket
+        self.on_send: Callable[[Any], None] | None = None  # called with the flow before a program writes to a socket
         # Called before (False) and after (True) a call that changes a file, with its name and whether it may pause.
         self.on_call: Callable[[Owner, str, bool, bool], None] | None = None
 

@@ -19,6 +19,7 @@ from zlib import adler32
 import msgspec
 
 from mesh.transport.base import MESSAGE_BYTES_MAX, MILLISECOND, SECOND
+from sim.base.faults import Fault
 from sim.base.occurrence import Occurrence
 from sim.base.trace import mark
 from sim.machine.machine import Process
@@ -49,7 +50,7 @@ class Flow:
     __slots__ = (
         "_attempts", "_busy_until", "_checksum", "_last_arrival", "_loop", "_network", "_stalled", "_stalled_since",
         "_tie", "_unacked", "_unacked_since", "far", "flying", "give_up_ns", "halted", "is_of_app", "label", "near",
-        "path", "queue", "unarrived", "unread",
+        "path", "queue", "stall", "unarrived", "unread",
     )  # fmt: skip
 
     def __init__(self, path: Path, near: SimConduit, label: str) -> None:
@@ -67,6 +68,7 @@ class Flow:
         self.unarrived = 0  # bytes taken and not yet acknowledged
         self.unread = 0  # bytes that a socket has sent and its peer has not read; a node reads at once
         self.halted = False  # the sending kernel is gone, or gave up
+        self.stall: Fault | None = None  # holds back this flow, while others pass
         self._stalled = False
         self._stalled_since: int | None = None
         self._attempts = 0
@@ -92,7 +94,7 @@ class Flow:
         self.unarrived += size
         if self.unarrived > WINDOW_BYTES:
             self.near.backlog = self.unarrived - WINDOW_BYTES
-        if network.rules or self._stalled or self._attempts or self.halted or not path.receiver.powered:
+        if network.rules or self._stalled or self._attempts or self.halted or self.stall or not path.receiver.powered:
             self.put(Packet(message, size, checksum))
         else:  # nothing is in its way
             self._fly(Packet(message, size, checksum), now + path.source.pick(path.delays))
@@ -113,6 +115,9 @@ class Flow:
         network, path, loop = self._network, self.path, self._loop
         now = loop.now
         while self.queue and not self._stalled and not self.halted:
+            if self.stall is not None:
+                self.stall.fire()
+                return
             packet = self.queue[0]
             delay = path.judge(packet.size, network.frames)
             if delay == HELD:
@@ -166,6 +171,16 @@ class Flow:
         """Try again now."""
         self._stalled = False
         self.pump()
+
+    def hold_back(self, stall: Fault) -> None:
+        """Let nothing more leave until that fault is removed. What has queued up then arrives in a burst."""
+
+        def release() -> None:
+            self.stall = None
+            self.pump()
+
+        self.stall = stall
+        stall.undo_with(release)
 
     def _give_up(self) -> None:
         if not self.halted:
@@ -322,6 +337,23 @@ class SimConduit:
             self.flow.halt()
         else:
             self.flow.put(Packet(None, END_BYTES, reason=RESET))
+
+    @property
+    def is_established(self) -> bool:
+        """Whether this end is open, and both programs or kernels have taken their ends."""
+        return not self.gone and self.on_close is not _ignore and self.flow.far.on_close is not _ignore
+
+    def reset(self) -> None:
+        """Break the connection, as a firewall does: both ends receive a reset, and what is under way is lost."""
+        for end in (self, self.flow.far):
+            end.flow.halt()
+            while end.flow.flying:
+                arrival = end.flow.flying.pop().arrival
+                assert arrival is not None
+                arrival.cancel()
+            if not end.gone:
+                end._leave()
+                end.process.soon(partial(end._closed, RESET))
 
     def drained(self) -> None:
         if not self.gone:

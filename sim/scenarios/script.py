@@ -22,8 +22,6 @@ MET_FAULTS = "the script still ran when the faults began"
 WARM_UP_S = 2.0
 RECOVERY_S = 10.0  # after the faults, for restarted programs to do their first work
 AGREE_WITHIN_S = 120.0
-# Few scripts are written to outlive a disk or a machine, so these would hide every other result.
-ON_REQUEST = ("wipe", "death", "failing_disk", "rot")
 
 
 @dataclass(frozen=True)
@@ -60,8 +58,7 @@ class ScriptRun:
         """The script raises no error, and its nodes agree once the faults have ended."""
         world.run_for(WARM_UP_S)
         world.sometimes(any(host.alive for host in world.nodes), MET_FAULTS)
-        kinds = self.faults or [kind for kind in CLASSES if kind not in ON_REQUEST]
-        nemesis = Nemesis(world, draw_plan(world, self.seconds, kinds))
+        nemesis = Nemesis(world, draw_plan(world, self.seconds, self.faults or None))
         nemesis.run(self.seconds)
         nemesis.end()
         world.run_for(RECOVERY_S)

@@ -156,7 +156,7 @@ class TcpSocket(SimSocket):
             data = bytes(memoryview(data).cast("B")[:SEND_BYTES_MAX])
         connection = self._established(self.is_writable, flags)
         if (on_send := self.kernel.network.loop.on_send) is not None:
-            on_send()
+            on_send(connection.conduit.flow)
         return connection.send(data)
 
     def recv(self, size: int, flags: int = 0) -> bytes:

@@ -26,10 +26,10 @@ from mesh.cli.output.printer import say
 from sim.base.errors import SimError
 from sim.base.plan import BadReplay, Plan, load
 from sim.base.trace import json_of
-from sim.chaos.draws import CLASSES
+from sim.chaos.draws import CLASSES, ON_REQUEST
 from sim.outcome import Outcome
 from sim.scenario import Scenario, UnknownScenario, find, shipped
-from sim.scenarios.script import MET_FAULTS, ON_REQUEST, ScriptRun
+from sim.scenarios.script import MET_FAULTS, ScriptRun
 from sim.tools.determinism import check
 from sim.tools.progress import Bar
 from sim.tools.record import Recorder
@@ -155,8 +155,9 @@ def app(
 ) -> None:
     """Run an ordinary script on several machines, under faults.
 
-    The machines are called n1, n2, and so on. A run fails if the script raises an error, or if its nodes differ at the
-    end. The first failure is reduced, and saved as a replay file and a report. Put the script's options after --."""
+    The machines are called n1, n2, and so on, and each has its own copy of the working directory. A run fails if the
+    script raises an error, or if its nodes differ at the end. The first failure is reduced, and saved as a replay file
+    and a report. Put the script's options after --."""
     if not script.endswith(".py"):
         raise click.BadParameter(f"{script} is not a Python script: its name has to end in .py")
     scenario = find(str(ScriptRun(script, nodes, seconds, faults, args)))
