@@ -18,6 +18,7 @@ from functools import cache
 from itertools import chain, takewhile
 from operator import attrgetter
 from pathlib import Path
+from random import Random
 from types import FrameType
 from typing import Any, NamedTuple
 
@@ -25,7 +26,7 @@ from mesh.messaging.content.received import at_work
 from mesh.transport.base import SECOND
 from sim.base.occurrence import OWNER, Owner
 from sim.base.place import is_of_library
-from sim.base.seed import Seed
+from sim.base.seed import Seed, chance
 from sim.machine.machine import Process
 from sim.machine.stream import Flow
 
@@ -35,6 +36,7 @@ PLACES_MIN = 4  # assumed in the first two seconds, or the first place would get
 GAP_MAX_S = 4.0  # a place that is reached less often gains no further chance
 CHANCE_MAX = 0.4  # at one visit, so that the places after it get their turn
 IDLE_S = 0.2  # faults at random times find a sleep of this length
+PATIENT_CHANCE = 0.5  # that a seed lets the app pass a place once between two strikes: many bugs need finished work
 LESS = 0.25  # the weight of such a sleep, of the beginning of a wait, and of a place that was struck before
 
 _is_of_library = cache(is_of_library)
@@ -89,7 +91,10 @@ class Traps:
     def __init__(self, seed: Seed, now: int) -> None:
         self._seed = seed
         self._began = now
-        self._strikes_per_s = seed.stream("nemesis/rate").choice(STRIKES_PER_S)
+        rng = Random(seed.digest("nemesis/rate"))
+        self._strikes_per_s = rng.choice(STRIKES_PER_S)
+        self._is_patient = chance(rng, PATIENT_CHANCE)
+        self._struck: dict[str, int] = {}  # when each machine was struck last
         self._traps: defaultdict[str, list[Trap]] = defaultdict(list)  # by machine, the earliest first
         self._places: defaultdict[str, dict[str, _Place]] = defaultdict(dict)  # by machine and name
 
@@ -142,6 +147,7 @@ class Traps:
             if trap.strike(visit):
                 self._traps[machine].remove(trap)
                 places[visit.place].strikes += 1
+                self._struck[machine] = process.loop.now
                 return
 
     def _due(self, machine: str, name: str, now: int) -> list[Trap]:
@@ -149,6 +155,7 @@ class Traps:
         places, traps = self._places[machine], self._traps[machine]
         place = places[name]
         gap_s = min((now - place.visited) / SECOND, GAP_MAX_S)
+        is_spared = self._is_patient and place.visited <= self._struck.get(machine, self._began)
         place.visited = now
         while traps and traps[0].end <= now:
             del traps[0]
@@ -158,7 +165,7 @@ class Traps:
         least = PLACES_MIN if now < self._began + 2 * SECOND else 1
         share = place.weight * LESS**place.strikes / max(least, sum(other.weight for other in places.values()))
         drawn = int.from_bytes(self._seed.digest(f"aim/{machine}/{name}/{now}", 4), "big") / (1 << 32)
-        is_drawn = drawn < min(CHANCE_MAX, self._strikes_per_s * gap_s * share)
+        is_drawn = not is_spared and drawn < min(CHANCE_MAX, self._strikes_per_s * gap_s * share)
         return [trap for trap in waiting if (trap.place == name if trap.place else is_drawn)]
 
 

@@ -118,13 +118,16 @@ MIXED: Aims = {
 }
 # Under all faults at once an app gets little done, and seldom reaches its critical lines. So some seeds have one of
 # these, and no other class of faults.
+POWER_CUTS: Aims = {"crash": (SECOND // 2, DOWN_S)}  # for hosts with disks; those without files will be spared
 FOCUSED: Sequence[Aims] = (
+    POWER_CUTS,
     {"pause": (SECOND // 2, SHORT_PAUSES_S)},
     {"pause": (2 * SECOND, LONG_PAUSES_S)},
     {"crash": (2 * SECOND, DOWN_S), "kill": (2 * SECOND, DOWN_S)},
     {"reset": (3 * SECOND, (0.0,)), "stall": (SECOND // 2, SHORT_PAUSES_S)},
 )
-FOCUS_CHANCE = 0.6
+MIXED_WEIGHT = 2  # beside a weight of 1 for each of those that applies
+FOCUS_CHANCE_MIN = 0.6
 UNAIMED_CHANCE = 0.3  # that such a seed also has faults of its class at random times
 ONE_VICTIM_CHANCE = 0.6  # that all aimed faults are for one machine, so that the others keep it at work
 
@@ -148,7 +151,7 @@ def draw_plan(
     names = [each.name for each in world.nodes]
     plan: list[Planned] = []
     aims = _draw_aims(world, classes) if aimed and any(map(_runs_an_app, world.nodes)) else {}
-    victims = _draw_victims(world) if aims else []
+    victims = _draw_victims(world, aims) if aims else []
     for kind in classes:
         rng = world.seed.stream(f"nemesis/{kind}")
         within = chance(rng, SWARM_CHANCE) or not some
@@ -179,9 +182,17 @@ def draw_plan(
 
 def _usual_classes(world: World) -> list[str]:
     left_out: Sequence[str] = OF_CONNECTIONS
-    if hosts := [node for node in world.nodes if isinstance(node, Host)]:
-        left_out = FOR_GOOD if hosts[0].machine.files is None else ON_REQUEST
+    if _has_hosts(world):
+        left_out = ON_REQUEST if _has_disks(world) else FOR_GOOD
     return [kind for kind in CLASSES if kind not in left_out]
+
+
+def _has_hosts(world: World) -> bool:
+    return any(isinstance(node, Host) for node in world.nodes)
+
+
+def _has_disks(world: World) -> bool:
+    return any(node.machine.files is not None for node in world.nodes)
 
 
 def _runs_an_app(node: SimNode[Any]) -> bool:
@@ -193,14 +204,17 @@ def _runs_an_app(node: SimNode[Any]) -> bool:
 
 def _draw_aims(world: World, classes: Sequence[str]) -> Aims:
     rng = world.seed.stream("nemesis/focus")
-    focus = rng.choice([aims for aims in FOCUSED if aims.keys() & classes] or [MIXED])
-    return focus if chance(rng, FOCUS_CHANCE) else MIXED
+    if not _has_hosts(world):  # only sockets have places for these; the links of nodes get them at random times
+        classes = [kind for kind in classes if kind not in OF_CONNECTIONS]
+    choices = [aims for aims in FOCUSED if aims.keys() & classes and (aims is not POWER_CUTS or _has_disks(world))]
+    focus = rng.choice(choices or [MIXED])
+    return focus if chance(rng, max(FOCUS_CHANCE_MIN, len(choices) / (len(choices) + MIXED_WEIGHT))) else MIXED
 
 
-def _draw_victims(world: World) -> list[str]:
+def _draw_victims(world: World, aims: Aims) -> list[str]:
     rng = world.seed.stream("nemesis/victims")
     names = [node.name for node in world.nodes if _runs_an_app(node)]
-    return [rng.choice(names)] if chance(rng, ONE_VICTIM_CHANCE) else names
+    return [rng.choice(names)] if chance(rng, ONE_VICTIM_CHANCE) and aims is not POWER_CUTS else names
 
 
 def _aimed(rng: Random, kind: str, aims: Aims, names: Sequence[str], end: int) -> list[Planned]:

@@ -266,6 +266,8 @@ class Nemesis:
 
         if any(other is not node and world.loop.now < until for other, until in self._recovering.items()):
             return False
+        if planned.kind == "crash" and planned.name in self._drawn and self._has_nothing_to_lose(node):
+            return False
         down_ns = max(AGAIN_NS, round(seconds * 1e9))
         self._recovering[node] = world.loop.now + down_ns + WITNESS_NS
         place, source_line = str(visit), visit.source_line
@@ -284,6 +286,11 @@ class Nemesis:
             process.pause()  # it makes no further step, and ends as soon as none of its code is on the stack
             world.loop.soon(crash)
         return True
+
+    def _has_nothing_to_lose(self, node: SimNode) -> bool:
+        """Whether only other hosts have written files. A power cut here would use up the time of one there."""
+        writers = [host for host in self._world.nodes if host.machine.files and host.machine.files.cache.is_used]
+        return bool(writers) and node not in writers and not node.machine.disk.commits
 
     def _over(self, planned: Planned, fault: Fault, due: int) -> None:
         """Its time is over: it ends now, or when it has bitten."""

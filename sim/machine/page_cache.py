@@ -23,7 +23,7 @@ from sim.machine.folder import Folder, is_below, status_of
 from sim.machine.storage import Fate
 
 CHANGES_MAX = 256  # of names, that wait for a sync; older ones count as stored
-FATES = (Fate.LOST, Fate.TORN, Fate.KEPT)
+FATES = (Fate.LOST, Fate.LOST, Fate.TORN, Fate.TORN, Fate.KEPT)  # a kill already tests the last
 EMPTY_CHANCE = 0.3  # that a torn file has none of its new bytes, which is the usual result on ext4
 
 
@@ -50,6 +50,7 @@ class PageCache:
     def __init__(self, folder: Folder, rng: Random) -> None:
         self._folder = folder
         self._rng = rng
+        self.is_used = False  # whether the host has ever opened a file or a database for writing
         self._inodes: dict[int, _Inode] = {}
         self._changes: list[_Change] = []
         self._databases: set[str] = set()
@@ -57,7 +58,8 @@ class PageCache:
     # -- what programs do --------------------------------------------------------------------------------------------
 
     def before_write(self, real: str) -> None:
-        """An existing file is about to be opened for writing."""
+        """A file is about to be opened for writing."""
+        self.is_used = True
         status = status_of(real)
         if status is not None and stat.S_ISREG(status.st_mode) and self._inode(real).synced is None:
             self._remember(self._inode(real))
@@ -133,6 +135,7 @@ class PageCache:
 
     def leave_to_database(self, real: str) -> None:
         """SQLite keeps this file, and syncs it at each commit."""
+        self.is_used = True
         self._databases.add(real)
         self.store_name(real, f"{real}-journal", f"{real}-wal", f"{real}-shm")
         if status_of(real) is not None:

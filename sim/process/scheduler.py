@@ -352,7 +352,7 @@ class OsThread(SimThread):
     Its function runs in a greenlet, so that the real thread can end while the function stays suspended.
     """
 
-    _outermost: greenlet
+    _outermost: greenlet | None = None
 
     def __init__(self, scheduler: Scheduler, thread: threading.Thread) -> None:
         super().__init__(scheduler, scheduler.process)
@@ -378,6 +378,7 @@ class OsThread(SimThread):
             if not self.scheduler.is_closed:
                 self.scheduler.loop.failures.append((self.process, "in a thread", error))
         finally:
+            self._outermost = None  # else greenlet would search the whole heap for this reference
             self._end()
             self.scheduler.loop.thread = 0
             _release(self._turn_over)
@@ -436,6 +437,7 @@ class OsThread(SimThread):
         _acquire(self._its_turn)
 
     def _abandon(self) -> None:
+        assert self._outermost is not None
         self._outermost.switch()
 
 
