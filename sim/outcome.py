@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from mesh.core.diagnosis import counted
+from sim.base.assertions import describe_failure
 from sim.base.place import line_of
 from sim.base.plan import Broke, Plan
 from sim.remarks import logged_lines
@@ -30,7 +31,7 @@ class Outcome:
         """What broke, in one paragraph."""
         if self.error is None:
             return f"{self.name} held with seed {self.seed}"
-        return f"{self.name} broke: {type(self.error).__name__}: {self.error} ({self.context()})"
+        return f"{self.name} broke: {describe_failure(self.error, with_values=True)} ({self.context()})"
 
     def context(self) -> str:
         """Where in the source it broke, and when in which world."""

@@ -16,6 +16,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any, overload
 
+from sim.base.assertions import AssertionLoader, describe_failure
 from sim.base.errors import SimError
 from sim.base.place import where
 from sim.base.plan import Broke, Plan
@@ -115,8 +116,7 @@ class Scenario:
             error = wrong
         broke = None
         if error is not None:
-            text = f"{type(error).__name__}: {error}"
-            broke = Broke(where(error), text, world.now, world.trace_hash, world.seed.unseed())
+            broke = Broke(where(error), describe_failure(error), world.now, world.trace_hash, world.seed.unseed())
         return Outcome(
             self.name, seed, error, world.trace_hash, world.now, world.stats, list(world.trace.lines()), world, broke
         )
@@ -304,7 +304,8 @@ def find(name: str) -> Scenario:
     if SCRIPT_MARK in name:
         script: Scenario = importlib.import_module("sim.scenarios.script").scenario_named(name)
         return script
-    spec = importlib.util.spec_from_file_location(f"{_package(path)}scenario_{path.stem}", path)
+    loader = AssertionLoader(f"{_package(path)}scenario_{path.stem}", str(path.absolute()))
+    spec = importlib.util.spec_from_file_location(loader.name, path, loader=loader)
     assert spec is not None and spec.loader is not None
     module = importlib.util.module_from_spec(spec)
     sys.modules[spec.name] = module

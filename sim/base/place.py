@@ -7,6 +7,7 @@ import sys
 import sysconfig
 import traceback
 from pathlib import Path
+from types import FrameType
 
 from sim.base.errors import NotSimulated, SimError
 
@@ -54,12 +55,17 @@ def _is_ours(file: str) -> bool:
 def line_of(error: BaseException) -> str:
     """The nearest line of the story or of the program under test, as ``shop.py:31 in buy``; of the library if neither
     had a part in it; empty if nothing is known."""
-    frames = [(frame.f_code, line) for frame, line in traceback.walk_tb(_root(error).__traceback__)]
-    own = [each for each in frames if _is_theirs(each[0].co_filename)]
-    if not (frames := own or frames):
+    calls = [*traceback.walk_tb(_root(error).__traceback__)]
+    if not calls:
         return ""
-    code, line = frames[-1]
-    return f"{Path(code.co_filename).name}:{line} in {code.co_name}"
+    frame, line = nearest_call(error) or calls[-1]
+    return f"{Path(frame.f_code.co_filename).name}:{line} in {frame.f_code.co_name}"
+
+
+def nearest_call(error: BaseException) -> tuple[FrameType, int] | None:
+    """The innermost call of the test or the app on the way to the error, with its line."""
+    calls = reversed([*traceback.walk_tb(_root(error).__traceback__)])
+    return next(((frame, line) for frame, line in calls if _is_theirs(frame.f_code.co_filename)), None)
 
 
 def from_the_app(error: BaseException) -> BaseException:

@@ -77,7 +77,10 @@ class Broke:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """The parts of a seed's run that a replay includes. By default it includes everything."""
+    """The parts of a seed's run that a replay includes. By default it includes everything.
+
+    Internal: ``is_shrunk``.
+    """
 
     scenario: str = ""
     seed: int = 0
@@ -87,6 +90,7 @@ class Plan:
     operations: frozenset[str] | None = None
     waits: Mapping[int, int] = field(default_factory=lambda: MappingProxyType({}))  # the story's n-th wait: ns
     broke: Broke | None = None
+    is_shrunk: bool = False  # so the failure needs each of its faults
 
     def wants(self, operation: str) -> bool:
         """Whether the plan includes the client operation of this name."""
@@ -101,6 +105,8 @@ class Plan:
                 "where": broke.where, "text": broke.text, "at_s": broke.at,
                 "trace_hash": broke.trace_hash, "unseed": broke.unseed,
             }  # fmt: skip
+        if self.is_shrunk:
+            told["shrunk"] = True
         if self.nodes is not None:
             told["nodes"] = list(self.nodes)
         if self.faults is not None:
@@ -136,6 +142,7 @@ class Plan:
                 left_out=frozenset(map(str, told.get("left_out", ()))),
                 operations=frozenset(map(str, told["operations"])) if "operations" in told else None,
                 waits={int(number): _ns(seconds) for number, seconds in told.get("waits_s", {}).items()},
+                is_shrunk=bool(told.get("shrunk")),
                 broke=None if broke is None else Broke(
                     str(broke["where"]), str(broke["text"]), float(broke["at_s"]),
                     str(broke["trace_hash"]), str(broke["unseed"]),

@@ -29,8 +29,10 @@ from sim.base.place import is_of_library
 from sim.base.seed import Seed, chance
 from sim.machine.machine import Process
 from sim.machine.stream import Flow
+from sim.process.scheduler import Scheduler
 
 PLACES_MAX = 1000  # known for one machine
+WAITS_SHOWN_MAX = 3
 STRIKES_PER_S = (0.5, 1.5, 4.0)  # on one machine, by seed: few let an app get far, and many try more places
 PLACES_MIN = 4  # assumed in the first two seconds, or the first place would get all strikes
 GAP_MAX_S = 4.0  # a place that is reached less often gains no further chance
@@ -175,6 +177,15 @@ def waits_in_app(process: Process) -> bool:
     return bool(_of_app((each.cr_frame for each in coroutines if getattr(each, "cr_frame", None)), process))
 
 
+def describe_waits(process: Process, scheduler: Scheduler) -> str:
+    """The lines of the app at which its tasks and threads wait now, or "" if there are none."""
+    tasks = [task for owner in (process, *process.siblings) for task in process.loop.tasks.of(owner)]
+    threads = [thread for thread in scheduler.threads if thread.process is process]
+    stacks = [*map(_task_frames, tasks), *(_calls_from(thread.blocked_at) for thread in threads)]
+    lines = [*dict.fromkeys(describe_calls(frames[-1:]) for stack in stacks if (frames := _of_app(stack, process)))]
+    return ", ".join(lines[:WAITS_SHOWN_MAX]) + (" and elsewhere" if len(lines) > WAITS_SHOWN_MAX else "")
+
+
 def _visit(process: Process, handle: Any, is_over: bool) -> Visit | None:
     """Where the app is in the task of ``handle``, or without one in this thread. ``None``: this is not its code."""
     if handle is None:
@@ -232,9 +243,12 @@ def _task_frames(task: asyncio.Task[Any]) -> list[FrameType]:
 
 
 def _thread_frames() -> list[FrameType]:
-    """The calls of this thread, the outermost first. The code that runs an event loop does not wait when that does."""
+    return _calls_from(sys._getframe())
+
+
+def _calls_from(frame: FrameType | None) -> list[FrameType]:
+    """The calls of a thread, the outermost first. The code that runs an event loop does not wait when that does."""
     frames = []
-    frame: FrameType | None = sys._getframe()
     while frame is not None and frame.f_code.co_name != "_run_once":
         frames.append(frame)
         frame = frame.f_back

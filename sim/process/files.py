@@ -65,14 +65,14 @@ def _open_descriptor(
         descriptor: int = original(path, flags, mode, dir_fd=dir_fd)
         return descriptor
     target = locate(scheduler, path, dir_fd, follow=not flags & _NO_FOLLOW and flags & _EXCLUSIVE != _EXCLUSIVE)
-    if target.disk is None and target.is_data and REPLACEMENTS.running is not None:
-        REPLACEMENTS.running.on_unsimulated(FILES, target.name)
     call = "truncate" if flags & os.O_TRUNC else "open"
     # A read is no place for a fault: reads also fill the caches of libraries, once in a Python process.
     with changing(scheduler, call, target) if flags & _WRITES else nullcontext():
         with really(scheduler, target):
             descriptor, is_changed = _open_target(original, target, flags, mode)
         _add_descriptor(OpenFiles.of(process), descriptor, target, flags)
+        if process.machine.files is None and target.is_data and REPLACEMENTS.running is not None:
+            REPLACEMENTS.running.on_unsimulated(FILES, target.name)
         if is_changed:
             touch(scheduler, descriptor)
     return descriptor

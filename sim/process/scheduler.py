@@ -21,6 +21,7 @@ import traceback
 import warnings
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import AbstractContextManager, nullcontext
+from types import FrameType
 from typing import Any, ClassVar, NoReturn
 from weakref import WeakSet
 
@@ -173,6 +174,11 @@ class SimThread:
         """Whether its process or its world has ended."""
         return self.scheduler.is_closed or (self.process is not None and not self.process.alive)
 
+    @property
+    def blocked_at(self) -> FrameType | None:
+        """Its innermost call, as another thread sees it."""
+        raise NotImplementedError
+
     def wake(self, after_ns: int | None = None) -> None:
         """Give it a turn after that time, by default a drawn one."""
         scheduler, loop = self.scheduler, self.scheduler.loop
@@ -283,6 +289,10 @@ class _Greenlet(SimThread):
 
     _greenlet: greenlet
     _blocked: greenlet | None = None  # another one if a library has greenlets of its own, as SQLAlchemy does
+
+    @property
+    def blocked_at(self) -> FrameType | None:
+        return None if self._blocked is None else self._blocked.gr_frame
 
     def _switch_in(self) -> None:
         running, hooks = asyncio._get_running_loop(), sys.get_asyncgen_hooks()
@@ -413,15 +423,19 @@ class OsThread(SimThread):
             "driver: replace that in the test"
         )
 
+    @property
+    def blocked_at(self) -> FrameType | None:
+        return sys._current_frames().get(self.thread.ident or 0)
+
     def _is_debugged(self) -> bool:
         """Whether a debugger may have stopped it. ``breakpoint()`` traces only the thread that calls it."""
-        frame = sys._current_frames().get(self.thread.ident or 0)
+        frame = self.blocked_at
         calls = () if frame is None else traceback.walk_stack(frame)
         return sys.gettrace() is not None or any(call.f_globals.get("__name__") == "bdb" for call, _ in calls)
 
     def _place(self) -> str:
         """The line that it runs now."""
-        frame = sys._current_frames().get(self.thread.ident or 0)
+        frame = self.blocked_at
         return "its end" if frame is None else f"{frame.f_code.co_filename}:{frame.f_lineno}"
 
     def _abort(self) -> None:

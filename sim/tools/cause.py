@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from sim.base.faults import Fault
 from sim.base.occurrence import Owner
 from sim.loop.loop import SimLoop
 from sim.machine.machine import Process
@@ -13,7 +15,7 @@ from sim.tools.taps.timeline import Event
 from sim.world import NodeFailed, World
 
 FAILURES_MAX = 10_000  # the first ones
-ACTIONS = frozenset({"change", "task", "lock", "http", "log", "print", "operation", "socket"})
+ACTIONS = frozenset({"change", "task", "lock", "http", "log", "print", "operation", "socket", "sql", "file"})
 
 
 class Cause(NamedTuple):
@@ -50,8 +52,20 @@ class Failures:
         return Event(at, "error", machine, f"unhandled: {describe_error(error)}")
 
 
+def kept_faults(world: World) -> list[Fault]:
+    """The faults that ``shrink`` could not leave out, if it has made the plan of this run."""
+    return [fault for fault in world.faults if fault.fired and not fault.muted] if world.plan.is_shrunk else []
+
+
+def cause_of(fault: Fault) -> Cause:
+    machine = re.split(r"[ ,|>]", fault.text)[0]
+    return Cause(fault.began, machine, f"the fault {fault.key} {fault.text}")
+
+
 def likely_cause(world: World, events: Sequence[Event], unhandled: Event | None) -> Cause:
     """``events`` are in the order of time."""
+    if kept := kept_faults(world):
+        return cause_of(next((fault for fault in kept if fault.source_line), kept[0]))
     if unhandled is not None:
         return Cause(unhandled.at, unhandled.machine, "the unhandled error")
     for event in events:
@@ -61,8 +75,7 @@ def likely_cause(world: World, events: Sequence[Event], unhandled: Event | None)
     faults = [fault for fault in world.faults if fault.fired and not fault.muted]
     earlier = [fault for fault in faults if last is not None and fault.began <= last.at]
     if faults:
-        fault = (earlier or faults)[-1]
-        return Cause(fault.began, fault.text.partition(" ")[0], f"the fault {fault.key} {fault.text}")
+        return cause_of((earlier or faults)[-1])
     if last is not None:
         return Cause(last.at, last.machine, "the app's last action")
     return Cause(world.loop.now, "", "the end")

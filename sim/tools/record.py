@@ -14,7 +14,9 @@ from typing import TYPE_CHECKING, Any, cast
 from crdt import Document
 from mesh.core.runtime import Runtime
 from mesh.transport.base import MILLISECOND, SECOND
+from sim.base.faults import Fault
 from sim.base.trace import mark
+from sim.chaos.awaits import describe_waits
 from sim.extensions import modules_named
 from sim.machine.env import SimEnv
 from sim.machine.machine import Machine, Process
@@ -23,9 +25,11 @@ from sim.machine.stream import Flow
 from sim.tools.cause import Failures
 from sim.tools.message_text import Describer, Said
 from sim.tools.taps.output import tap_output
+from sim.tools.taps.storage import tap_storage
 from sim.tools.taps.timeline import Timeline, machine_of
 from sim.tools.taps.traffic import Traffic, preview
 from sim.tools.taps.writes import Writes, is_internal
+from sim.trouble import Trouble
 
 if TYPE_CHECKING:
     from sim.world import World
@@ -37,6 +41,7 @@ LOOKS_MAX = 100_000  # of all nodes together; past that only facts and the trace
 SAID_MAX = 400_000  # messages that are put into words; later ones are shown by their size
 VALUE_CHARS_MAX = 240  # of what is at one key, as JSON; of longer ones both ends are kept, and a hash
 KEYS_MAX = 40  # of a node's state; how many more there are is said
+OF_A_PROCESS = ("crash", "kill", "pause")
 MAIN = "main"  # its keys are shown without the name of the space
 
 
@@ -59,6 +64,7 @@ class Recorder:
         self.looks: dict[str, list[Look]] = {}
         self.names: dict[str, str] = {}  # the text of a node's id: the name of its machine
         self.said: dict[tuple[str, str], Said] = {}  # by the path of a message, and what the trace calls it
+        self.waits: dict[Fault, str] = {}  # where the app waited when a crash, kill or pause began
         self.left_out = 0
         self._count = 0
         self._next_look = 0
@@ -76,15 +82,22 @@ class Recorder:
         self.traffic = Traffic(timeline)
         self._describer = Describer(Writes(timeline).changes)
         tap_output(timeline)
+        tap_storage(timeline, world)
         for taps in modules_named("taps"):
             taps.tap(timeline)
         timeline.after(Runtime, "__init__", self._on_node)
         timeline.before(Runtime, "tell", self._on_fact)
         timeline.before(Network, "datagram", self._on_datagram)
+        timeline.after(Trouble, "fault", self._on_fault)
         timeline.after(Flow, "_keep", self._on_packet)
 
     def _on_operation(self, name: str) -> None:
         self.timeline.add("operation", name, name.partition("-")[0])  # workloads begin it with the name of a node
+
+    def _on_fault(self, fault: Fault, _: Trouble, kind: str, text: str) -> None:
+        for node in self._world.nodes:
+            if kind in OF_A_PROCESS and node.name == text.partition(" ")[0] and node.process is not None:
+                self.waits[fault] = describe_waits(node.process, self._world.scheduler)
 
     def _on_node(self, _: None, runtime: Runtime, *args: object, **options: object) -> None:
         if machine := machine_of(runtime.env):

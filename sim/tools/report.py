@@ -15,13 +15,16 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Any
 
+from sim.base.assertions import describe_failure, failing_line
+from sim.base.faults import Fault
 from sim.base.shapes import RING_MIN
+from sim.chaos.draws import OF_CONNECTIONS
 from sim.loop.clock import EPOCH
 from sim.outcome import Outcome
 from sim.scenario import Scenario
 from sim.sockets.kernel import OUTSIDER
-from sim.tools.cause import likely_cause
-from sim.tools.record import Recorder
+from sim.tools.cause import Cause, cause_of, kept_faults, likely_cause
+from sim.tools.record import OF_A_PROCESS, Recorder
 from sim.tools.taps.timeline import EVENTS_MAX, Event
 from sim.tools.taps.traffic import Message
 from sim.trouble import NEVER_FIRED
@@ -30,6 +33,7 @@ TEMPLATE = Path(__file__).with_name("report.html")
 MESSAGES_MAX = 400_000  # how many were left out is said on the page
 MESSAGES = ("write", "message", "upkeep", "datagram", "http")  # kinds, as the page numbers them
 UPKEEP = frozenset({"upkeep", "datagram", "fact", "commit", "open"})
+_LIFE_KINDS = ("crash", "kill", "life")
 _LIVES = frozenset({"start", "crash", "kill", "exit", "pause", "resume"})
 
 
@@ -81,7 +85,8 @@ def data_of(told: Scenario, outcome: Outcome, recorder: Recorder, again: str) ->
         text = _readable(event.text, recorder.names)
         events.append([event.at // 1000, event.kind, known.get(event.machine, -1), texts.number(text)])
     ends = {texts.number(word) for word in ("crash", "kill", "exit", "pause")}
-    events.sort(key=lambda row: row[3] in ends)  # within an instant, they follow what the program did
+    events.sort(key=lambda row: (row[1] == "loss", row[3] in ends))  # in an instant, they follow what the program did
+    _name_faults(events, [fault for fault in world.faults if not fault.muted], known, texts, recorder)
     skipped = (
         _trim(messages, MESSAGES_MAX, lambda row: MESSAGES[row[6]] in UPKEEP) + recorder.traffic.count - len(sent),
         _trim(events, EVENTS_MAX, lambda row: row[1] in UPKEEP) + recorder.timeline.count - len(recorded),
@@ -101,10 +106,7 @@ def data_of(told: Scenario, outcome: Outcome, recorder: Recorder, again: str) ->
     }
     return {
         "name": told.name, "moral": told.moral, "seed": str(outcome.seed), "held": outcome.error is None,
-        "broke": None if outcome.error is None else {
-            "what": f"{type(outcome.error).__name__}: {outcome.error}", "context": outcome.context(),
-            "cause": {"at": cause.at // 1000, "node": known.get(cause.machine, 0), "why": cause.why},
-        }, "again": again,
+        "broke": _failure(outcome, cause, known), "again": again,
         "seconds": outcome.seconds, "hash": outcome.trace_hash, "epoch": EPOCH // 1000, "settings": world.settings(),
         "findings": [*outcome.findings, *outcome.warnings],
         "stats": {key: value for key, value in outcome.stats.items() if isinstance(value, dict) and key != "faults"},
@@ -127,6 +129,42 @@ def data_of(told: Scenario, outcome: Outcome, recorder: Recorder, again: str) ->
         "texts": list(texts.numbers), "skipped": [*skipped, recorder.left_out],
         "operations": len(world.operations),
     }  # fmt: skip
+
+
+def _failure(outcome: Outcome, cause: Cause, known: dict[str, int]) -> dict[str, Any] | None:
+    if outcome.error is None or outcome.world is None:
+        return None
+
+    def moment(cause: Cause) -> dict[str, Any]:
+        return {"at": cause.at // 1000, "node": known.get(cause.machine, 0), "why": cause.why}
+
+    line = failing_line(outcome.error)
+    return {
+        "what": describe_failure(outcome.error),
+        "context": outcome.context(),
+        "line": None if line is None else line._asdict(),
+        "cause": moment(cause),
+        "kept": [{**moment(cause_of(fault)), "source": fault.source_line} for fault in kept_faults(outcome.world)],
+    }
+
+
+def _name_faults(
+    events: list[list[Any]], faults: Sequence[Fault], known: dict[str, int], texts: _Texts, recorder: Recorder
+) -> None:
+    """Put the place in the source into the rows of crashes, kills and pauses, and add rows for connections."""
+    words = list(texts.numbers)
+    rows = {(row[0], row[2], words[row[3]].partition(" ")[0]): row for row in events if row[1] in _LIFE_KINDS}
+    for fault in faults:
+        at, node = fault.began // 1000, known.get(cause_of(fault).machine, -1)
+        text = f"{fault.kind} {fault.text}"
+        if fault.source_line:
+            text += f": {fault.source_line}"
+        elif waits := recorder.waits.get(fault):
+            text += f", while it waited at {waits}"
+        if fault.kind in OF_A_PROCESS and (row := rows.get((at, node, fault.kind))) is not None:
+            row[3] = texts.number(text)
+        elif fault.kind in OF_CONNECTIONS and fault.fired:
+            events.append([at, "fault", node, texts.number(text)])
 
 
 def _row(message: Message, known: dict[str, int], texts: _Texts) -> list[int]:

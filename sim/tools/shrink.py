@@ -89,7 +89,7 @@ class Shrinker:
             self._shrink_nodes()
             self._shrink_lengths()
             if self._plan == at or self.runs >= self._runs_max:
-                return Shrunk(self._plan, before, self._size(), self.runs)
+                return Shrunk(replace(self._plan, is_shrunk=True), before, self._size(), self.runs)
 
     # -- one try ---------------------------------------------------------------------------------------------------
 

@@ -1,0 +1,36 @@
+"""Records SQL statements, changes of files, and what a power cut has lost of them."""
+
+from __future__ import annotations
+
+import sys
+import traceback
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from sim.base.place import is_of_library
+from sim.machine.file_system import FileSystem
+from sim.tools.taps.timeline import Timeline
+
+if TYPE_CHECKING:
+    from sim.world import World
+
+
+def tap_storage(timeline: Timeline, world: World[Any]) -> None:
+    def on_call(kind: str, text: str) -> None:
+        timeline.add(kind, text + _caller())
+
+    def on_power_cut(losses: list[str], files: FileSystem, *_: object) -> None:
+        for machine in (node.machine for node in world.nodes if node.machine.files is files):
+            for loss in losses:
+                timeline.add("loss", loss, machine.name)
+
+    timeline.replace(world.scheduler, "report", on_call)
+    timeline.after(FileSystem, "cut_power", on_power_cut)
+
+
+def _caller() -> str:
+    """The app's line that is running."""
+    for frame, line in traceback.walk_stack(sys._getframe()):
+        if not is_of_library(file := frame.f_code.co_filename):
+            return f" · {Path(file).name}:{line}"
+    return ""
