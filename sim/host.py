@@ -52,6 +52,7 @@ class Host(SimNode["Node"]):
         self._entry = entry
         self._node: Any = None
         self._booted = 0
+        self._has_lost_data = False  # of its files, which then is the likelier cause of a failed start
         self._signals = Signals()
 
     @property
@@ -159,7 +160,8 @@ class Host(SimNode["Node"]):
         except BaseException as error:  # noqa: BLE001 - part of the verdict
             if not process.alive:
                 return
-            if not self.started and self._entry.app is not None and self._entry.name in _HAVE_STARTED:
+            has_worked = self._entry.name in _HAVE_STARTED and not self._has_lost_data
+            if not self.started and has_worked and self._entry.app is not None:
                 error.add_note(self._entry.app.advice(error))
             self._world.loop.failures.append((process, f"in {self._entry.name}", from_the_app(error)))
             status = error.code if isinstance(error, SystemExit) and isinstance(error.code, int) else 1
@@ -183,7 +185,9 @@ class Host(SimNode["Node"]):
         if disk in ("wiped", "replaced"):
             files.wipe()
         else:
-            self._world.count("files.damaged", len(files.cut_power(None if disk == "drawn" else Fate(disk))))
+            losses = files.cut_power(None if disk == "drawn" else Fate(disk))
+            self._world.count("files.damaged", len(losses))
+            self._has_lost_data |= bool(losses)
 
     def signal(self, number: int) -> None:
         """Send a signal, such as ``signal.SIGHUP``. Its handler runs when time next passes."""

@@ -19,7 +19,7 @@ from itertools import chain, takewhile
 from operator import attrgetter
 from pathlib import Path
 from random import Random
-from types import FrameType
+from types import CodeType, FrameType
 from typing import Any, NamedTuple
 
 from mesh.messaging.content.received import at_work
@@ -44,17 +44,24 @@ LESS = 0.25  # the weight of such a sleep, of the beginning of a wait, and of a 
 _is_of_library = cache(is_of_library)
 
 
+class _Call(NamedTuple):
+    """What a frame showed at one moment."""
+
+    f_code: CodeType
+    f_lineno: int
+
+
 class Visit(NamedTuple):
     """The app has reached ``place``, at the ``moment`` that people are shown. ``frames`` are its open calls."""
 
     place: str
     weight: float
     moment: str
-    frames: Sequence[FrameType] = ()
+    frames: Sequence[FrameType | _Call] = ()
     is_answer: bool = False  # it cannot be stopped here, so a crash follows when its answer has left
     is_call: bool = False  # of a file or of SQLite
     may_pause: bool = True
-    flow: Flow | None = None  # on which it is about to send
+    flow: Flow | None = None  # on which it has just sent
 
     def __str__(self) -> str:
         return f"{self.moment} at {describe_calls(self.frames)}" if self.frames else self.moment
@@ -96,6 +103,7 @@ class Traps:
         rng = Random(seed.digest("nemesis/rate"))
         self._strikes_per_s = rng.choice(STRIKES_PER_S)
         self._is_patient = chance(rng, PATIENT_CHANCE)
+        self._sends: dict[tuple[str, str], tuple[Process, Visit]] = {}  # of this instant, by place and connection
         self._struck: dict[str, int] = {}  # when each machine was struck last
         self._traps: defaultdict[str, list[Trap]] = defaultdict(list)  # by machine, the earliest first
         self._places: defaultdict[str, dict[str, _Place]] = defaultdict(dict)  # by machine and name
@@ -128,9 +136,21 @@ class Traps:
 
     def on_connection(self, flow: Flow) -> None:
         """For faults of the connection on which the app is about to send."""
-        if flow.path.sender is not flow.path.receiver and (process := self._target(OWNER.get())):
-            moment, frames = f"while sending to {flow.path.receiver.name}", _of_app(_thread_frames(), process)
-            self._on_visit(process, Visit(f"{moment} in {_place_of(frames)}", 1.0, moment, frames, flow=flow))
+        process = flow.path.sender.process
+        if process is None or flow.path.sender is flow.path.receiver or not self._traps[process.machine.name]:
+            return
+        if not self._sends:
+            process.loop.soon(self._visit_sends)
+        calls = [_Call(frame.f_code, frame.f_lineno) for frame in _of_app(_thread_frames(), process)]
+        moment = f"while sending to {flow.path.receiver.name}"
+        place = f"{moment} in {_place_of(calls)}"
+        self._sends[place, flow.label] = process, Visit(place, 1.0, moment, calls, flow=flow)
+
+    def _visit_sends(self) -> None:
+        """After the app's turn, and sorted: programs send to the members of a set, whose order differs between runs."""
+        sends, self._sends = self._sends, {}
+        for key in sorted(sends):
+            self._on_visit(*sends[key])
 
     def _target(self, owner: Owner | None) -> Process | None:
         """The process of ``owner``, if it runs and a trap is left for it."""
@@ -203,12 +223,12 @@ def _visit(process: Process, handle: Any, is_over: bool) -> Visit | None:
     return Visit(f"{when} {_place_of(frames)}", weight, f"{when} the wait", frames)
 
 
-def _place_of(frames: Sequence[FrameType]) -> str:
+def _place_of(frames: Sequence[FrameType | _Call]) -> str:
     """Lines count from the start of their function, so that a replay survives edits elsewhere."""
     return ">".join(f"{frame.f_code.co_name}+{frame.f_lineno - frame.f_code.co_firstlineno}" for frame in frames)
 
 
-def describe_calls(frames: Sequence[FrameType]) -> str:
+def describe_calls(frames: Sequence[FrameType | _Call]) -> str:
     """The innermost three, each with its file and line."""
     return " < ".join(
         f"{Path(frame.f_code.co_filename).name}:{frame.f_lineno} in {frame.f_code.co_name}"

@@ -219,10 +219,10 @@ class Nemesis:
         self._traps.on_send(flow)
 
     def _break_at(self, planned: Planned, node: SimNode, seconds: float, visit: Visit) -> bool:
-        """Reset or stall the connection on which the app is about to send."""
+        """Reset or stall the connection on which the app has just sent."""
         world, flow = self._world, visit.flow
         assert flow is not None
-        if flow.stall is not None or not flow.near.is_established or planned.name in world.plan.left_out:
+        if flow.stall is not None or flow.halted or not flow.near.is_established or planned.name in world.plan.left_out:
             return False
         with world.naming(planned.name):
             fault = world.fault(planned.kind, flow.path.name + (f" for {seconds:g} s" if seconds else ""))
@@ -235,7 +235,7 @@ class Nemesis:
             flow.hold_back(fault)
         else:
             fault.fire()
-            world.loop.soon(flow.near.reset)
+            flow.near.reset()
         world.loop.at(world.loop.now + round(seconds * 1e9), fault.remove, world.source)
         return True
 

@@ -173,7 +173,7 @@ class Flow:
         self.pump()
 
     def hold_back(self, stall: Fault) -> None:
-        """Let nothing more leave until that fault is removed. What has queued up then arrives in a burst."""
+        """Let nothing more arrive until that fault is removed. What has queued up then arrives in a burst."""
 
         def release() -> None:
             self.stall = None
@@ -181,6 +181,17 @@ class Flow:
 
         self.stall = stall
         stall.undo_with(release)
+        self.queue.extendleft(reversed(self.recall()))
+        self.pump()
+
+    def recall(self) -> list[Packet]:
+        """Take what is under way off the wire."""
+        packets = [*self.flying]
+        self.flying.clear()
+        for packet in packets:
+            assert packet.arrival is not None
+            packet.arrival.cancel()
+        return packets
 
     def _give_up(self) -> None:
         if not self.halted:
@@ -195,15 +206,12 @@ class Flow:
 
     def _arrive(self) -> None:
         if self.path.severed() if self._network.rules else not self.path.receiver.powered:
-            self._network.frames["cut"] += len(self.flying)
-            for packet in self.flying:
-                assert packet.arrival is not None
-                packet.arrival.cancel()
+            packets = self.recall()
+            self._network.frames["cut"] += len(packets)
             if not self.halted:
-                self.queue.extendleft(reversed(self.flying))
+                self.queue.extendleft(reversed(packets))
                 if not self._stalled:
                     self._stall()
-            self.flying.clear()
             return
         self._attempts, self._stalled_since = 0, None
         packet = self.flying.popleft()
@@ -340,17 +348,14 @@ class SimConduit:
 
     @property
     def is_established(self) -> bool:
-        """Whether this end is open, and both programs or kernels have taken their ends."""
-        return not self.gone and self.on_close is not _ignore and self.flow.far.on_close is not _ignore
+        """Whether both programs or kernels have taken their ends."""
+        return self.on_close is not _ignore and self.flow.far.on_close is not _ignore
 
     def reset(self) -> None:
         """Break the connection, as a firewall does: both ends receive a reset, and what is under way is lost."""
         for end in (self, self.flow.far):
             end.flow.halt()
-            while end.flow.flying:
-                arrival = end.flow.flying.pop().arrival
-                assert arrival is not None
-                arrival.cancel()
+            end.flow.recall()
             if not end.gone:
                 end._leave()
                 end.process.soon(partial(end._closed, RESET))

@@ -21,6 +21,13 @@ def adapt_libraries() -> None:
         _replace_loop(uvloop)
 
 
+def adapt_reloaded(module: Any) -> None:
+    """Adapt a library that the calling process has just loaded for itself."""
+    if module.__name__ == "prometheus_client":
+        # These measure the real process, so a page of metrics would have another length in each run.
+        module.PROCESS_COLLECTOR.collect = module.GC_COLLECTOR.collect = list
+
+
 @cache
 def _separate_pools(kind: Any) -> None:
     """Give each process its own copy of AnyIO's global pool, which runs FastAPI's plain routes.

@@ -15,7 +15,7 @@ from typing import Any
 
 from sim.base.place import is_of_library
 from sim.machine.ambient import REPLACEMENTS
-from sim.process.libraries import adapt_libraries
+from sim.process.libraries import adapt_libraries, adapt_reloaded
 from sim.process.scheduler import Scheduler
 from sim.process.stand_ins import Function, stand_in
 
@@ -160,7 +160,10 @@ def _import(scheduler: Scheduler, original: Function, spec: Any) -> Any:
     own = _own(scheduler)
     is_reloaded = own is not None and own.app is not None and own.app.is_reloaded(spec.name)
     if is_reloaded or not is_of_library(spec.origin or ""):
-        return original(spec)
+        module = original(spec)
+        if is_reloaded:
+            adapt_reloaded(module)
+        return module
     with scheduler.loop.outside():
         module = original(spec)
     adapt_libraries()

@@ -61,7 +61,7 @@ class Connection:
         self._far = flow.far
         # Programs keep connections in sets, whose order differs between runs. So each has its own random numbers.
         shared = flow.path
-        flow.path = Path(shared.network, shared.sender, shared.receiver, f"tcp/{flow.label}/{conduit.remote}")
+        flow.path = Path(shared.network, shared.sender, shared.receiver, f"tcp/{flow.label}")
         self._source = flow.path.source
         self.segmenter = Segmenter(self._source)
         self._inbox: deque[tuple[bytes, int]] = deque()  # data, and its size on the network

@@ -56,7 +56,12 @@ class _Poller(Waitable):
             left_s = (deadline - loop.now) / 1e9
             has_real = any(descriptor < FIRST_DESCRIPTOR for descriptor in self._masks)
             self._block(min(left_s, REAL_LOOK_S) if has_real else left_s)
-        return ready
+        return sorted(ready, key=lambda found: self._peer_of(found[0]))
+
+    def _peer_of(self, descriptor: int) -> str:
+        """For an order that is the same in each run. Programs connect to the members of a set, whose order is not."""
+        sock = self._loop.kernels.sockets.get(descriptor)
+        return "" if sock is None or sock.peer is None else sock.peer[0]
 
     def _block(self, seconds: float) -> None:
         kernels, changes = self._loop.kernels, self._changes
