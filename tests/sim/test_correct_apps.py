@@ -1,0 +1,291 @@
+"""A correct app neither hangs a world nor fails in it."""
+
+import asyncio
+import gc
+import logging
+import os
+import platform
+import socket
+import sqlite3
+import subprocess
+import sys
+import threading
+import time
+import weakref
+from contextlib import asynccontextmanager, contextmanager
+from datetime import datetime
+from itertools import pairwise
+
+import pytest
+from greenlet import greenlet
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+from gossamer.sim import Nemesis, NodeFailed, World, draw_plan
+
+# -- dead code ---------------------------------------------------------------------------------------------------------
+
+
+def stubborn_programs(seen):
+    @contextmanager
+    def guard():
+        try:
+            yield
+        finally:
+            seen.append("guard")
+
+    @asynccontextmanager
+    async def connection():
+        try:
+            yield await asyncio.sleep(60)
+        except BaseException as error:
+            raise OSError("as the clean-up of a library does") from error
+
+    async def task():
+        while len(seen) < 10:
+            try:
+                with guard():
+                    async with connection():
+                        pass
+            except Exception:  # noqa: BLE001
+                seen.append("task")
+
+    def thread():
+        while len(seen) < 10:
+            try:
+                with guard():
+                    time.sleep(60)
+            except BaseException:  # noqa: BLE001
+                seen.append("thread")
+
+    async def blocked():
+        thread()
+
+    return {
+        "task": task,
+        "blocked task": blocked,
+        "thread": lambda: asyncio.to_thread(thread),
+        "greenlet": lambda: asyncio.to_thread(lambda: greenlet(thread).switch()),
+    }
+
+
+@pytest.mark.parametrize("crashes", [True, False])
+@pytest.mark.parametrize("place", ["host", "spawned", "test"])
+@pytest.mark.parametrize("kind", stubborn_programs([]))
+def test_no_code_runs_after_its_process_or_its_world_has_ended(kind, place, crashes):
+    seen, threads = [], threading.active_count()
+    with World() as world:
+        machine = world.host("a") if place == "host" else world.spawn()[0]
+        program = stubborn_programs(seen)[kind]()
+        world.start(program) if place == "test" else world.start_in(machine, program)
+        world.run_for(1)
+        if crashes:
+            machine.crash().remove()
+    del world, machine, program
+    gc.collect(1)
+    assert not seen and threading.active_count() <= threads
+
+
+def test_nor_when_python_exits():
+    program = """
+import asyncio, time
+from gossamer.sim import World
+async def main():
+    try: await asyncio.to_thread(work)
+    finally: print("task")
+def work():
+    try: time.sleep(9)
+    finally: print("thread")
+with World() as world: world.host("a", main)
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
+
+
+def test_a_world_without_an_apps_code_is_freed():
+    with World() as world:
+        world.spawn(2)
+        world.run_in(world.host("a"), asyncio.to_thread(int))
+        freed = weakref.ref(world.loop)
+    del world
+    gc.collect()
+    assert freed() is None
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="it counts descriptors in /proc")
+@pytest.mark.parametrize("disks", [True, False])
+def test_dead_processes_keep_a_bounded_number_of_descriptors(disks, tmp_path, monkeypatch):
+    def main():
+        _held = open("file"), sqlite3.connect("app.db")  # noqa: PTH123, SIM115
+        time.sleep(60)
+
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "file").touch()
+    before = len(os.listdir("/proc/self/fd"))
+    with World(disks=disks) as world:
+        host = world.host("a", main)
+        for _ in range(120):
+            host.kill().remove()
+    assert len(os.listdir("/proc/self/fd")) <= before + (0 if disks else 100)
+
+
+def test_a_host_frees_its_closed_event_loops():
+    loops = weakref.WeakSet()
+
+    async def work():
+        loops.add(asyncio.get_running_loop())
+        await asyncio.sleep(0.1)
+
+    def main():
+        while True:
+            asyncio.run(work())
+
+    with World() as world:
+        world.host("a", main)
+        world.run_for(5)
+        gc.collect()
+        assert len(loops) == 1
+
+
+# -- clocks ------------------------------------------------------------------------------------------------------------
+
+CLOCKS = {
+    "time": time.time,
+    "monotonic": time.monotonic,
+    "perf_counter": time.perf_counter,
+    "datetime": lambda: datetime.now().timestamp(),
+    "loop": lambda: asyncio.get_running_loop().time(),
+}
+
+
+@settings(max_examples=30)
+@given(name=st.sampled_from([*CLOCKS]), count=st.integers(1, 50), seconds=st.integers(1, 9), blocks=st.booleans())
+def test_no_reading_repeats_and_a_sleep_lasts_what_was_asked(name, count, seconds, blocks):
+    async def main():
+        readings = [CLOCKS[name]() for _ in range(count)]
+        time.sleep(seconds) if blocks else await asyncio.sleep(seconds)  # noqa: ASYNC251
+        return readings, CLOCKS[name]()
+
+    with World() as world:
+        readings, after = world.run_in(world.host("a"), main())
+    assert all(earlier < later for earlier, later in pairwise(readings))
+    assert after - readings[-1] == pytest.approx(seconds, abs=5e-7)
+
+
+def test_a_timer_that_is_set_again_until_its_deadline_has_passed_ends():
+    async def main():
+        loop, passed = asyncio.get_running_loop(), asyncio.Event()
+        deadline = loop.time() + 0.01
+
+        def look():
+            passed.set() if loop.time() > deadline else loop.call_at(deadline, look)
+
+        look()
+        await passed.wait()
+
+    with World() as world:
+        world.run_in(world.host("a"), main(), within=0.011)
+
+
+def test_the_level_of_logging_does_not_change_the_run():
+    async def main(level):
+        for _ in range(5):
+            logging.getLogger("shop").log(level, "sold")
+        await asyncio.sleep(1)
+
+    def end(level):
+        with World() as world:
+            world.run_in(world.host("a"), main(level))
+            return world.now
+
+    assert end(logging.DEBUG - 1) == end(logging.WARNING)
+
+
+# -- libraries ---------------------------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def library(tmp_path, monkeypatch):
+    folder = tmp_path / "site-packages"
+    folder.mkdir()
+    (folder / "installed.py").write_text("""
+import random
+names = set()
+def draw(generator=random.Random()): return generator.random()
+def register(name):
+    if name in names: raise ValueError("already defined")
+    names.add(name)
+""")
+    monkeypatch.syspath_prepend(folder)
+    monkeypatch.chdir(tmp_path)
+    yield
+    sys.modules.pop("installed", None)
+
+
+def test_the_generator_of_a_library_follows_the_seed_whenever_it_was_imported(library):
+    async def draw():
+        return __import__("installed").draw()
+
+    def run(seed):
+        with World(seed) as world:
+            return world.run_in(world.host("a"), draw())
+
+    assert run(1) == run(1) != run(2)
+
+
+@pytest.mark.parametrize("kind", [socket.SOCK_STREAM, socket.SOCK_DGRAM])
+def test_the_trace_has_the_lengths_of_an_apps_messages_and_not_their_bytes(kind):
+    def trace(message):
+        def main():
+            with socket.create_server(("", 80)), socket.socket(type=kind) as sock:
+                sock.connect(("a", 80))
+                sock.sendall(message)
+
+        with World() as world:
+            world.host("a", main)
+            world.run_for(1)
+            return world.trace_hash
+
+    assert trace(b"tea") == trace(b"key") != trace(b"milk")
+
+
+def test_a_restart_gets_new_registries_or_names_the_remedy(library, tmp_path):
+    def restart(script, **options):
+        (tmp_path / "app.py").write_text(f"{script}; import time; time.sleep(60)")
+        with World() as world:
+            world.host("a", "app.py", **options).kill().remove()
+
+    restart("import prometheus_client; prometheus_client.Counter('sales', 'All sales')")
+    with pytest.raises(NodeFailed, match=r"already defined.*reload=\['installed'\]"):
+        restart("import installed; installed.register('sales')")
+    restart("import installed; installed.register('sales')", reload=["installed"])
+
+
+def test_python_may_ask_a_subprocess_about_the_system(monkeypatch):
+    monkeypatch.setattr(platform, "_uname_cache", None)
+    with World() as world:
+        found = world.run_in(
+            world.host("a"), asyncio.to_thread(lambda: (platform.processor(), platform.architecture()))
+        )
+    assert found == (platform.processor(), platform.architecture())
+
+
+def test_a_lost_connection_in_a_future_that_is_not_awaited_is_only_logged():
+    async def main(error):
+        asyncio.get_running_loop().create_future().set_exception(error)
+
+    with World() as world:
+        world.run_in(world.host("a"), main(ConnectionError()))
+    assert len(world.logged) == 1
+    with pytest.raises(NodeFailed, match="KeyError"), World() as world:
+        world.run_in(world.host("a"), main(KeyError()))
+
+
+def test_the_default_faults_end_no_host_for_good():
+    for seed in range(60):
+        with World(seed) as world:
+            host = world.host("a")
+            nemesis = Nemesis(world, draw_plan(world, 30))
+            nemesis.run(30)
+            nemesis.end()
+            assert host.alive and not world.forgetful
