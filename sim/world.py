@@ -14,8 +14,8 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import nullcontext, redirect_stderr, redirect_stdout, suppress
 from functools import cached_property, partial
 from io import StringIO
-from types import TracebackType
 from pathlib import Path
+from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Literal, cast, get_args, overload
 
 from mesh.base.escaping import escape

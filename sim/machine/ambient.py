@@ -287,6 +287,8 @@ class _Replacements:
         for owner, name, make in self.stand_ins:
             self._replace(owner, name, make)
         self._replace(os, "urandom", self._asking(Ambient.entropy))
+        for name in ("supports_dir_fd", "supports_effective_ids", "supports_fd", "supports_follow_symlinks"):
+            self._set(os, name, set(list(getattr(os, name))))  # noqa: C414 - a redirected function has another hash
         self._replace(uuid, "getnode", self._asking(Ambient.hardware_address))
         for name in ("_generate_time_safe", "_last_timestamp", "_last_timestamp_v6", "_last_timestamp_v7"):
             if hasattr(uuid, name):  # ids from the clock are made in Python, and do not follow those made before

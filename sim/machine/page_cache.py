@@ -179,7 +179,7 @@ class PageCache:
         if fate is not Fate.TORN:
             return inode.synced if fate is Fate.LOST else written
         old = inode.synced[: inode.untruncated]
-        same = len(old) if written.startswith(old) else len(os.path.commonprefix([old, written]))
+        same = len(old) if written.startswith(old) else len(os.path.commonprefix([old, written]))  # noqa: RUF071
         share = 0.0 if self._rng.random() < EMPTY_CHANCE else self._rng.random()
         end = same + int(share * (len(written) - same))
         return written[:end] + old[end:]

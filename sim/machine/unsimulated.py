@@ -33,6 +33,6 @@ def describe(what: str, machine: str, path: str) -> str:
 def describe_write(machine: str, path: str) -> str:
     """Return the warning for the first write to a real file."""
     return (
-        f"not simulated: the file {path}, first written by {machine}. All machines and runs share it, and it loses no "
+        f"not simulated: files, a write to {path} by {machine}. All machines and runs share that file, and it loses no "
         "flushed data. With World(disks=True), each host has its own files below the working directory"
     )

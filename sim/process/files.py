@@ -19,7 +19,7 @@ from sim.machine.ambient import REPLACEMENTS
 from sim.machine.folder import status_of
 from sim.machine.machine import Machine, Process
 from sim.machine.unsimulated import FILES
-from sim.process.open_files import Descriptor, OpenFiles
+from sim.process.open_files import Descriptor, OpenFiles, raw_of
 from sim.process.paths import Target, changing, files_with_disk, locate, really, touch
 from sim.process.scheduler import Scheduler
 from sim.process.stand_ins import Function, stand_in
@@ -49,8 +49,8 @@ def _open(scheduler: Scheduler, original: Function, file: Any, *args: Any, **opt
     if options.get("opener") is None and len(args) < 7:  # the eighth parameter
         options["opener"] = partial(os.open, mode=0o666)
     opened = original(file, *args, **options)
-    files, raw = OpenFiles.of(process), getattr(opened, "buffer", opened)
-    if getattr(raw, "raw", raw).closefd:
+    files = OpenFiles.of(process)
+    if raw_of(opened).closefd:
         files.bare.discard(opened.fileno())
     if process.is_hosted and (opened.writable() or opened.fileno() in files.descriptors):
         files.objects[opened] = None

@@ -24,6 +24,7 @@ OUTSIDE_S = 5.0  # real seconds that a world without threads waits for a lock, w
 _LOCK: Any = _thread.LockType
 _RLOCK: Any = type(threading.RLock())
 _ACQUIRE = {_LOCK: _LOCK.acquire, _RLOCK: _RLOCK.acquire}
+_IS_OWNED = _RLOCK._is_owned
 
 _waiting: dict[object, dict[SimThread, None]] = {}  # by lock or queue
 _holders: dict[object, tuple[Process, SimThread | None]] = {}  # of the app's locks, and of libraries' mutexes
@@ -64,7 +65,7 @@ def _waking(original: Function) -> Function:
 
     def wake(resource: object, /, *args: Any, **options: Any) -> Any:
         result = original(resource, *args, **options)
-        if resource in _holders and not (type(resource) is _RLOCK and _RLOCK._is_owned(resource)):
+        if resource in _holders and not (type(resource) is _RLOCK and _IS_OWNED(resource)):
             del _holders[resource]
         if resource in _waiting:
             for thread in [*_waiting.get(resource, ())]:

@@ -70,13 +70,18 @@ class OpenFiles:
                     os.close(descriptor)
 
     def _close(self, file: Any) -> None:
-        buffer = getattr(file, "buffer", file)
-        raw = getattr(buffer, "raw", buffer)
+        raw = raw_of(file)
         entry = self.find(raw.fileno())
         if raw.writable() or (entry is not None and entry.is_own):
             raw.close()  # without its buffers
         else:
             close_later(raw)
+
+
+def raw_of(file: Any) -> Any:
+    """The unbuffered file below a result of ``open``."""
+    buffer = getattr(file, "buffer", file)
+    return getattr(buffer, "raw", buffer)
 
 
 def _is_open(descriptor: int, status: os.stat_result) -> bool:

@@ -67,7 +67,7 @@ def locate(scheduler: Scheduler, path: Any, dir_fd: int | None = None, *, follow
             return Target(given, given, dir_fd)
         start = folder.path
     absolute = os.path.join(start, os.fsdecode(given))
-    with scheduler.loop.outside():
+    with really(scheduler, Target(given, given)):
         real = files.disk.folder.locate(absolute, follow=follow)
     return Target(given, real, None, absolute, files.disk if files.disk.folder.owns(real) else None)
 

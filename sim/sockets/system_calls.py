@@ -6,7 +6,7 @@ import select
 import socket
 import ssl
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from sim.base.errors import NotSimulated
 from sim.sockets import certificates, polling, tls
@@ -32,7 +32,7 @@ def _new_socket(
     if issubclass(cls, ssl.SSLSocket):
         plain = loop.socket_of(fileno)
         assert isinstance(plain, TcpSocket)  # ``SSLSocket`` has refused any other
-        return tls.simulated_class(cls).take_over(plain)
+        return tls.simulated_class(cast(Any, cls)).take_over(plain)
     if cls is not socket.socket:
         raise NotSimulated(f"{cls}: subclasses of socket.socket are not simulated. Replace this one in the test")
     if family == getattr(socket, "AF_UNIX", None):

@@ -24,7 +24,7 @@ class _TlsSocket(TcpSocket):
 
 
 @cache
-def simulated_class(kind: type[ssl.SSLSocket]) -> type[TcpSocket]:
+def simulated_class(kind: type) -> type[TcpSocket]:
     """A subclass of ``kind`` whose calls of ``super()`` reach the simulated socket."""
     return type(kind.__name__, (kind, _TlsSocket), {})
 

@@ -3,7 +3,6 @@
 import asyncio
 import gc
 import logging
-import os
 import platform
 import socket
 import sqlite3
@@ -15,6 +14,7 @@ import weakref
 from contextlib import asynccontextmanager, contextmanager
 from datetime import datetime
 from itertools import pairwise
+from pathlib import Path
 
 import pytest
 from greenlet import greenlet
@@ -121,12 +121,13 @@ def test_dead_processes_keep_a_bounded_number_of_descriptors(disks, tmp_path, mo
 
     monkeypatch.chdir(tmp_path)
     (tmp_path / "file").touch()
-    before = len(os.listdir("/proc/self/fd"))
+    descriptors = Path("/proc/self/fd")
+    before = len([*descriptors.iterdir()])
     with World(disks=disks) as world:
         host = world.host("a", main)
         for _ in range(120):
             host.kill().remove()
-    assert len(os.listdir("/proc/self/fd")) <= before + (0 if disks else 100)
+    assert len([*descriptors.iterdir()]) <= before + (0 if disks else 100)
 
 
 def test_a_host_frees_its_closed_event_loops():

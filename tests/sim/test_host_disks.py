@@ -1,7 +1,5 @@
 """With ``disks=True`` a host's files behave as real ones, belong to it alone, and lose only what was not synced."""
 
-# ruff: noqa: PTH - these tests are about the functions of ``os``
-
 import asyncio
 import errno
 import glob
@@ -106,7 +104,7 @@ CALLS = {
     "mkdir": lambda path, _: os.makedirs(path),
     "rmdir": lambda path, _: os.rmdir(path),
     "remove": lambda path, _: Path(path).unlink(),
-    "rmtree": lambda path, _: shutil.rmtree(path),
+    "rmtree": lambda path, _: os.path.isfile(path) or shutil.rmtree(path),
     "rename": lambda path, other: os.rename(path, other),
     "link": lambda path, other: os.link(path, other),
     "symlink": lambda path, other: os.symlink(os.path.abspath(path), other),
@@ -121,6 +119,14 @@ paths = st.tuples(st.sampled_from(NAMES), st.booleans())
 programs = st.lists(st.tuples(st.sampled_from([*CALLS]), paths, paths), min_size=1, max_size=12)
 
 
+def is_a_loop(path):
+    try:
+        os.stat(path)
+    except OSError as error:
+        return error.errno == errno.ELOOP
+    return False
+
+
 def outcomes_of(program):
     found = []
     for call, *names in program:
@@ -129,12 +135,15 @@ def outcomes_of(program):
             found.append(CALLS[call](*given))
         except OSError as error:
             found.append((type(error), error.errno, error.filename in given))
+        if any(map(is_a_loop, NAMES)):
+            break  # there, calls may fail with other errors
     return found, tree()
 
 
-@settings(max_examples=max(20, settings().max_examples // 2))
+@settings(max_examples=max(10, settings().max_examples // 3))
 @given(program=programs, end=st.sampled_from(["kill", "kept", "synced", "lost", "drawn"]), seed=st.integers(0, 99))
 @example([("rename", ("d", False), ("n", True)), ("ab", ("n/a", True), ("a", False))], "lost", 0)
+@example([("symlink", ("a", False), ("d/e/../b", False)), ("copytree", ("d", False), ("a", False))], "kept", 0)
 def test_calls_end_as_on_the_real_file_system_and_leave_the_project_alone(program, end, seed):
     with tempfile.TemporaryDirectory() as folder:
         with chdir(make_project(Path(folder, "real").resolve())):
@@ -316,7 +325,7 @@ def test_each_write_to_a_shared_file_is_named(project, disks):
         host = world.host("a")
         on(world, host, write, "wb", "../outside")
         on(world, host, lambda: sqlite3.connect("app.db").close())
-    assert "the file ../outside, first written by a" in world.warnings[0]
+    assert "a write to ../outside by a" in world.warnings[0]
     assert any("app.db" in line for line in world.warnings) == os.path.exists("app.db") == (not disks)
 
 

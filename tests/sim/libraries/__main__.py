@@ -1,4 +1,4 @@
-"""``python -m tests.sim.libraries NAME SEED…`` runs ``with_NAME.py`` under the default faults, and prints its traces."""
+"""``python -m tests.sim.libraries NAME SEED…`` runs ``with_NAME.py`` under drawn faults, and prints its traces."""
 
 import io
 import json

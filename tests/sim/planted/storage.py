@@ -183,7 +183,7 @@ def row_before_its_file(world: World, fixed: bool) -> Check:
 
     async def main() -> None:
         db = database("CREATE TABLE IF NOT EXISTS upload (name)")
-        Path("uploads").mkdir(exist_ok=True)
+        Path("uploads").mkdir(exist_ok=True)  # noqa: ASYNC240
         missing.extend(name for (name,) in db.execute("SELECT * FROM upload") if load(f"uploads/{name}") != name)
 
         async def upload() -> None:
