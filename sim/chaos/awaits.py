@@ -26,7 +26,7 @@ from mesh.messaging.content.received import at_work
 from mesh.transport.base import SECOND
 from sim.base.occurrence import OWNER, Owner
 from sim.base.place import is_of_library
-from sim.base.seed import Seed, chance
+from sim.base.seed import Seed
 from sim.machine.machine import Process
 from sim.machine.stream import Flow
 from sim.process.scheduler import Scheduler
@@ -38,7 +38,8 @@ PLACES_MIN = 4  # assumed in the first two seconds, or the first place would get
 GAP_MAX_S = 4.0  # a place that is reached less often gains no further chance
 CHANCE_MAX = 0.4  # at one visit, so that the places after it get their turn
 IDLE_S = 0.2  # faults at random times find a sleep of this length
-PATIENT_CHANCE = 0.5  # that a seed lets the app pass a place once between two strikes: many bugs need finished work
+RESTS_S = (0.0, 0.0, 2.0)  # before each strike on a machine, by seed: many bugs show only after finished work
+AFTER_CHANGE = 2.0  # the weight of the place after a write or a commit, where half of some work is stored
 LESS = 0.25  # the weight of such a sleep, of the beginning of a wait, and of a place that was struck before
 
 _is_of_library = cache(is_of_library)
@@ -102,7 +103,7 @@ class Traps:
         self._began = now
         rng = Random(seed.digest("nemesis/rate"))
         self._strikes_per_s = rng.choice(STRIKES_PER_S)
-        self._is_patient = chance(rng, PATIENT_CHANCE)
+        self._rest_ns = round(rng.choice(RESTS_S) * SECOND)
         self._sends: dict[tuple[str, str], tuple[Process, Visit]] = {}  # of this instant, by place and connection
         self._struck: dict[str, int] = {}  # when each machine was struck last
         self._traps: defaultdict[str, list[Trap]] = defaultdict(list)  # by machine, the earliest first
@@ -131,7 +132,8 @@ class Traps:
         """Blocking code changes files and databases without ever waiting."""
         if (process := self._target(owner)) and (frames := _of_app(_thread_frames(), process)):
             moment = f"{'after' if is_over else 'before'} {name}"
-            place, weight = f"{moment} in {_place_of(frames)}", 1.0 if is_over else LESS
+            place = f"{moment} in {_place_of(frames)}"
+            weight = LESS if not is_over else 2 * LESS if name in ("open", "fsync") else AFTER_CHANGE
             self._on_visit(process, Visit(place, weight, moment, frames, is_call=True, may_pause=may_pause))
 
     def on_connection(self, flow: Flow) -> None:
@@ -177,7 +179,6 @@ class Traps:
         places, traps = self._places[machine], self._traps[machine]
         place = places[name]
         gap_s = min((now - place.visited) / SECOND, GAP_MAX_S)
-        is_spared = self._is_patient and place.visited <= self._struck.get(machine, self._began)
         place.visited = now
         while traps and traps[0].end <= now:
             del traps[0]
@@ -187,7 +188,8 @@ class Traps:
         least = PLACES_MIN if now < self._began + 2 * SECOND else 1
         share = place.weight * LESS**place.strikes / max(least, sum(other.weight for other in places.values()))
         drawn = int.from_bytes(self._seed.digest(f"aim/{machine}/{name}/{now}", 4), "big") / (1 << 32)
-        is_drawn = not is_spared and drawn < min(CHANCE_MAX, self._strikes_per_s * gap_s * share)
+        has_rested = now >= self._struck.get(machine, self._began) + self._rest_ns
+        is_drawn = has_rested and drawn < min(CHANCE_MAX, self._strikes_per_s * gap_s * share)
         return [trap for trap in waiting if (trap.place == name if trap.place else is_drawn)]
 
 

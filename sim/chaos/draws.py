@@ -119,15 +119,20 @@ MIXED: Aims = {
 # Under all faults at once an app gets little done, and seldom reaches its critical lines. So some seeds have one of
 # these, and no other class of faults.
 POWER_CUTS: Aims = {"crash": (SECOND // 2, DOWN_S)}  # for hosts with disks; those without files will be spared
+CONNECTIONS: Aims = {
+    "reset": (4 * SECOND, (0.0,)),
+    "stall": (SECOND // 2, SHORT_PAUSES_S),
+    "pause": (3 * SECOND, SHORT_PAUSES_S),  # for an app that sends nothing
+}
 FOCUSED: Sequence[Aims] = (
-    POWER_CUTS,
     {"pause": (SECOND // 2, SHORT_PAUSES_S)},
     {"pause": (2 * SECOND, LONG_PAUSES_S)},
     {"crash": (2 * SECOND, DOWN_S), "kill": (2 * SECOND, DOWN_S)},
-    {"reset": (3 * SECOND, (0.0,)), "stall": (SECOND // 2, SHORT_PAUSES_S)},
+    POWER_CUTS,
+    CONNECTIONS,
 )
-MIXED_WEIGHT = 2  # beside a weight of 1 for each of those that applies
-FOCUS_CHANCE_MIN = 0.6
+FOCUS_CHANCE = 0.6
+HOSTS_FOCUS_CHANCE = 0.8  # they have more of these
 UNAIMED_CHANCE = 0.3  # that such a seed also has faults of its class at random times
 ONE_VICTIM_CHANCE = 0.6  # that all aimed faults are for one machine, so that the others keep it at work
 
@@ -203,12 +208,15 @@ def _runs_an_app(node: SimNode[Any]) -> bool:
 
 
 def _draw_aims(world: World, classes: Sequence[str]) -> Aims:
+    choices = [aims for aims in FOCUSED if aims.keys() & classes]
+    if not _has_disks(world):
+        choices = [aims for aims in choices if aims is not POWER_CUTS]
+    # Only sockets have places for faults of connections. The links of nodes get them at random times.
+    if not _has_hosts(world) or not {*OF_CONNECTIONS} & {*classes}:
+        choices = [aims for aims in choices if aims is not CONNECTIONS]
     rng = world.seed.stream("nemesis/focus")
-    if not _has_hosts(world):  # only sockets have places for these; the links of nodes get them at random times
-        classes = [kind for kind in classes if kind not in OF_CONNECTIONS]
-    choices = [aims for aims in FOCUSED if aims.keys() & classes and (aims is not POWER_CUTS or _has_disks(world))]
     focus = rng.choice(choices or [MIXED])
-    return focus if chance(rng, max(FOCUS_CHANCE_MIN, len(choices) / (len(choices) + MIXED_WEIGHT))) else MIXED
+    return focus if chance(rng, HOSTS_FOCUS_CHANCE if _has_hosts(world) else FOCUS_CHANCE) else MIXED
 
 
 def _draw_victims(world: World, aims: Aims) -> list[str]:

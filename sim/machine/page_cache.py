@@ -23,7 +23,7 @@ from sim.machine.folder import Folder, is_below, status_of
 from sim.machine.storage import Fate
 
 CHANGES_MAX = 256  # of names, that wait for a sync; older ones count as stored
-FATES = (Fate.LOST, Fate.LOST, Fate.TORN, Fate.TORN, Fate.KEPT)  # a kill already tests the last
+FATES = (*[Fate.LOST] * 2, *[Fate.TORN] * 3, Fate.KEPT)  # a kill already tests the last
 EMPTY_CHANCE = 0.3  # that a torn file has none of its new bytes, which is the usual result on ext4
 
 
