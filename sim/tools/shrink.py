@@ -23,6 +23,7 @@ T = TypeVar("T")
 
 RUNS_MAX = 400  # tries, all parts together; a guess: half a minute to two of a story of five nodes
 SHORTEST_NS = 100_000_000  # a wait is not made shorter than that
+ALONE_MAX = 10  # aimed faults that are tried without all others: the last ones
 SLOWER = 8  # so many times as long as without faults, a wait that was cut has to last; a guess
 
 
@@ -81,6 +82,7 @@ class Shrinker:
         bare = self._bare(self._plan)
         if self._faults and self._tell(bare).broke is None:
             self._sound = bare
+        self._try_each_alone()
         while True:
             at = self._plan
             self._shrink_waits()
@@ -152,6 +154,16 @@ class Shrinker:
                 return
 
     # -- the parts -------------------------------------------------------------------------------------------------
+
+    def _try_each_alone(self) -> None:
+        """One aimed fault is often enough, if it may strike at the first visit of its place.
+
+        Removing the others one by one would keep those that only bring the app to that place at the recorded time.
+        """
+        struck = [fault for fault in self._plan.faults or () if fault.is_aimed and fault.length]
+        for fault in struck[::-1][:ALONE_MAX]:
+            if self._try(replace(self._plan, faults=(replace(fault, begin=0),))):
+                return
 
     def _shrink_faults(self) -> None:
         if self._plan.faults:

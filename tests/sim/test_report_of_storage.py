@@ -19,8 +19,9 @@ import sqlite3, time
 from contextlib import closing
 from pathlib import Path
 from gossamer.sim import Nemesis, draw_plan, scenario
-
+FOUND = []
 def shop():
+    FOUND.extend(path.read_text() for path in Path().glob("receipt"))
     db = sqlite3.connect("shop.db")
     db.execute("CREATE TABLE IF NOT EXISTS receipt (text)")
     while True:
@@ -36,11 +37,13 @@ def receipts(world):
 
 @scenario(disks=True)
 def empty_receipt(world):
-    host = world.host("shop", shop)
+    FOUND.clear()
+    world.host("shop", shop)
     nemesis = Nemesis(world, draw_plan(world, 5, ["kill"]))
     nemesis.run(5)
+    nemesis.end()
     wanted = "{MARKUP}"
-    assert not host.path("receipt").exists() or host.path("receipt").read_text() == wanted
+    assert min(FOUND, default=wanted) == wanted
 
 @scenario(disks=True)
 def cut(world):
@@ -71,13 +74,13 @@ def shrunk(file):
 
 def test_statements_writes_and_losses_are_listed_with_their_lines(file):
     assert rows(recorded(find(f"{file}::cut"), Plan()))[1:] == [
-        "sql shop CREATE TABLE IF NOT EXISTS receipt (text) · shop.py:9",
-        "file shop truncate receipt · shop.py:12",
-        f"file shop write 20 bytes to receipt: {MARKUP.encode()!r} · shop.py:12",
-        "sql shop BEGIN · shop.py:13",
-        f"sql shop INSERT INTO receipt VALUES ('{MARKUP}') · shop.py:13",
-        "sql shop COMMIT · shop.py:14",
-        "crash shop crash shop, while it waited at shop.py:11 in shop",
+        "sql shop CREATE TABLE IF NOT EXISTS receipt (text) · shop.py:10",
+        "file shop truncate receipt · shop.py:13",
+        f"file shop write 20 bytes to receipt: {MARKUP.encode()!r} · shop.py:13",
+        "sql shop BEGIN · shop.py:14",
+        f"sql shop INSERT INTO receipt VALUES ('{MARKUP}') · shop.py:14",
+        "sql shop COMMIT · shop.py:15",
+        "crash shop crash shop, while it waited at shop.py:12 in shop",
         "loss shop receipt has its old content, because it was not synced",
         "loss shop the creation of receipt is undone, because its folder was not synced",
     ]
@@ -90,11 +93,11 @@ def test_recording_does_not_change_the_run(file):
 
 def test_it_has_the_failing_line_with_its_values_and_opens_at_the_kept_fault(shrunk):
     broke = shrunk["broke"]
-    assert broke["what"].startswith('AssertionError: assert not host.path("receipt").exists() or')
-    assert {("host.path('receipt').read_text()", "''"), ("wanted", repr(MARKUP))} <= {*broke["line"]["values"]}
+    assert broke["what"] == "AssertionError: assert min(FOUND, default=wanted) == wanted"
+    assert {("min(FOUND, default=wanted)", "''"), ("wanted", repr(MARKUP))} <= {*broke["line"]["values"]}
     (kept,) = broke["kept"]
     assert kept == broke["cause"] | {"source": f'Path("receipt").write_text("{MARKUP}")'}
-    assert f"kill shop kill shop after truncate at shop.py:12 in shop: {kept['source']}" in rows(shrunk)
+    assert f"kill shop kill shop after truncate at shop.py:13 in shop: {kept['source']}" in rows(shrunk)
 
 
 @pytest.mark.slow
