@@ -15,6 +15,7 @@ import sysconfig
 import textwrap
 import uuid
 from functools import partial
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -171,15 +172,15 @@ def test_the_course(workshop: Path) -> None:
             said = runs(text, workshop)
         elif named := re.match(r"# (\S+\.py)\n", text):
             (workshop / named[1]).write_text(text)
-        else:
+        elif "fakeredis" not in text or find_spec("fakeredis"):  # `.ci/full` has a stage with it
             (workshop / "block.py").write_text(text)
             done = subprocess.run(
                 [sys.executable, "block.py"], cwd=workshop, env=environment(), capture_output=True, text=True,
                 timeout=300, check=False,
             )  # fmt: skip
             assert done.returncode == 0, f"{text}\n{done.stderr}"
-    page = (workshop / "tickets.html").read_text(encoding="utf-8")
-    assert "POST /tickets" in page and "was sold twice" in page
+    page = (workshop / "transfers.html").read_text(encoding="utf-8")
+    assert all(text in page for text in ("POST /transfer", "cents = cents - 1", "after the commit at bank.py:", "999"))
 
 
 class Reader:
