@@ -146,7 +146,7 @@ def _write(scheduler: Scheduler, original: Function, file: Any, /, *args: Any, *
     if entry.is_own and entry.flags & _SYNCED:
         _store(scheduler, entry.status.st_ino)
     if count:
-        start = f": {bytes(args[0])[:SHOWN_BYTES_MAX]!r}" if isinstance(args[0], bytes | memoryview) else ""
+        start = f": {bytes(args[0][:SHOWN_BYTES_MAX])!r}" if isinstance(args[0], bytes | memoryview) else ""
         scheduler.report("file", f"write {count} bytes to {entry.name}{start}")
         scheduler.after_call("write", may_pause=False)
     return count

@@ -20,9 +20,12 @@ from sim.process.scheduler import Scheduler
 from sim.process.stand_ins import Function, stand_in
 
 _NEVER = ("gossamer", "conftest", "__main__")  # are loaded anew, wherever they lie
-# These keep the app's settings, models, views or metrics in their globals. So they count as part of the app, and so do
-# their add-ons, whose names begin alike.
-_REGISTRIES = ("django", "rest_framework", "channels.", "ninja.", "prometheus_", "starlette_exporter.", "sqlmodel.")
+# These keep the app's settings, models, views, metrics or locks in their globals. So they count as part of the app, and
+# so do their add-ons, whose names begin alike.
+_REGISTRIES = (
+    *("django", "rest_framework", "channels.", "ninja."),
+    *("prometheus_", "starlette_exporter.", "sqlmodel.", "filelock."),
+)
 _NOT_TO_RELOAD = {*_NEVER, "sim", "mesh", "crdt", *sys.stdlib_module_names}
 _LOGGING: Any = logging
 
