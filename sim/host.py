@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
 from collections.abc import Coroutine, Mapping, Sequence
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from mesh.transport.base import SECOND
@@ -13,10 +15,10 @@ from sim.base.faults import Fault
 from sim.base.place import from_the_app
 from sim.machine.machine import Machine, Process
 from sim.machine.storage import Fate
-from sim.node import SimNode
+from sim.node import Disks, SimNode
 from sim.process.entry_point import EntryPoint
-from sim.process.files import OpenFiles
 from sim.process.modules import Globals, close_log_handlers
+from sim.process.open_files import OpenFiles
 from sim.process.scheduler import MainThread
 from sim.process.signals import Signals
 from sim.process.threads import join_all
@@ -33,6 +35,8 @@ BUSY_START_S = 0.1  # a program whose threads never all wait counts as started a
 NODE_START_S = 30.0  # the same if its node does not finish starting
 STOP_WITHIN_S = 90.0  # as long as systemd waits
 
+_HAVE_STARTED: set[str] = set()  # programs, in any world: libraries keep their globals from one world to the next
+
 
 class Host(SimNode["Node"]):
     """A machine that runs a program at each start. It has all the faults of a ``SimNode``.
@@ -48,6 +52,7 @@ class Host(SimNode["Node"]):
         self._entry = entry
         self._node: Any = None
         self._booted = 0
+        self._has_lost_data = False  # of its files, which then is the likelier cause of a failed start
         self._signals = Signals()
 
     @property
@@ -82,6 +87,17 @@ class Host(SimNode["Node"]):
             return own
         return next((sibling for sibling in self.process.siblings if sibling.event_loop.is_running()), self.process)
 
+    def path(self, name: str | os.PathLike[str]) -> Path:
+        """Return where the test finds the file that this host knows as ``name``. It need not exist yet.
+
+        With ``World(disks=True)`` it is in a temporary folder, which is deleted when the world ends.
+        """
+        if (files := self.machine.files) is None:
+            return Path(name).absolute()
+        if self._world.loop.is_closed():
+            raise ValueError(f"the disk of {self.name} has ended with its world: read it inside `with World()`")
+        return files.real_path(str(Path(files.folder.project, name)))
+
     # -- start -----------------------------------------------------------------------------------------------------
 
     def boot(self) -> Coroutine[Any, Any, None]:
@@ -115,6 +131,7 @@ class Host(SimNode["Node"]):
             if world.now - began >= (NODE_START_S if is_joining else BUSY_START_S if is_busy else 0.0):
                 break
         self.started = True
+        _HAVE_STARTED.add(self._entry.name)
 
     def _on_node(self, node: Any, *, has_started: bool) -> None:
         if self._node is None or self._node._env is None:
@@ -143,6 +160,9 @@ class Host(SimNode["Node"]):
         except BaseException as error:  # noqa: BLE001 - part of the verdict
             if not process.alive:
                 return
+            has_worked = self._entry.name in _HAVE_STARTED and not self._has_lost_data
+            if not self.started and has_worked and self._entry.app is not None:
+                error.add_note(self._entry.app.advice(error))
             self._world.loop.failures.append((process, f"in {self._entry.name}", from_the_app(error)))
             status = error.code if isinstance(error, SystemExit) and isinstance(error.code, int) else 1
         self._exit(process, status)
@@ -157,6 +177,17 @@ class Host(SimNode["Node"]):
     def _end(self, *, power: bool, fates: Sequence[Fate], kind: str) -> Fault:
         self._world.start_hosts()
         return super()._end(power=power, fates=fates, kind=kind)
+
+    def _lose_power(self, disk: Disks) -> None:
+        super()._lose_power(disk)
+        if (files := self.machine.files) is None:
+            return
+        if disk in ("wiped", "replaced"):
+            files.wipe()
+        else:
+            losses = files.cut_power(None if disk == "drawn" else Fate(disk))
+            self._world.count("files.damaged", len(losses))
+            self._has_lost_data |= bool(losses)
 
     def signal(self, number: int) -> None:
         """Send a signal, such as ``signal.SIGHUP``. Its handler runs when time next passes."""

@@ -16,6 +16,7 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Any, overload
 
+from sim.base.assertions import AssertionLoader, describe_failure
 from sim.base.errors import SimError
 from sim.base.place import where
 from sim.base.plan import Broke, Plan
@@ -48,6 +49,7 @@ class Scenario:
         seeds: Iterable[int],
         program: Callable[..., Any] | None,
         options: dict[str, Any],
+        disks: bool = False,
     ) -> None:
         functools.update_wrapper(self, story)
         self.takes, self.others = _arguments(story)
@@ -56,6 +58,7 @@ class Scenario:
         self.module = story.__module__
         self.file = inspect.getsourcefile(story) or ""
         self.program, self.options = program, options
+        self.disks = disks
 
     @property
     def needs_pytest(self) -> bool:
@@ -113,15 +116,14 @@ class Scenario:
             error = wrong
         broke = None
         if error is not None:
-            text = f"{type(error).__name__}: {error}"
-            broke = Broke(where(error), text, world.now, world.trace_hash, world.seed.unseed())
+            broke = Broke(where(error), describe_failure(error), world.now, world.trace_hash, world.seed.unseed())
         return Outcome(
             self.name, seed, error, world.trace_hash, world.now, world.stats, list(world.trace.lines()), world, broke
         )
 
     def world(self, seed: int, plan: Plan | None = None, *, keep_trace: bool = False) -> World[Any]:
         """A world for it, in which nobody is yet."""
-        return World(seed, program=self.program, keep_trace=keep_trace, plan=plan)
+        return World(seed, program=self.program, keep_trace=keep_trace, plan=plan, disks=self.disks)
 
     def populate(self, world: World[Any]) -> None:
         """Spawn its nodes, unless they are there."""
@@ -149,18 +151,23 @@ def scenario(story: Story, /) -> Any: ...
 
 @overload
 def scenario(
-    *, nodes: int = 0, seeds: Iterable[int] = range(3), program: Callable[..., Any] | None = None, **options: Any
+    *,
+    nodes: int = 0,
+    seeds: Iterable[int] = range(3),
+    program: Callable[..., Any] | None = None,
+    disks: bool = False,
+    **options: Any,
 ) -> Callable[[Story], Any]: ...
 
 
 def scenario(
     story: Story | None = None, /, *, nodes: int = 0, seeds: Iterable[int] = range(3),
-    program: Callable[..., Any] | None = None, **options: Any,
+    program: Callable[..., Any] | None = None, disks: bool = False, **options: Any,
 ) -> Any:  # fmt: skip
     """Decorator: turn a function of a ``World`` into a scenario. Under pytest it is a test for each of ``seeds``.
 
     The world starts with ``nodes`` nodes; with ``nodes=0`` the function spawns its own. ``options`` are keyword
-    arguments for the nodes. ``program`` replaces ``Node``.
+    arguments for the nodes. ``program`` replaces ``Node``. ``disks`` gives each host its own files, as in ``World``.
     """
 
     def wrap(story: Story) -> Any:
@@ -170,7 +177,7 @@ def scenario(
             raise TypeError(
                 f"{story.__name__} has to be a function that returns: `def` or `async def`, without `yield`"
             )
-        made = Scenario(story, nodes, seeds, program, options)
+        made = Scenario(story, nodes, seeds, program, options, disks)
         is_test = "pytest" in sys.modules and story.__name__.startswith("test")
         return _test_of(made) if is_test else made
 
@@ -235,7 +242,7 @@ def _test_of(made: Scenario) -> Any:
 
 def _in_a_world(made: Scenario, drawn: Story) -> Story:
     """What Hypothesis runs for each example of a story: it is given a seed for the world."""
-    example = Scenario(drawn, made.nodes, made.seeds, made.program, made.options)
+    example = Scenario(drawn, made.nodes, made.seeds, made.program, made.options, made.disks)
 
     @functools.wraps(drawn)
     def tell(*positional: Any, **named: Any) -> None:
@@ -297,7 +304,8 @@ def find(name: str) -> Scenario:
     if SCRIPT_MARK in name:
         script: Scenario = importlib.import_module("sim.scenarios.script").scenario_named(name)
         return script
-    spec = importlib.util.spec_from_file_location(f"{_package(path)}scenario_{path.stem}", path)
+    loader = AssertionLoader(f"{_package(path)}scenario_{path.stem}", str(path.absolute()))
+    spec = importlib.util.spec_from_file_location(loader.name, path, loader=loader)
     assert spec is not None and spec.loader is not None
     module = importlib.util.module_from_spec(spec)
     sys.modules[spec.name] = module

@@ -39,11 +39,13 @@ from sim.loop.loop import SimLoop
 from sim.loop.redirect import bound_date_methods, can_redirect, copy_of, redirect
 from sim.loop.step_timeout import Patience
 from sim.machine import unsimulated
+from sim.machine.generators import LibraryGenerators
 from sim.machine.machine import Process
 
 REPEATS_MAX = 20  # lines of one text that nodes log in one world; what follows is counted
 TEXTS_MAX = 10_000  # different ones that are counted; others are all shown
 LOGGED_MAX = 1000  # errors kept: the first ones
+WRITTEN_MAX = 5  # real files that get a warning each
 # Clocks that time the test itself, or its real waits. They are simulated only while the world's time passes.
 STOPWATCHES = (
     ("_pytest.timing", "time"),
@@ -53,6 +55,8 @@ STOPWATCHES = (
     ("subprocess", "_time"),
     ("threading", "_time"),
 )
+# Libraries bind the built-in functions of these modules at their import, so the functions themselves are changed.
+REDIRECTED = frozenset({"time", "random", "os", "io", "select", "sqlite3"})
 _REAL_NOW = vars(datetime)["now"]
 
 
@@ -71,19 +75,28 @@ class Ambient:
     def __init__(self, loop: SimLoop, seed: Seed) -> None:
         self._loop = loop
         self._seed = seed
+        self.generators = LibraryGenerators(seed)
+        self.is_logging = False  # whether a record of ``logging`` is being made
         self.logged: list[Logged] = []
         self.warnings: dict[str, str] = {}  # by subject
+        self._written: set[str] = set()
         self._said: dict[tuple[str, str], int] = {}  # what nodes logged, by logger and text, and how often
 
-    def wall(self) -> int:
-        """Wall time in ns, as the asking node's machine shows it."""
+    def wall(self, clock: str = "") -> int:
+        """Wall time in ns, as the asking node's machine shows it. ``clock`` names the function that the app calls."""
         owner = OWNER.get()
-        return owner.machine.clock.read(self._loop.now) if isinstance(owner, Process) else EPOCH + self._loop.now
+        if isinstance(owner, Process):
+            return owner.machine.clock.read(self._reading(owner, clock))
+        return EPOCH + self._loop.now
 
-    def mono(self) -> int:
+    def mono(self, clock: str) -> int:
         """Monotonic time in ns, as the asking machine shows it."""
         owner = OWNER.get()
-        return self._loop.now - owner.booted if isinstance(owner, Process) else self._loop.now
+        return self._reading(owner, clock) - owner.booted if isinstance(owner, Process) else self._loop.now
+
+    def _reading(self, owner: Process, clock: str) -> int:
+        readings, now = owner.machine.readings, self._loop.now
+        return readings.take(clock, now) if clock and owner.is_hosted and not self.is_logging else readings.peek(now)
 
     @property
     def thread(self) -> int:
@@ -91,7 +104,7 @@ class Ambient:
         return self._loop.thread
 
     def read(self, clock: int) -> int:
-        return self.wall() if clock == time.CLOCK_REALTIME else self.mono()
+        return self.wall("time") if clock == time.CLOCK_REALTIME else self.mono("monotonic")
 
     def chance(self) -> Random:
         """The stream of the asking node; of the test itself, outside any."""
@@ -117,11 +130,17 @@ class Ambient:
         task = asyncio.current_task() if is_of_test else None  # the test's own coroutine may expect the error
         self._loop.tasks.unhandled.add(owner, "the program needs what is not simulated", error, if_it_ends=task)
 
-    def on_unsimulated(self, what: str, target: object) -> None:
-        """List a machine's first use of files, or of a C driver."""
-        machine = _machine_name()
-        if machine and what not in self.warnings and (line := unsimulated.describe(what, machine, target)):
-            self.warnings[what] = line
+    def on_unsimulated(self, what: str, path: str = "") -> None:
+        """List a machine's first use of real files, or of a C driver."""
+        if (machine := _machine_name()) and what not in self.warnings:
+            self.warnings[what] = unsimulated.describe(what, machine, path)
+
+    def on_shared_write(self, path: str) -> None:
+        """List the first write to each real file, for the first few of them."""
+        if (machine := _machine_name()) and path not in self._written and len(self._written) < WRITTEN_MAX:
+            subject = f"write {path}" if self._written else unsimulated.FILES  # the first replaces the general warning
+            self.warnings[subject] = unsimulated.describe_write(machine, path)
+            self._written.add(path)
 
     @property
     def steps(self) -> int:
@@ -207,6 +226,7 @@ class _Replacements:
 
     def release(self, world: Ambient) -> None:
         self._open.remove(world)
+        world.generators.restore()
         if self._users == 0:
             while self._redirects:
                 self._redirects.pop()()
@@ -238,22 +258,22 @@ class _Replacements:
         original = getattr(module, name, None)
         if original is None:
             return  # not every system has it
-        if (module in (time, random) or name == "urandom") and can_redirect(original):
+        if getattr(module, "__name__", "") in REDIRECTED and can_redirect(original):
             real = self._real[id(original)] = copy_of(original)
             answer = make(real)
             self._redirects.append(redirect(original, answer))
         else:
             answer = self._answers[id(original)] = make(original)
-        self._set(module, name, answer)
+            self._set(module, name, answer)
 
     def _install(self) -> None:
         clocks: dict[str, Callable[..., float]] = {
-            "time": lambda world: world.wall() / 1e9,
-            "time_ns": Ambient.wall,
-            "monotonic": lambda world: world.mono() / 1e9,
-            "monotonic_ns": Ambient.mono,
-            "perf_counter": lambda world: world.mono() / 1e9,
-            "perf_counter_ns": Ambient.mono,
+            "time": lambda world: world.wall("time") / 1e9,
+            "time_ns": lambda world: world.wall("time"),
+            "monotonic": lambda world: world.mono("monotonic") / 1e9,
+            "monotonic_ns": lambda world: world.mono("monotonic"),
+            "perf_counter": lambda world: world.mono("perf_counter") / 1e9,
+            "perf_counter_ns": lambda world: world.mono("perf_counter"),
             "clock_gettime": lambda world, clock: world.read(clock) / 1e9,
             "clock_gettime_ns": Ambient.read,
         }
@@ -267,12 +287,14 @@ class _Replacements:
         for owner, name, make in self.stand_ins:
             self._replace(owner, name, make)
         self._replace(os, "urandom", self._asking(Ambient.entropy))
+        for name in ("supports_dir_fd", "supports_effective_ids", "supports_fd", "supports_follow_symlinks"):
+            self._set(os, name, set(list(getattr(os, name))))  # noqa: C414 - a redirected function has another hash
         self._replace(uuid, "getnode", self._asking(Ambient.hardware_address))
         for name in ("_generate_time_safe", "_last_timestamp", "_last_timestamp_v6", "_last_timestamp_v7"):
             if hasattr(uuid, name):  # ids from the clock are made in Python, and do not follow those made before
                 self._set(uuid, name, None)
-        for owner, name, what in unsimulated.entry_points():
-            self._replace(owner, name, partial(self._listing, what))
+        for driver in unsimulated.drivers():
+            self._replace(driver, "connect", partial(self._listing, driver.__name__))
         self._set(NotSimulated, "_observer", self._on_refusal)
         for name in random.__all__:
             if isinstance(getattr(getattr(random, name), "__self__", None), Random):
@@ -287,6 +309,7 @@ class _Replacements:
         if len(sys.modules) != self._modules:  # each looks once: it takes a millisecond
             self._modules = len(sys.modules)
             rebind(self._answers)
+        self._replace(logging.LogRecord, "__init__", self._without_tick)
         self._replace(logging.Logger, "handle", self._hearing)
         self._replace(logging.Handler, "format", _naming_machine)
         self._replace(frame, "_parse", _remembering)
@@ -308,7 +331,7 @@ class _Replacements:
     def _listing(self, what: str, original: Callable[..., Any]) -> Callable[..., Any]:
         def use(*args: Any, **options: Any) -> Any:
             if (world := self._around()) is not None:
-                world.on_unsimulated(what, args[0] if args else None)
+                world.on_unsimulated(what)
             return original(*args, **options)
 
         return use
@@ -370,7 +393,7 @@ class _Replacements:
             world = self._around()
             if world is None:
                 return _REAL_NOW.__get__(None, kind)(tz)  # type: ignore[no-any-return]
-            seconds, ns = divmod(world.wall(), 1_000_000_000)
+            seconds, ns = divmod(world.wall("datetime"), 1_000_000_000)
             return kind.fromtimestamp(seconds, tz).replace(microsecond=ns // 1000)
 
         def utcnow(kind: type[datetime]) -> datetime:
@@ -401,6 +424,21 @@ class _Replacements:
             return original(fs, **options)
 
         return as_completed
+
+    def _without_tick(self, original: Callable[..., Any]) -> Callable[..., Any]:
+        """A record reads the clock. If that moved it, the level of logging would change the run."""
+
+        def make_record(*args: Any, **options: Any) -> None:
+            if (world := self._here()) is None:
+                original(*args, **options)
+                return
+            world.is_logging = True
+            try:
+                original(*args, **options)
+            finally:
+                world.is_logging = False
+
+        return make_record
 
     def _hearing(self, original: Callable[..., Any]) -> Callable[..., Any]:
         def handle(logger: logging.Logger, record: logging.LogRecord) -> None:

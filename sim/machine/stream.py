@@ -19,6 +19,7 @@ from zlib import adler32
 import msgspec
 
 from mesh.transport.base import MESSAGE_BYTES_MAX, MILLISECOND, SECOND
+from sim.base.faults import Fault
 from sim.base.occurrence import Occurrence
 from sim.base.trace import mark
 from sim.machine.machine import Process
@@ -48,8 +49,8 @@ class Flow:
 
     __slots__ = (
         "_attempts", "_busy_until", "_checksum", "_last_arrival", "_loop", "_network", "_stalled", "_stalled_since",
-        "_tie", "_unacked", "_unacked_since", "far", "flying", "give_up_ns", "halted", "label", "near", "path", "queue",
-        "unarrived", "unread",
+        "_tie", "_unacked", "_unacked_since", "far", "flying", "give_up_ns", "halted", "is_of_app", "label", "near",
+        "path", "queue", "stall", "unarrived", "unread",
     )  # fmt: skip
 
     def __init__(self, path: Path, near: SimConduit, label: str) -> None:
@@ -59,6 +60,7 @@ class Flow:
         self.far: SimConduit
         self.label = label
         self.give_up_ns = GIVE_UP_NS
+        self.is_of_app = False  # then the trace has lengths only, since an app's bytes contain masks and keys
         self._checksum = adler32(f"{path.name} {label}".encode())
         self._tie = path.source.tie()  # one for all its packets: no two of them arrive at the same time
         self.queue: deque[Packet] = deque()
@@ -66,6 +68,7 @@ class Flow:
         self.unarrived = 0  # bytes taken and not yet acknowledged
         self.unread = 0  # bytes that a socket has sent and its peer has not read; a node reads at once
         self.halted = False  # the sending kernel is gone, or gave up
+        self.stall: Fault | None = None  # holds back this flow, while others pass
         self._stalled = False
         self._stalled_since: int | None = None
         self._attempts = 0
@@ -82,7 +85,7 @@ class Flow:
         frames["bytes"] += size
         path.frames += 1
         path.bytes += size
-        self._checksum = checksum = adler32(message, self._checksum)
+        self._checksum = checksum = adler32(size.to_bytes(4) if self.is_of_app else message, self._checksum)
         trace.packets += now * checksum
         if trace.is_kept:
             text = self._keep("send", message)
@@ -91,14 +94,14 @@ class Flow:
         self.unarrived += size
         if self.unarrived > WINDOW_BYTES:
             self.near.backlog = self.unarrived - WINDOW_BYTES
-        if network.rules or self._stalled or self._attempts or self.halted or not path.receiver.powered:
+        if network.rules or self._stalled or self._attempts or self.halted or self.stall or not path.receiver.powered:
             self.put(Packet(message, size, checksum))
         else:  # nothing is in its way
             self._fly(Packet(message, size, checksum), now + path.source.pick(path.delays))
 
     def _keep(self, verb: str, message: bytes) -> str:
         """Keep its line of the trace. Returns what it is called there."""
-        text = f"{self.label} {len(message)} {mark(message)}"
+        text = f"{self.label} {len(message)} {'bytes' if self.is_of_app else mark(message)}"
         self._network.trace.keep(self._loop.now, self.path.name, f"{verb} {text}")
         return text
 
@@ -112,6 +115,9 @@ class Flow:
         network, path, loop = self._network, self.path, self._loop
         now = loop.now
         while self.queue and not self._stalled and not self.halted:
+            if self.stall is not None:
+                self.stall.fire()
+                return
             packet = self.queue[0]
             delay = path.judge(packet.size, network.frames)
             if delay == HELD:
@@ -166,6 +172,27 @@ class Flow:
         self._stalled = False
         self.pump()
 
+    def hold_back(self, stall: Fault) -> None:
+        """Let nothing more arrive until that fault is removed. What has queued up then arrives in a burst."""
+
+        def release() -> None:
+            self.stall = None
+            self.pump()
+
+        self.stall = stall
+        stall.undo_with(release)
+        self.queue.extendleft(reversed(self.recall()))
+        self.pump()
+
+    def recall(self) -> list[Packet]:
+        """Take what is under way off the wire."""
+        packets = [*self.flying]
+        self.flying.clear()
+        for packet in packets:
+            assert packet.arrival is not None
+            packet.arrival.cancel()
+        return packets
+
     def _give_up(self) -> None:
         if not self.halted:
             self.halt()
@@ -179,15 +206,12 @@ class Flow:
 
     def _arrive(self) -> None:
         if self.path.severed() if self._network.rules else not self.path.receiver.powered:
-            self._network.frames["cut"] += len(self.flying)
-            for packet in self.flying:
-                assert packet.arrival is not None
-                packet.arrival.cancel()
+            packets = self.recall()
+            self._network.frames["cut"] += len(packets)
             if not self.halted:
-                self.queue.extendleft(reversed(self.flying))
+                self.queue.extendleft(reversed(packets))
                 if not self._stalled:
                     self._stall()
-            self.flying.clear()
             return
         self._attempts, self._stalled_since = 0, None
         packet = self.flying.popleft()
@@ -321,6 +345,20 @@ class SimConduit:
             self.flow.halt()
         else:
             self.flow.put(Packet(None, END_BYTES, reason=RESET))
+
+    @property
+    def is_established(self) -> bool:
+        """Whether both programs or kernels have taken their ends."""
+        return self.on_close is not _ignore and self.flow.far.on_close is not _ignore
+
+    def reset(self) -> None:
+        """Break the connection, as a firewall does: both ends receive a reset, and what is under way is lost."""
+        for end in (self, self.flow.far):
+            end.flow.halt()
+            end.flow.recall()
+            if not end.gone:
+                end._leave()
+                end.process.soon(partial(end._closed, RESET))
 
     def drained(self) -> None:
         if not self.gone:

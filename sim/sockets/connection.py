@@ -61,7 +61,7 @@ class Connection:
         self._far = flow.far
         # Programs keep connections in sets, whose order differs between runs. So each has its own random numbers.
         shared = flow.path
-        flow.path = Path(shared.network, shared.sender, shared.receiver, f"tcp/{flow.label}/{conduit.remote}")
+        flow.path = Path(shared.network, shared.sender, shared.receiver, f"tcp/{flow.label}")
         self._source = flow.path.source
         self.segmenter = Segmenter(self._source)
         self._inbox: deque[tuple[bytes, int]] = deque()  # data, and its size on the network
@@ -70,6 +70,7 @@ class Connection:
         self._keepalive: Probing | None = None
         self._probe_timer: Occurrence | None = None
         flow.give_up_ns = GIVE_UP_NS
+        flow.is_of_app = True
         conduit.on_message = self._on_packet
         conduit.on_close = self._on_close
         conduit.on_drained = self._on_window

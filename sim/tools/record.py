@@ -14,19 +14,22 @@ from typing import TYPE_CHECKING, Any, cast
 from crdt import Document
 from mesh.core.runtime import Runtime
 from mesh.transport.base import MILLISECOND, SECOND
+from sim.base.faults import Fault
 from sim.base.trace import mark
+from sim.chaos.awaits import describe_waits
 from sim.extensions import modules_named
 from sim.machine.env import SimEnv
 from sim.machine.machine import Machine, Process
 from sim.machine.network import Network
 from sim.machine.stream import Flow
-from sim.sockets.udp import UdpSocket
 from sim.tools.cause import Failures
 from sim.tools.message_text import Describer, Said
 from sim.tools.taps.output import tap_output
+from sim.tools.taps.storage import tap_storage
 from sim.tools.taps.timeline import Timeline, machine_of
 from sim.tools.taps.traffic import Traffic, preview
 from sim.tools.taps.writes import Writes, is_internal
+from sim.trouble import Trouble
 
 if TYPE_CHECKING:
     from sim.world import World
@@ -38,6 +41,7 @@ LOOKS_MAX = 100_000  # of all nodes together; past that only facts and the trace
 SAID_MAX = 400_000  # messages that are put into words; later ones are shown by their size
 VALUE_CHARS_MAX = 240  # of what is at one key, as JSON; of longer ones both ends are kept, and a hash
 KEYS_MAX = 40  # of a node's state; how many more there are is said
+OF_A_PROCESS = ("crash", "kill", "pause")
 MAIN = "main"  # its keys are shown without the name of the space
 
 
@@ -60,6 +64,7 @@ class Recorder:
         self.looks: dict[str, list[Look]] = {}
         self.names: dict[str, str] = {}  # the text of a node's id: the name of its machine
         self.said: dict[tuple[str, str], Said] = {}  # by the path of a message, and what the trace calls it
+        self.waits: dict[Fault, str] = {}  # where the app waited when a crash, kill or pause began
         self.left_out = 0
         self._count = 0
         self._next_look = 0
@@ -77,15 +82,22 @@ class Recorder:
         self.traffic = Traffic(timeline)
         self._describer = Describer(Writes(timeline).changes)
         tap_output(timeline)
+        tap_storage(timeline, world)
         for taps in modules_named("taps"):
             taps.tap(timeline)
         timeline.after(Runtime, "__init__", self._on_node)
         timeline.before(Runtime, "tell", self._on_fact)
         timeline.before(Network, "datagram", self._on_datagram)
+        timeline.after(Trouble, "fault", self._on_fault)
         timeline.after(Flow, "_keep", self._on_packet)
 
     def _on_operation(self, name: str) -> None:
         self.timeline.add("operation", name, name.partition("-")[0])  # workloads begin it with the name of a node
+
+    def _on_fault(self, fault: Fault, _: Trouble, kind: str, text: str) -> None:
+        for node in self._world.nodes:
+            if kind in OF_A_PROCESS and node.name == text.partition(" ")[0] and node.process is not None:
+                self.waits[fault] = describe_waits(node.process, self._world.scheduler)
 
     def _on_node(self, _: None, runtime: Runtime, *args: object, **options: object) -> None:
         if machine := machine_of(runtime.env):
@@ -102,12 +114,11 @@ class Recorder:
             path = flow.path
             self.said[path.name, text] = self._describer.describe(raw, path.sender.name, path.receiver.name)
 
-    def _on_datagram(self, _: Network, sender: Machine, receiver: Machine, raw: bytes, deliver: Any) -> None:
-        is_of_app = getattr(deliver, "func", None) is UdpSocket._deliver
-        if is_of_app and len(self.said) < SAID_MAX:
-            self.said[f"{sender.name}>{receiver.name}", f"{len(raw)} {mark(raw)}"] = Said(
-                "message", f"UDP · {preview(raw)}"
-            )
+    def _on_datagram(
+        self, _: Network, sender: Machine, receiver: Machine, raw: bytes, deliver: object, name: str = ""
+    ) -> None:
+        if name and len(self.said) < SAID_MAX:  # only an app's datagrams have names
+            self.said[f"{sender.name}>{receiver.name}", f"{len(raw)} {name}"] = Said("message", f"UDP · {preview(raw)}")
 
     def _on_step(self) -> None:
         now = self._world.loop.now
