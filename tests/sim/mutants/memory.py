@@ -138,11 +138,7 @@ def snapshot_adopted() -> Iterator[None]:
         return []
 
     join = Document.join
-    with (
-        patch.object(Document, "join", adopt),
-        patch.object(replay, "load", _loads(join)),
-        patch.object(snapshot_module, "load", _loads(join)),
-    ):
+    with patch.object(Document, "join", adopt), patch.object(snapshot_module, "load", _loads(join)):
         yield
 
 
