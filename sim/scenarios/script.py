@@ -33,9 +33,12 @@ class ScriptRun:
     seconds: float
     faults: tuple[str, ...] = ()
     args: tuple[str, ...] = ()
+    disks: bool = True
 
     def __str__(self) -> str:
         values = {"nodes": self.nodes, "seconds": f"{self.seconds:g}", "fault": self.faults, "arg": self.args}
+        if not self.disks:
+            values["files"] = "shared"
         return self.script + SCRIPT_MARK + urlencode(values, doseq=True).replace("&", ",")
 
     @classmethod
@@ -47,7 +50,9 @@ class ScriptRun:
         faults = tuple(values.get("fault", ()))
         if not CLASSES.keys() >= set(faults):
             raise ValueError(f"not all of {faults} are faults")
-        return cls(script, int(nodes), float(seconds), faults, tuple(values.get("arg", ())))
+        return cls(
+            script, int(nodes), float(seconds), faults, tuple(values.get("arg", ())), disks="files" not in values
+        )
 
     def populate(self, world: World) -> None:
         """Add the machines. A shrunk run has fewer."""
@@ -75,7 +80,7 @@ class ScriptScenario(Scenario):
     """A script instead of a test. What it prints is shown in the report only, and it reads no input."""
 
     def __init__(self, run: ScriptRun) -> None:
-        super().__init__(run.run, run.nodes, (), None, {}, disks=True)
+        super().__init__(run.run, run.nodes, (), None, {}, disks=run.disks)
         self._run = run
         self.name = Path(run.script).stem
         self.file = run.script

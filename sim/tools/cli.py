@@ -139,6 +139,7 @@ def group() -> None:
     metavar="KIND",
     help=f"Draw only this kind; may be repeated. Default: all but {', '.join(ON_REQUEST)}.",
 )
+@click.option("--shared-files", is_flag=True, help="Let all machines and runs read and write the real files.")
 @click.option("--jobs", type=click.IntRange(1), default=None, help="The number of processes; default: one per core.")
 @click.option("--report", type=_NewFile(), default=None, help="Write the report to this file, also if all runs pass.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
@@ -149,6 +150,7 @@ def app(
     seeds: int,
     seconds: int,
     faults: tuple[str, ...],
+    shared_files: bool,
     jobs: int | None,
     report: Path | None,
     as_json: bool,
@@ -160,7 +162,7 @@ def app(
     and a report. Put the script's options after --."""
     if not script.endswith(".py"):
         raise click.BadParameter(f"{script} is not a Python script: its name has to end in .py")
-    scenario = find(str(ScriptRun(script, nodes, seconds, faults, args)))
+    scenario = find(str(ScriptRun(script, nodes, seconds, faults, args, disks=not shared_files)))
     summary, began = Summary(script), time.perf_counter()
     with Bar(seeds, script, quiet=as_json) as bar:
         results = swarm_of(scenario.spelled, range(seeds), jobs or os.cpu_count() or 1, fresh=True)

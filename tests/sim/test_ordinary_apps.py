@@ -82,3 +82,12 @@ def test_sim_app_reports_replicas_that_differ(folder):
     done = sim(folder, "app", "alone.py", "--nodes", 2, "--jobs", 1, "--seconds", 1)
     assert done.returncode == 1
     assert "replicas differ" in done.stderr and "do they share a secret?" in done.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", [(), ("--shared-files",)])
+def test_sim_app_writes_real_files_only_on_request(folder, options):
+    (folder / "output.py").write_text("import pathlib, time; pathlib.Path('out.txt').write_text('x'); time.sleep(999)")
+    done = sim(folder, "app", "output.py", "--seeds", 1, "--jobs", 1, "--seconds", 1, *options)
+    assert done.returncode == 0, done.stderr
+    assert (folder / "out.txt").exists() == bool(options)
