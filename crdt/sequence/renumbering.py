@@ -23,7 +23,10 @@ SMALL_ENTRIES = 10_000  # a sequence of that size is closed up at once, in about
 
 
 def is_worth_closing(store: SequenceStore) -> bool:
-    """Whether ``store`` is small, or half of its memory is for operations that are forgotten."""
+    """Whether ``store`` is small, or half of its memory is for operations that are forgotten.
+
+    Renumbering a large list takes seconds, so it is not done each time that elements are forgotten.
+    """
     authors = store.authors.values()
     size = sum(len(each.seqs) + SPAN_ENTRIES * sum(map(len, each.blocks)) for each in authors)
     return size <= max(SMALL_ENTRIES, 2 * sum(each.forgotten for each in authors))
