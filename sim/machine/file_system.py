@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from random import Random
 
 from sim.loop.loop import SimLoop
-from sim.machine.folder import Folder
+from sim.machine.folder import Folder, status_of
 from sim.machine.page_cache import FATES, PageCache
 from sim.machine.storage import Fate
 
@@ -27,6 +29,17 @@ class FileSystem:
             if self.folder.owns(real):
                 self.folder.fill_all(real)
         return Path(real)
+
+    def restamp(self, now_ns: int, *reals: str) -> None:
+        """Give the machine's time to those of these files to which the real system has given its own.
+
+        They are known by two equal times, since ``utime`` cannot set the time of the last change of status.
+        """
+        with self._loop.outside():
+            for real in filter(self.folder.owns, reals):
+                if (status := status_of(real)) is not None and status.st_mtime_ns == status.st_ctime_ns:
+                    with suppress(OSError, NotImplementedError):
+                        os.utime(real, ns=(now_ns, now_ns), follow_symlinks=False)
 
     def cut_power(self, fate: Fate | None) -> list[str]:
         """Lose what was not synced, in that way or as the seed decides. Returns a line for each loss."""

@@ -39,6 +39,7 @@ class Folder:
             self._real_base = str(base)
             (base / "tmp").mkdir()
             (base / "work").mkdir()
+            os.utime(base / "work", (0, 0))  # the project's own time changes with each report that is saved
             self._sources[(base / "work").stat().st_ino] = self.project
         return self._real_base
 

@@ -20,7 +20,7 @@ from sim.machine.folder import status_of
 from sim.machine.machine import Machine, Process
 from sim.machine.unsimulated import FILES
 from sim.process.open_files import Descriptor, OpenFiles, raw_of
-from sim.process.paths import Target, changing, files_with_disk, locate, really, touch
+from sim.process.paths import Target, changing, files_with_disk, locate, really, touch, without_real_time
 from sim.process.scheduler import Scheduler
 from sim.process.stand_ins import Function, stand_in
 
@@ -112,6 +112,14 @@ def _close(scheduler: Scheduler, original: Function, fd: int) -> None:
     if (files := files_with_disk(scheduler)) is not None:
         files.bare.discard(fd)
     original(fd)
+
+
+@stand_in(os, "fstat")
+def _status(scheduler: Scheduler, original: Function, fd: int) -> os.stat_result:
+    status: os.stat_result = original(fd)
+    entry = None if (files := files_with_disk(scheduler)) is None else files.descriptors.get(fd)
+    is_own = entry is not None and entry.is_own and os.path.samestat(entry.status, status)
+    return without_real_time(status) if is_own else status
 
 
 # -- writing -----------------------------------------------------------------------------------------------------------

@@ -22,6 +22,7 @@ from typing import Any, NamedTuple, Self
 
 from sim.machine.ambient import REPLACEMENTS
 from sim.machine.file_system import FileSystem
+from sim.machine.machine import Process
 from sim.machine.unsimulated import is_data
 from sim.process.open_files import OpenFiles
 from sim.process.scheduler import Scheduler
@@ -93,6 +94,7 @@ def changing(scheduler: Scheduler, call: str, *targets: Target) -> Iterator[None
         return
     scheduler.before_call(call)
     yield
+    _restamp_folders(scheduler, *targets)
     warn_if_shared(*targets)
     scheduler.report("file", f"{call} {' to '.join(target.name for target in targets)}")
     scheduler.after_call(call)
@@ -113,6 +115,24 @@ def touch(scheduler: Scheduler, file: str | int) -> None:
             os.utime(file, ns=(now, now))
 
 
+def restamp(process: Process | None, *reals: str) -> None:
+    """The same for files on its disk that may have changed in C or as a side effect, such as databases and folders."""
+    if process is not None and (disk := process.machine.files) is not None:
+        disk.restamp(process.machine.clock.read(process.loop.now), *reals)
+
+
+def _restamp_folders(scheduler: Scheduler, *targets: Target) -> None:
+    reals = (target.real.rstrip(os.sep) for target in targets if target.disk is not None)
+    restamp(scheduler.process, *map(os.path.dirname, reals))
+
+
+def without_real_time(status: os.stat_result) -> os.stat_result:
+    """With the time of the last write as that of the last change of status, which no call can set."""
+    _, (fields, named) = status.__reduce__()  # type: ignore[misc, str-unpack]
+    named = {**named, "st_ctime": status.st_mtime, "st_ctime_ns": status.st_mtime_ns}
+    return os.stat_result((*fields[: stat.ST_CTIME], fields[stat.ST_MTIME]), named)  # type: ignore[call-arg]
+
+
 def _options(target: Target, name: str = "dir_fd") -> dict[str, int]:
     return {} if target.dir_fd is None else {name: target.dir_fd}
 
@@ -128,8 +148,12 @@ def _on_path(scheduler: Scheduler, original: Function, /, *args: Any, **options:
     path, *rest = args or (options.pop("path", "."),)
     follow = options.get("follow_symlinks", original.__name__ not in _NEVER_FOLLOW)
     target = locate(scheduler, path, options.pop("dir_fd", None), follow=follow)
+    if target.disk is not None:
+        restamp(scheduler.process, target.real)
     with really(scheduler, target):
         result = original(target.real, *rest, **options, **_options(target))
+    if target.disk is not None and isinstance(result, os.stat_result):
+        return without_real_time(result)
     if original.__name__ == "utime" and not any(rest) and not options.get("times") and "ns" not in options:
         touch(scheduler, target.real)
     return os.fsencode(result) if isinstance(target.given, bytes) and isinstance(result, str) else result
@@ -192,7 +216,7 @@ class _Entry:
 
     # A link may have an absolute target, which the real file system would look for in the project.
     def stat(self, *, follow_symlinks: bool = True) -> os.stat_result:
-        return os.stat(self) if follow_symlinks and self._real.is_symlink() else self._real.stat(follow_symlinks=False)
+        return os.stat(self, follow_symlinks=follow_symlinks)
 
     def is_dir(self, *, follow_symlinks: bool = True) -> bool:
         is_followed = follow_symlinks and self._real.is_symlink()
@@ -217,6 +241,7 @@ def _change_folder(
             target.disk.cache.store_name(target.real)
     if target.disk is not None:
         touch(scheduler, target.real)
+        _restamp_folders(scheduler, target)
 
 
 @stand_in(os, "symlink")

@@ -22,7 +22,7 @@ from sim.machine.ambient import REPLACEMENTS
 from sim.machine.machine import Process
 from sim.process.files import wait_for_disk
 from sim.process.open_files import close_later
-from sim.process.paths import locate, warn_if_shared
+from sim.process.paths import locate, restamp, warn_if_shared
 from sim.process.scheduler import Scheduler
 from sim.process.sqlite_functions import simulate_functions
 from sim.process.stand_ins import Function, stand_in
@@ -41,6 +41,7 @@ class _Connection(sqlite3.Connection):
     _thread: int | None = None  # checked here instead of in C, so that a crash can roll back from any thread
     _has_writes = False  # that are not committed yet
     _is_on_disk = False  # of a host
+    _files: tuple[str, ...] = ()  # that SQLite may change there
     _is_in_memory = False
     _has_disk = False  # its machine has one
 
@@ -60,6 +61,7 @@ class _Connection(sqlite3.Connection):
             raise _full_disk()
         changes = self.total_changes
         result = self._retry(method, *args)
+        restamp(process, *self._files)
         self._has_writes |= is_write or self.total_changes != changes
         if self._has_writes and not self.in_transaction:
             self._has_writes = False
@@ -178,6 +180,7 @@ def _connect(scheduler: Scheduler, original: Function, *args: Any, **options: An
     connection._timeout_s = given.get("timeout", 5.0)
     connection._thread = threading.get_ident() if given.get("check_same_thread", True) else None
     connection._is_on_disk = database.is_on_disk
+    connection._files = database.files
     connection._is_in_memory = database.is_in_memory
     if process.machine.files is not None:
         _simulate(connection)
@@ -193,6 +196,7 @@ class _Database(NamedTuple):
     real: str
     is_on_disk: bool = False
     is_in_memory: bool = False
+    files: tuple[str, ...] = ()
 
 
 def _locate(scheduler: Scheduler, name: str) -> _Database:
@@ -209,7 +213,8 @@ def _locate(scheduler: Scheduler, name: str) -> _Database:
     real = target.disk.real_path(target.path)
     with scheduler.loop.outside():
         target.disk.cache.leave_to_database(str(real))
-    return _Database(str(real) if uri is None else f"{real.as_uri()}?{query}", is_on_disk=True)
+    files = (str(real), f"{real}-wal", str(real.parent))
+    return _Database(str(real) if uri is None else f"{real.as_uri()}?{query}", is_on_disk=True, files=files)
 
 
 def _simulate(connection: _Connection) -> None:

@@ -21,6 +21,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
+from gossamer import Node
 from gossamer.sim import Nemesis, World, draw_plan
 
 pytestmark = [pytest.mark.posix, pytest.mark.filterwarnings("ignore::ResourceWarning")]
@@ -373,3 +374,53 @@ def test_a_crash_inside_the_lock_of_a_library_leaves_that_lock_free(project):
         host = world.host("a", main)
         world.run_until(lambda: not host.alive)
         world.run_in(world.host("b"), asyncio.to_thread(logging.getLogger, "after a crash"), within=5)
+
+
+def _commit(path, mode):
+    with closing(sqlite3.connect(path)) as db, db:
+        db.execute(f"PRAGMA journal_mode = {mode}")
+        db.execute("CREATE TABLE t (a)")
+
+
+CHANGES = {  # of the folder, or of its entry "x"
+    "create": lambda folder: (folder / "x").write_text("x"),
+    "mkdir": lambda folder: (folder / "x").mkdir(),
+    "rename": lambda folder: (folder / "old").rename(folder / "x"),
+    "remove": lambda folder: (folder / "old").unlink(),
+    "commit": lambda folder: _commit(folder / "x", "DELETE"),
+    "commit with a log": lambda folder: _commit(folder / "x", "WAL"),
+}
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_files_and_folders_have_the_times_of_their_machine(change, tmp_path, monkeypatch):
+    def main():
+        folder = Path("folder")
+        folder.mkdir()
+        (folder / "old").touch()
+        began = time.time()
+        time.sleep(100)
+        CHANGES[change](folder)
+        folder.stat(), [entry.stat() for entry in os.scandir(folder)]
+        time.sleep(100)
+        statuses = {"folder": folder.stat(), **{entry.name: entry.stat() for entry in os.scandir(folder)}}
+        return {name: {round(each.st_mtime - began), round(each.st_ctime - began)} for name, each in statuses.items()}
+
+    monkeypatch.chdir(tmp_path)
+    with World(disks=True) as world:
+        times = world.run_in(world.host("a"), asyncio.to_thread(main))
+    assert times.pop("folder") == {100}
+    assert times == {name: {0 if name == "old" or change == "rename" else 100} for name in times}
+
+
+def test_a_node_saves_a_blob_on_the_disk_of_its_host(tmp_path, monkeypatch):
+    async def main():
+        async with Node(secret="the secret of this test") as node:
+            await node.blobs.save(await node.blobs.put(b"report"), "report.txt")
+
+    monkeypatch.chdir(tmp_path)
+    with World(disks=True) as world:
+        host = world.host("a")
+        world.run_in(host, main())
+        assert host.path("report.txt").read_bytes() == b"report"
+    assert not [*tmp_path.iterdir()]

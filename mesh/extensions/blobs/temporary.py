@@ -78,7 +78,7 @@ def open_beside(target: Path, *, is_private: bool = False) -> FileIO:
     for _ in range(TRIES):
         path = target.with_name(f".{target.name[:NAME_CHARS]}.{os.getpid()}-{next(_numbers)}.part")
         try:
-            return FileIO(str(path), "x", opener=opener)
+            return open(str(path), "xb", buffering=0, opener=opener)
         except FileExistsError:  # left by a crash, or of a process with the same id in another container
             continue
     raise FileExistsError(f"cannot create a temporary file for {target}: remove the .part files beside it")
