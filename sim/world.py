@@ -34,7 +34,7 @@ from sim.loop.signatures import Memory, StandIn
 from sim.loop.unhandled import parts_of
 from sim.machine.ambient import REPLACEMENTS, Ambient, Logged
 from sim.machine.file_system import FileSystem
-from sim.machine.machine import Machine
+from sim.machine.machine import Machine, Process
 from sim.machine.network import Network
 from sim.node import SimNode
 from sim.process import files, locks, sockets, sqlite  # noqa: F401 - they add their stand-ins
@@ -480,12 +480,14 @@ class World(Course, Trouble, Generic[P]):
         self._ambient.warnings.update((line, line) for line in self._lost_apps.warnings())
         for each in self.on_end:
             each()
+        last = []
         for node in self.nodes:
             if node.process is not None and node.process.alive:
+                last.append(node.process)
                 with suppress(ValueError):
                     node.process.end()
                 detach_agents(getattr(node, "node", None))
-        self._end_threads()
+        self._unwind(last)
         self.loop.close()
         for node in self.nodes:
             if node.machine.files is not None:
@@ -497,14 +499,14 @@ class World(Course, Trouble, Generic[P]):
         if self._collects:
             gc.enable()
 
-    def _end_threads(self) -> None:
-        """Those that are unwound stay inside the world, and what they print or log is not shown."""
+    def _unwind(self, last: list[Process]) -> None:
+        """Their ``finally`` blocks run now. They stay inside the world, and what they print or log is not shown."""
         disabled = logging.root.manager.disable
         logging.disable()
         running, REPLACEMENTS.running = REPLACEMENTS.running, self._ambient
         try:
             with redirect_stdout(StringIO()), redirect_stderr(StringIO()):
-                self.scheduler.close()
+                self.scheduler.close(last)
         finally:
             REPLACEMENTS.running = running
             logging.disable(disabled)

@@ -1,4 +1,4 @@
-"""Keeps the code of an ended world from ever running again.
+"""Keeps the code of a crashed process from ever running again.
 
 Python unwinds a coroutine or a greenlet when it frees it. That would run the app's ``except`` and ``finally`` blocks
 without a world, where each wait fails at once, so a loop that catches errors would spin for ever. Such code is

@@ -59,6 +59,11 @@ class TaskList:
                 found.append((task, wrong))
         return found
 
+    def waiting_in_apps(self) -> list[SimTask[Any]]:
+        """The tasks that are suspended with an app's code among their calls, newest first."""
+        unfinished = [task for task in reversed(self._tasks) if not task.done()]
+        return [task for task in unfinished if _is_suspended(task.get_coro()) and not _may_close(task.get_coro())]
+
     def close(self) -> None:
         """The world ends. No task of an app runs again, and those of gossamer are closed without a word."""
         disabled = logging.root.manager.disable
@@ -83,6 +88,10 @@ def _discard(task: SimTask[Any]) -> None:
     else:
         keep_forever(task)
         asyncio._unregister_task(task)  # or ``asyncio.all_tasks`` would get slower with each world
+
+
+def _is_suspended(coroutine: Any) -> bool:
+    return isinstance(coroutine, CoroutineType) and inspect.getcoroutinestate(coroutine) == inspect.CORO_SUSPENDED
 
 
 def _may_close(awaitable: Any) -> bool:

@@ -199,7 +199,7 @@ class ProcessLoop(SocketLoop, Border):
         return SimFuture(number=self._world.next_number(), loop=self)
 
     def create_task(self, coro: Coroutine[Any, Any, T], *, name: object = None, **options: Any) -> asyncio.Task[T]:  # type: ignore[override]
-        if self._scheduler.is_closed:
+        if self._world.is_closed():
             coro.close()
             raise RuntimeError("the world is closed")
         self._check_closed()

@@ -101,7 +101,8 @@ def _add_descriptor(files: OpenFiles, descriptor: int, target: Target, flags: in
     files.descriptors.pop(descriptor, None)
     if stat.S_ISDIR(status.st_mode) or (stat.S_ISREG(status.st_mode) and target.is_data):
         files.descriptors[descriptor] = Descriptor(target.path, target.name, flags, status, is_own)
-    if is_own:
+    files.bare.discard(descriptor)
+    if is_own and not files.is_abandoned:
         files.bare.add(descriptor)
     if is_own and flags & os.O_RDWR:
         files.mappable[status.st_ino] = None
@@ -109,8 +110,10 @@ def _add_descriptor(files: OpenFiles, descriptor: int, target: Target, flags: in
 
 @stand_in(os, "close")
 def _close(scheduler: Scheduler, original: Function, fd: int) -> None:
-    if (files := files_with_disk(scheduler)) is not None:
-        files.bare.discard(fd)
+    if (files := files_with_disk(scheduler)) is not None and fd in files.bare:
+        files.bare.remove(fd)
+        if files.is_abandoned:
+            return  # it was closed with its process, and the number may belong to another file by now
     original(fd)
 
 

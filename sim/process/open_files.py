@@ -37,6 +37,7 @@ class OpenFiles:
         self.bare: set[int] = set()  # descriptors on the host's disk that no object owns
         self.mappable: dict[int, None] = {}  # inode numbers of the files that it has opened to read and write
         self.locked: dict[int, tuple[os.stat_result, Callable[[], object]]] = {}  # by descriptor, with its release
+        self.is_abandoned = False
         process.on_end[self._abandon] = None
 
     @staticmethod
@@ -58,6 +59,7 @@ class OpenFiles:
                 file.flush()
 
     def _abandon(self, process: Process) -> None:
+        self.is_abandoned = True
         with process.loop.outside():
             for descriptor, (status, unlock) in self.locked.items():
                 if _is_open(descriptor, status):

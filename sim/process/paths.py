@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from types import BuiltinFunctionType
-from typing import Any, NamedTuple, Self
+from typing import Any, NamedTuple, Self, cast
 
 from sim.machine.ambient import REPLACEMENTS
 from sim.machine.file_system import FileSystem
@@ -128,9 +128,9 @@ def _restamp_folders(scheduler: Scheduler, *targets: Target) -> None:
 
 def without_real_time(status: os.stat_result) -> os.stat_result:
     """With the time of the last write as that of the last change of status, which no call can set."""
-    _, (fields, named) = status.__reduce__()  # type: ignore[misc, str-unpack]
+    fields, named = cast(Any, status.__reduce__())[1]
     named = {**named, "st_ctime": status.st_mtime, "st_ctime_ns": status.st_mtime_ns}
-    return os.stat_result((*fields[: stat.ST_CTIME], fields[stat.ST_MTIME]), named)  # type: ignore[call-arg]
+    return os.stat_result((*fields[: stat.ST_CTIME], fields[stat.ST_MTIME]), named)
 
 
 def _options(target: Target, name: str = "dir_fd") -> dict[str, int]:

@@ -19,7 +19,7 @@ import sys
 import threading
 import traceback
 import warnings
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator
 from contextlib import AbstractContextManager, nullcontext
 from types import FrameType
 from typing import Any, ClassVar, NoReturn
@@ -32,20 +32,16 @@ from sim.base.errors import NotSimulated
 from sim.base.occurrence import OWNER, Occurrence
 from sim.base.seed import Seed, exponential
 from sim.machine.machine import Process
+from sim.process.unwinding import WAITS_MAX, WorldEnded, restoring_tracer, unwind_task, watch
 from sim.sockets.loop import KernelLoop
 
 WAKE_LEAST_NS = 10_000  # until a thread that can continue does: about what a context switch takes
 WAKE_MEAN_NS = 50_000
 LOOK_S = 0.25  # real seconds after which the test's thread handles its signals, while another one has the turn
 STUCK_S = 60  # real seconds of one turn; a busy loop is ended much sooner (``step_timeout``)
-UNWINDS_MAX = 1000  # a thread that swallows ``ThreadEnded`` so often is left blocked
 THREADS_MAX = 10_000  # in one world, with those of crashed processes
 
 _acquire, _release = _thread.LockType.acquire, _thread.LockType.release  # the real ones
-
-
-class ThreadEnded(BaseException):
-    """Unwinds a thread that runs no code of an app, when its world is closed."""
 
 
 class Scheduler:
@@ -61,6 +57,7 @@ class Scheduler:
         self.current: SimThread | None = None
         self.threads: dict[SimThread, None] = {}
         self.is_closed = False
+        self.unwound: Collection[Process | None] = ()  # whose code is unwound by ``close``; None is the test
         self.handed_over: WeakSet[Coroutine[Any, Any, Any]] = WeakSet()  # by threads to their event loops
         self.report: Callable[[str, str], None] = lambda kind, text: None  # adds a row to the report of the run
         self._of_test: dict[object, Any] = {}
@@ -105,13 +102,13 @@ class Scheduler:
 
     def let_others_run(self) -> None:
         """A place where a real thread often loses the processor, although it does not have to wait."""
-        if isinstance(thread := self.current, OsThread):
+        if isinstance(thread := self.current, OsThread) and not self.is_closed:
             thread.wake()
             thread.block()
 
     def before_call(self, name: str) -> None:
         """The calling code is about to change a file or to call SQLite. A fault may stop it here, in any thread."""
-        if isinstance(thread := self.current, OsThread):
+        if isinstance(thread := self.current, OsThread) and not self.is_closed:
             thread.wake()
             thread.give_way()
         self._on_call(name, is_over=False, may_pause=True)
@@ -120,7 +117,7 @@ class Scheduler:
         self._on_call(name, is_over=True, may_pause=may_pause)
 
     def _on_call(self, name: str, *, is_over: bool, may_pause: bool) -> None:
-        if (process := self.process) is None:
+        if (process := self.process) is None or self.is_closed:
             return
         if not process.alive:
             self.caller().halt()  # it has crashed its own machine
@@ -131,16 +128,20 @@ class Scheduler:
                 thread.wake(0)
                 thread.give_way()
 
-    def close(self) -> None:
-        """End all threads, also those of crashed processes. No code of an app runs, not even a ``finally`` block."""
+    def close(self, last: Collection[Process]) -> None:
+        """End all tasks and threads. Only those of the test, and of the processes that ran ``last``, are unwound."""
         self.is_closed = True
-        if not self.threads:
-            return
+        self.unwound = {None, *last}
         running, Scheduler.running = Scheduler.running, self
         try:
             with warnings.catch_warnings(action="ignore"):
+                for task in self.loop.tasks.waiting_in_apps():
+                    if (task.owner.leader if isinstance(task.owner, Process) else None) in self.unwound:
+                        unwind_task(task)
+                        self.current = None  # its clean-up may have tried to block
                 for thread in reversed([*self.threads]):
-                    thread.take_turn()
+                    with restoring_tracer():
+                        thread.take_turn()
                 _discard_unstarted(self.handed_over)
                 self.loop.close()
         finally:
@@ -254,8 +255,12 @@ class SimThread:
     def _leave_closed_world(self) -> None:
         """Does not return."""
         self._unwinds += 1
-        if self._unwinds <= UNWINDS_MAX and may_unwind(frame for frame, _ in traceback.walk_stack(sys._getframe())):
-            raise ThreadEnded
+        if self._unwinds <= WAITS_MAX and may_unwind(_calls(sys._getframe())):
+            raise WorldEnded
+        if self._unwinds <= WAITS_MAX and self.process in self.scheduler.unwound:
+            watch(self._abandon, _calls(sys._getframe()))
+            raise WorldEnded
+        sys.settrace(None)
         keep_forever(getcurrent())
         self._abandon()
 
@@ -382,7 +387,7 @@ class OsThread(SimThread):
             if not self.scheduler.is_closed:
                 self._outermost = getcurrent()
                 greenlet(self._context.run).switch(self._target)
-        except (SystemExit, ThreadEnded):
+        except (SystemExit, WorldEnded):
             pass
         except BaseException as error:  # noqa: BLE001 - part of the verdict
             if not self.scheduler.is_closed:
@@ -442,7 +447,7 @@ class OsThread(SimThread):
         """The run has ended during its turn, as by Ctrl-C: stop it at its next line of Python."""
         if not self.has_ended:
             thread = ctypes.c_ulong(self.scheduler.loop.thread)
-            ctypes.pythonapi.PyThreadState_SetAsyncExc(thread, ctypes.py_object(ThreadEnded))
+            ctypes.pythonapi.PyThreadState_SetAsyncExc(thread, ctypes.py_object(WorldEnded))
             if not _acquire(self._turn_over, True, STUCK_S / 10):
                 self._end()
 
@@ -453,6 +458,10 @@ class OsThread(SimThread):
     def _abandon(self) -> None:
         assert self._outermost is not None
         self._outermost.switch()
+
+
+def _calls(innermost: FrameType) -> Iterator[FrameType]:
+    return (frame for frame, _ in traceback.walk_stack(innermost))
 
 
 def _closed_gate() -> _thread.LockType:

@@ -11,8 +11,9 @@ from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from typing import Any, TypeVar
 
 from mesh.core.function_threads import KilledOnCancel
-from sim.process.scheduler import OsThread, Scheduler, ThreadEnded
+from sim.process.scheduler import OsThread, Scheduler
 from sim.process.stand_ins import STAND_INS, Function, stand_in
+from sim.process.unwinding import WorldEnded
 
 T = TypeVar("T")
 
@@ -29,7 +30,7 @@ def _sleep(scheduler: Scheduler, _: Function, seconds: float) -> None:
 @stand_in(threading.Thread, "start")
 def _start(scheduler: Scheduler, _: Function, thread: threading.Thread) -> None:
     if scheduler.is_closed:
-        raise ThreadEnded
+        raise WorldEnded
     if thread.ident is not None:
         raise RuntimeError("threads can only be started once")
     OsThread(scheduler, thread).wake()

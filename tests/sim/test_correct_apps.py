@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import logging
+import os
 import platform
 import socket
 import sqlite3
@@ -11,35 +12,52 @@ import sys
 import threading
 import time
 import weakref
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import contextmanager, suppress
 from datetime import datetime
 from itertools import pairwise
 from pathlib import Path
 
+import aiohttp
 import pytest
 from greenlet import greenlet
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from gossamer import Node
 from gossamer.sim import Nemesis, NodeFailed, World, draw_plan
 
 # -- dead code ---------------------------------------------------------------------------------------------------------
 
 
+LIBRARY = """
+import asyncio, contextlib, time
+
+@contextlib.asynccontextmanager
+async def connection():
+    try:
+        yield await asyncio.sleep(60)
+    except BaseException as error:
+        raise OSError("its clean-up fails") from error
+
+def blocking_call():
+    try:
+        time.sleep(60)
+    except BaseException as error:
+        raise OSError("its clean-up fails") from error
+"""
+
+
 def stubborn_programs(seen):
+    library = {}
+    exec(compile(LIBRARY, "site-packages/library.py", "exec"), library)
+    connection, blocking_call = library["connection"], library["blocking_call"]
+
     @contextmanager
     def guard():
         try:
             yield
         finally:
             seen.append("guard")
-
-    @asynccontextmanager
-    async def connection():
-        try:
-            yield await asyncio.sleep(60)
-        except BaseException as error:
-            raise OSError("as the clean-up of a library does") from error
 
     async def task():
         while len(seen) < 10:
@@ -54,8 +72,8 @@ def stubborn_programs(seen):
         while len(seen) < 10:
             try:
                 with guard():
-                    time.sleep(60)
-            except BaseException:  # noqa: BLE001
+                    blocking_call()
+            except Exception:  # noqa: BLE001
                 seen.append("thread")
 
     async def blocked():
@@ -69,19 +87,16 @@ def stubborn_programs(seen):
     }
 
 
-@pytest.mark.parametrize("crashes", [True, False])
-@pytest.mark.parametrize("place", ["host", "spawned", "test"])
+@pytest.mark.parametrize("place", ["host", "spawned"])
 @pytest.mark.parametrize("kind", stubborn_programs([]))
-def test_no_code_runs_after_its_process_or_its_world_has_ended(kind, place, crashes):
+def test_no_code_runs_after_a_crash(kind, place):
     seen, threads = [], threading.active_count()
     with World() as world:
         machine = world.host("a") if place == "host" else world.spawn()[0]
-        program = stubborn_programs(seen)[kind]()
-        world.start(program) if place == "test" else world.start_in(machine, program)
+        world.start_in(machine, stubborn_programs(seen)[kind]())
         world.run_for(1)
-        if crashes:
-            machine.crash().remove()
-    del world, machine, program
+        machine.crash().remove()
+    del world, machine
     gc.collect(1)
     assert not seen and threading.active_count() <= threads
 
@@ -96,10 +111,94 @@ async def main():
 def work():
     try: time.sleep(9)
     finally: print("thread")
-with World() as world: world.host("a", main)
+with World() as world: world.host("a", main).crash()
 """
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
     assert (done.returncode, done.stdout, done.stderr) == (0, "", "")
+
+
+@pytest.mark.parametrize("place", ["host", "spawned", "test"])
+@pytest.mark.parametrize("kind", stubborn_programs([]))
+def test_the_end_of_the_world_feeds_no_retry_loop(kind, place):
+    seen, threads, tracer = [], threading.active_count(), sys.gettrace()
+    with World() as world:
+        machine = world.host("a") if place == "host" else world.spawn()[0]
+        program = stubborn_programs(seen)[kind]()
+        world.start(program) if place == "test" else world.start_in(machine, program)
+        world.run_for(1)
+    assert not seen and threading.active_count() <= threads and sys.gettrace() is tracer
+
+
+@pytest.mark.parametrize("in_thread", [True, False])
+@pytest.mark.parametrize("waits", [True, False])
+def test_a_clean_up_that_never_ends_is_abandoned(in_thread, waits):
+    def thread():
+        try:
+            time.sleep(60)
+        finally:
+            while True:
+                with suppress(BaseException):
+                    waits and time.sleep(1)
+
+    async def task():
+        try:
+            await asyncio.sleep(60)
+        finally:
+            while True:
+                with suppress(BaseException):
+                    waits and await asyncio.sleep(1)
+
+    with World() as world:
+        world.host("a", thread if in_thread else task)
+        world.run_for(1)
+    events, tracer = [], sys.gettrace()
+    sys.settrace(lambda frame, event, argument: events.append(event))
+    (lambda: None)()
+    sys.settrace(tracer)
+    assert events == ["call"], "debuggers still work"
+
+
+@pytest.mark.parametrize("disks", [True, False])
+@pytest.mark.parametrize("kind", ["task", "asyncio.run", "thread", "blocked task"])
+def test_a_running_app_releases_what_it_shares_with_later_worlds(kind, disks, tmp_path, monkeypatch):
+    held = []
+
+    @contextmanager
+    def pid_file():
+        descriptor = os.open("app.pid", os.O_CREAT | os.O_EXCL | os.O_WRONLY)
+        held.append(descriptor)
+        try:
+            yield
+        finally:
+            os.close(descriptor)
+            Path("app.pid").unlink()
+            held.pop()
+
+    async def task():
+        with pid_file():
+            node = Node(secret="the secret of this test", data="data")
+            async with node, aiohttp.ClientSession(), asyncio.timeout(100), asyncio.TaskGroup() as group:
+                await group.create_task(asyncio.sleep(60))
+
+    def work():
+        with pid_file():
+            time.sleep(60)
+
+    async def blocked():
+        work()
+
+    programs = {
+        "task": task,
+        "asyncio.run": lambda: asyncio.run(task()),
+        "thread": lambda: threading.Thread(target=work).start(),
+        "blocked task": blocked,
+    }
+    monkeypatch.chdir(tmp_path)
+    with World(disks=disks) as world:
+        world.host("a", programs[kind])
+        world.run_for(1)
+        assert held
+    assert not held and not [*tmp_path.iterdir()]
 
 
 def test_a_world_without_an_apps_code_is_freed():

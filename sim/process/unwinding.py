@@ -1,0 +1,89 @@
+"""Runs the ``finally`` and ``with`` blocks of the apps that are still running when their world is closed.
+
+They release what later worlds share with this one, such as a global lock, a real file or a ``mock.patch``. Each wait
+raises ``WorldEnded`` meanwhile. A library may turn that into an ordinary error, which an app's retry loop would catch
+for ever. So the code is traced, and left suspended as soon as such an error reaches the app.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import sys
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from types import FrameType
+from typing import Any
+
+from greenlet import getcurrent, greenlet
+
+from sim.base.dead_code import keep_forever
+from sim.base.occurrence import OWNER
+from sim.base.place import is_of_library
+from sim.base.task import SimTask
+
+WAITS_MAX = 100  # of one task or thread, each of which raises ``WorldEnded``
+STEPS_MAX = 500_000  # lines and calls, against a loop that neither waits nor fails
+
+
+class WorldEnded(BaseException):
+    """Unwinds a task or a thread when its world is closed."""
+
+
+def watch(abandon: Callable[[], object], stack: Iterable[FrameType] = ()) -> None:
+    """Trace ``stack`` and all further calls of this thread. ``abandon`` stops them, and does not return."""
+    steps = 0
+
+    def trace(frame: FrameType, event: str, argument: Any) -> Any:
+        nonlocal steps
+        steps += 1
+        is_caught = event == "exception" and _is_error(argument[1]) and not is_of_library(frame.f_code.co_filename)
+        if is_caught or steps > STEPS_MAX:
+            sys.settrace(None)
+            keep_forever(getcurrent())
+            sys.call_tracing(abandon, ())  # or Python would take this thread to be inside a tracer from now on
+        return trace
+
+    for frame in stack:
+        frame.f_trace = trace
+    sys.settrace(trace)
+
+
+def _is_error(exception: BaseException) -> bool:
+    return isinstance(exception, Exception) and not isinstance(exception, StopIteration | StopAsyncIteration)
+
+
+@contextmanager
+def restoring_tracer() -> Iterator[None]:
+    """Give a debugger or coverage.py its place back after ``watch``."""
+    tracer = sys.gettrace()
+    try:
+        yield
+    finally:
+        if sys.gettrace() is not tracer:
+            sys.settrace(tracer)
+
+
+def unwind_task(task: SimTask[Any]) -> None:
+    """Raise ``WorldEnded`` at each of its waits, until it has ended."""
+    coroutine: Any = task.get_coro()
+    caller, loop, running = getcurrent(), task.get_loop(), asyncio._get_running_loop()
+
+    def unwind() -> None:
+        OWNER.set(task.owner)
+        watch(caller.switch)
+        with suppress(BaseException):
+            for _ in range(WAITS_MAX):
+                coroutine.throw(WorldEnded())
+        sys.settrace(None)
+
+    # With a loop, a clean-up gets as far as its next wait. Without one, it would fail before that.
+    asyncio._set_running_loop(loop)
+    asyncio._enter_task(loop, task)
+    try:
+        with restoring_tracer():
+            greenlet(contextvars.copy_context().run).switch(unwind)
+    finally:
+        with suppress(RuntimeError):  # it has left by itself, to block
+            asyncio._leave_task(loop, task)
+        asyncio._set_running_loop(running)
