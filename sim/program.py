@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Protocol, TypeAlias, cast
 
 from sim.extensions import modules_named
 
@@ -39,6 +39,12 @@ def detach_agents(program: object) -> None:
     if _is_node(program):
         for programs in modules_named("programs"):
             programs.detach(program)
+
+
+def keep_open(program: object) -> None:
+    """Its world is closed. The test may still read the node, so a ``stop`` in the app's clean-up must do nothing."""
+    if _is_node(program):
+        cast(Any, program)._opened = None
 
 
 Factory: TypeAlias = Callable[..., Any]

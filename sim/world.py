@@ -42,7 +42,7 @@ from sim.process.entry_point import Main, entry_point
 from sim.process.event_loop import WorldLoop
 from sim.process.scheduler import Scheduler
 from sim.process.stand_ins import STAND_INS
-from sim.program import Factory, P, Program, Q, detach_agents
+from sim.program import Factory, P, Program, Q, detach_agents, keep_open
 from sim.remarks import RECENT, LostApps, logged_lines
 from sim.running import Course, NodeFailed, NotReached
 from sim.trouble import NeverFired, Trouble
@@ -487,6 +487,7 @@ class World(Course, Trouble, Generic[P]):
                 with suppress(ValueError):
                     node.process.end()
                 detach_agents(getattr(node, "node", None))
+                keep_open(getattr(node, "node", None))
         self._unwind(last)
         self.loop.close()
         for node in self.nodes:

@@ -1,8 +1,7 @@
 """Runs the ``finally`` and ``with`` blocks of the apps that are still running when their world is closed.
 
 They release what later worlds share with this one, such as a global lock, a real file or a ``mock.patch``. Each wait
-raises ``WorldEnded`` meanwhile. A library may turn that into an ordinary error, which an app's retry loop would catch
-for ever. So the code is traced, and left suspended as soon as such an error reaches the app.
+raises ``WorldEnded`` meanwhile, which no ``except Exception`` catches. Code that still does not end is left suspended.
 """
 
 from __future__ import annotations
@@ -19,7 +18,6 @@ from greenlet import getcurrent, greenlet
 
 from sim.base.dead_code import keep_forever
 from sim.base.occurrence import OWNER
-from sim.base.place import is_of_library
 from sim.base.task import SimTask
 
 WAITS_MAX = 100  # of one task or thread, each of which raises ``WorldEnded``
@@ -31,14 +29,13 @@ class WorldEnded(BaseException):
 
 
 def watch(abandon: Callable[[], object], stack: Iterable[FrameType] = ()) -> None:
-    """Trace ``stack`` and all further calls of this thread. ``abandon`` stops them, and does not return."""
+    """Count the steps of ``stack`` and of all further calls in this thread. ``abandon`` does not return."""
     steps = 0
 
-    def trace(frame: FrameType, event: str, argument: Any) -> Any:
+    def trace(*_: object) -> Any:
         nonlocal steps
         steps += 1
-        is_caught = event == "exception" and _is_error(argument[1]) and not is_of_library(frame.f_code.co_filename)
-        if is_caught or steps > STEPS_MAX:
+        if steps > STEPS_MAX:
             sys.settrace(None)
             keep_forever(getcurrent())
             sys.call_tracing(abandon, ())  # or Python would take this thread to be inside a tracer from now on
@@ -47,10 +44,6 @@ def watch(abandon: Callable[[], object], stack: Iterable[FrameType] = ()) -> Non
     for frame in stack:
         frame.f_trace = trace
     sys.settrace(trace)
-
-
-def _is_error(exception: BaseException) -> bool:
-    return isinstance(exception, Exception) and not isinstance(exception, StopIteration | StopAsyncIteration)
 
 
 @contextmanager
