@@ -34,6 +34,7 @@ from sim.loop.signatures import Memory, StandIn
 from sim.loop.unhandled import parts_of
 from sim.machine.ambient import REPLACEMENTS, Ambient, Logged
 from sim.machine.file_system import FileSystem
+from sim.machine.folder import Folder
 from sim.machine.machine import Machine, Process
 from sim.machine.network import Network
 from sim.node import SimNode
@@ -227,7 +228,8 @@ class World(Course, Trouble, Generic[P]):
         self._ambient.generators.seed_all()
         machine = self._new_machine(name)
         if self._project is not None:
-            machine.files = FileSystem(self.loop, self._project, self.seed.stream(f"files/{name}"))
+            folder = Folder(self._project, machine.clock.read(0))
+            machine.files = FileSystem(self.loop, folder, self.seed.stream(f"files/{name}"))
         host = Host(self, machine, entry, args, environ or {})
         self.nodes.append(cast("SimNode[P]", host))
         if self.skip_idle is None:

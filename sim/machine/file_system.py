@@ -17,10 +17,12 @@ from sim.machine.storage import Fate
 class FileSystem:
     """``folder`` has the files, and ``cache`` knows what of them is not synced."""
 
-    def __init__(self, loop: SimLoop, project: str, rng: Random) -> None:
+    def __init__(self, loop: SimLoop, folder: Folder, rng: Random) -> None:
         self._loop = loop
-        self.folder = Folder(project)
+        self.folder = folder
         self.cache = PageCache(self.folder, rng)
+        self._used: set[str] = set()  # real paths, with the machine's time at which that was
+        self._used_ns = 0
 
     def real_path(self, path: str) -> Path:
         """Where code that is not simulated finds the file that the host knows by this absolute path."""
@@ -30,16 +32,21 @@ class FileSystem:
                 self.folder.fill_all(real)
         return Path(real)
 
-    def restamp(self, now_ns: int, *reals: str) -> None:
-        """Give the machine's time to those of these files to which the real system has given its own.
+    def note_use(self, now_ns: int, *reals: str) -> None:
+        """These files and their folders may change now, also by C code, and so get the time of the real clock."""
+        if now_ns != self._used_ns:
+            self.restamp()
+        self._used_ns = now_ns
+        self._used.update(reals, (str(Path(real).parent) for real in reals))
 
-        They are known by two equal times, since ``utime`` cannot set the time of the last change of status.
-        """
+    def restamp(self) -> None:
+        """Replace that by the time of their use. It shows in two equal times, since ``utime`` cannot set the second."""
         with self._loop.outside():
-            for real in filter(self.folder.owns, reals):
+            for real in filter(self.folder.owns, self._used):
                 if (status := status_of(real)) is not None and status.st_mtime_ns == status.st_ctime_ns:
                     with suppress(OSError, NotImplementedError):
-                        os.utime(real, ns=(now_ns, now_ns), follow_symlinks=False)
+                        os.utime(real, ns=(self._used_ns, self._used_ns), follow_symlinks=False)
+        self._used.clear()
 
     def cut_power(self, fate: Fate | None) -> list[str]:
         """Lose what was not synced, in that way or as the seed decides. Returns a line for each loss."""

@@ -26,8 +26,9 @@ COPIED_BYTES_MAX = 1 << 20  # a larger file of the project is read in place unti
 class Folder:
     """Translates the paths of one host. Call its methods in the real world."""
 
-    def __init__(self, project: str) -> None:
+    def __init__(self, project: str, began_ns: int) -> None:
         self.project = project
+        self._began_ns = began_ns  # by the host's clock; no file of the project seems to be newer
         self._temporary: TemporaryDirectory[str] | None = None
         self._sources: dict[int, str] = {}  # in the project, by the inode of a placeholder or of an unvisited folder
 
@@ -39,7 +40,7 @@ class Folder:
             self._real_base = str(base)
             (base / "tmp").mkdir()
             (base / "work").mkdir()
-            os.utime(base / "work", (0, 0))  # the project's own time changes with each report that is saved
+            os.utime(base / "work", ns=(self._began_ns, self._began_ns))
             self._sources[(base / "work").stat().st_ino] = self.project
         return self._real_base
 
@@ -115,7 +116,8 @@ class Folder:
             copy.chmod(status.st_mode)
         else:
             return
-        os.utime(copy, ns=(status.st_atime_ns, status.st_mtime_ns))
+        modified_ns = min(status.st_mtime_ns, self._began_ns)
+        os.utime(copy, ns=(modified_ns, modified_ns))
         self._sources[copy.stat().st_ino] = entry.path
 
     def fill(self, real: str) -> None:

@@ -70,7 +70,10 @@ def locate(scheduler: Scheduler, path: Any, dir_fd: int | None = None, *, follow
     absolute = os.path.join(start, os.fsdecode(given))
     with really(scheduler, Target(given, given)):
         real = files.disk.folder.locate(absolute, follow=follow)
-    return Target(given, real, None, absolute, files.disk if files.disk.folder.owns(real) else None)
+    if not files.disk.folder.owns(real):
+        return Target(given, real, None, absolute)
+    note_use(scheduler.process, real)
+    return Target(given, real, None, absolute, files.disk)
 
 
 @contextmanager
@@ -94,7 +97,7 @@ def changing(scheduler: Scheduler, call: str, *targets: Target) -> Iterator[None
         return
     scheduler.before_call(call)
     yield
-    _restamp_folders(scheduler, *targets)
+    note_use(scheduler.process, *(target.real for target in targets if target.disk is not None))
     warn_if_shared(*targets)
     scheduler.report("file", f"{call} {' to '.join(target.name for target in targets)}")
     scheduler.after_call(call)
@@ -115,22 +118,18 @@ def touch(scheduler: Scheduler, file: str | int) -> None:
             os.utime(file, ns=(now, now))
 
 
-def restamp(process: Process | None, *reals: str) -> None:
-    """The same for files on its disk that may have changed in C or as a side effect, such as databases and folders."""
+def note_use(process: Process | None, *reals: str) -> None:
+    """See ``FileSystem.note_use``."""
     if process is not None and (disk := process.machine.files) is not None:
-        disk.restamp(process.machine.clock.read(process.loop.now), *reals)
-
-
-def _restamp_folders(scheduler: Scheduler, *targets: Target) -> None:
-    reals = (target.real.rstrip(os.sep) for target in targets if target.disk is not None)
-    restamp(scheduler.process, *map(os.path.dirname, reals))
+        disk.note_use(process.machine.clock.read(process.loop.now), *reals)
 
 
 def without_real_time(status: os.stat_result) -> os.stat_result:
-    """With the time of the last write as that of the last change of status, which no call can set."""
+    """With the time of the last write also for the last read and change of status, which the real system sets."""
     fields, named = cast(Any, status.__reduce__())[1]
-    named = {**named, "st_ctime": status.st_mtime, "st_ctime_ns": status.st_mtime_ns}
-    return os.stat_result((*fields[: stat.ST_CTIME], fields[stat.ST_MTIME]), named)
+    named = named | dict.fromkeys(("st_atime", "st_ctime"), status.st_mtime)
+    named |= dict.fromkeys(("st_atime_ns", "st_ctime_ns"), status.st_mtime_ns)
+    return os.stat_result((*fields[: stat.ST_ATIME], *[fields[stat.ST_MTIME]] * 3), named)
 
 
 def _options(target: Target, name: str = "dir_fd") -> dict[str, int]:
@@ -149,7 +148,7 @@ def _on_path(scheduler: Scheduler, original: Function, /, *args: Any, **options:
     follow = options.get("follow_symlinks", original.__name__ not in _NEVER_FOLLOW)
     target = locate(scheduler, path, options.pop("dir_fd", None), follow=follow)
     if target.disk is not None:
-        restamp(scheduler.process, target.real)
+        target.disk.restamp()
     with really(scheduler, target):
         result = original(target.real, *rest, **options, **_options(target))
     if target.disk is not None and isinstance(result, os.stat_result):
@@ -241,7 +240,6 @@ def _change_folder(
             target.disk.cache.store_name(target.real)
     if target.disk is not None:
         touch(scheduler, target.real)
-        _restamp_folders(scheduler, target)
 
 
 @stand_in(os, "symlink")

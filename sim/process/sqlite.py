@@ -22,7 +22,7 @@ from sim.machine.ambient import REPLACEMENTS
 from sim.machine.machine import Process
 from sim.process.files import wait_for_disk
 from sim.process.open_files import close_later
-from sim.process.paths import locate, restamp, warn_if_shared
+from sim.process.paths import locate, note_use, warn_if_shared
 from sim.process.scheduler import Scheduler
 from sim.process.sqlite_functions import simulate_functions
 from sim.process.stand_ins import Function, stand_in
@@ -41,13 +41,13 @@ class _Connection(sqlite3.Connection):
     _thread: int | None = None  # checked here instead of in C, so that a crash can roll back from any thread
     _has_writes = False  # that are not committed yet
     _is_on_disk = False  # of a host
-    _files: tuple[str, ...] = ()  # that SQLite may change there
     _is_in_memory = False
     _has_disk = False  # its machine has one
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
         self._cursors: WeakSet[sqlite3.Cursor] = WeakSet()
+        self._files: set[str] = set()  # on a host's disk, with those of attached databases
 
     def _call(self, method: Function, *args: Any) -> Any:
         """Run a statement or a commit. Faults may strike before it, and after it if it has committed a write."""
@@ -61,7 +61,7 @@ class _Connection(sqlite3.Connection):
             raise _full_disk()
         changes = self.total_changes
         result = self._retry(method, *args)
-        restamp(process, *self._files)
+        note_use(process, *self._files)
         self._has_writes |= is_write or self.total_changes != changes
         if self._has_writes and not self.in_transaction:
             self._has_writes = False
@@ -113,6 +113,11 @@ class _Connection(sqlite3.Connection):
 
     def commit(self) -> None:
         self._call(super().commit)
+
+    def backup(self, target: sqlite3.Connection, **options: Any) -> None:
+        super().backup(target, **options)
+        if (scheduler := Scheduler.here()) is not None and isinstance(target, _Connection):
+            note_use(scheduler.process, *target._files)
 
     def rollback(self) -> None:
         self._has_writes = False
@@ -180,7 +185,7 @@ def _connect(scheduler: Scheduler, original: Function, *args: Any, **options: An
     connection._timeout_s = given.get("timeout", 5.0)
     connection._thread = threading.get_ident() if given.get("check_same_thread", True) else None
     connection._is_on_disk = database.is_on_disk
-    connection._files = database.files
+    connection._files.update(database.files)
     connection._is_in_memory = database.is_in_memory
     if process.machine.files is not None:
         _simulate(connection)
@@ -213,16 +218,22 @@ def _locate(scheduler: Scheduler, name: str) -> _Database:
     real = target.disk.real_path(target.path)
     with scheduler.loop.outside():
         target.disk.cache.leave_to_database(str(real))
-    files = (str(real), f"{real}-wal", str(real.parent))
+    files = (str(real), f"{real}-wal")
     return _Database(str(real) if uri is None else f"{real.as_uri()}?{query}", is_on_disk=True, files=files)
 
 
 def _simulate(connection: _Connection) -> None:
     """For a connection of a host with a disk."""
 
+    files = connection._files  # the function must not keep the connection alive
+
     def host_path(name: str) -> str:
         scheduler = Scheduler.here()
-        return name if scheduler is None else _locate(scheduler, name).real
+        if scheduler is None:
+            return name
+        database = _locate(scheduler, name)
+        files.update(database.files)
+        return database.real
 
     connection._has_disk = True
     connection.create_function("host_path", 1, host_path)

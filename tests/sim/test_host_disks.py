@@ -382,6 +382,18 @@ def _commit(path, mode):
         db.execute("CREATE TABLE t (a)")
 
 
+def _back_up(path):
+    with closing(sqlite3.connect(":memory:")) as db, closing(sqlite3.connect(path)) as copy:
+        db.execute("CREATE TABLE t (a)")
+        db.backup(copy)
+
+
+def _attach(path):
+    with closing(sqlite3.connect(":memory:")) as db:
+        db.execute("ATTACH ? AS other", [str(path)])
+        db.execute("CREATE TABLE other.t (a)")
+
+
 CHANGES = {  # of the folder, or of its entry "x"
     "create": lambda folder: (folder / "x").write_text("x"),
     "mkdir": lambda folder: (folder / "x").mkdir(),
@@ -389,6 +401,10 @@ CHANGES = {  # of the folder, or of its entry "x"
     "remove": lambda folder: (folder / "old").unlink(),
     "commit": lambda folder: _commit(folder / "x", "DELETE"),
     "commit with a log": lambda folder: _commit(folder / "x", "WAL"),
+    "backup": lambda folder: _back_up(folder / "x"),
+    "attach": lambda folder: _attach(folder / "x"),
+    "symlink": lambda folder: (folder / "x").symlink_to("old"),
+    "read and create": lambda folder: (folder / "x").write_text((folder / "old").read_text()),
 }
 
 
@@ -401,12 +417,14 @@ def test_files_and_folders_have_the_times_of_their_machine(change, tmp_path, mon
         began = time.time()
         time.sleep(100)
         CHANGES[change](folder)
-        folder.stat(), [entry.stat() for entry in os.scandir(folder)]
         time.sleep(100)
-        statuses = {"folder": folder.stat(), **{entry.name: entry.stat() for entry in os.scandir(folder)}}
-        return {name: {round(each.st_mtime - began), round(each.st_ctime - began)} for name, each in statuses.items()}
+        statuses = {"folder": folder.stat(), **{entry.name: entry.lstat() for entry in folder.iterdir()}}
+        assert Path("of the project").stat().st_mtime <= began
+        times = {name: (each.st_atime, each.st_mtime, each.st_ctime) for name, each in statuses.items()}
+        return {name: {round(moment - began) for moment in each} for name, each in times.items()}
 
     monkeypatch.chdir(tmp_path)
+    (tmp_path / "of the project").touch()
     with World(disks=True) as world:
         times = world.run_in(world.host("a"), asyncio.to_thread(main))
     assert times.pop("folder") == {100}
