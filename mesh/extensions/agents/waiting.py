@@ -1,4 +1,4 @@
-"""Lets a task give up its slot while it waits for something that is not a call of its context."""
+"""What a wait has to know of the task that makes it: how to give up its slot, and when its step ends."""
 
 from __future__ import annotations
 
@@ -19,6 +19,9 @@ class SlotHolder(Protocol):
 
 HOLDER: ContextVar[Callable[[], SlotHolder | None] | None] = ContextVar("gossamer.slot", default=None)
 """A weak reference to the attempt whose function is running."""
+
+STEP_DEADLINE: ContextVar[float | None] = ContextVar("gossamer.step_deadline", default=None)
+"""The loop time at which the running step times out. It is ``inf`` without a timeout, and None outside of steps."""
 
 
 def current_holder() -> SlotHolder | None:

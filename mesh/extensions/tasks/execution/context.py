@@ -38,6 +38,7 @@ from mesh.extensions.tasks.journal.entries import (
     TIMER,
     CallDigested,
     Priority,
+    StepTry,
 )
 from mesh.extensions.tasks.journal.errors import NotAwaited, TooFewCopies, UnfitValue
 from mesh.extensions.tasks.journal.interface import BACKLOG_BYTES_MAX
@@ -569,11 +570,14 @@ class TaskContext(BaseTaskContext):
                 "`await ctx.checkpoint(…)` now and then waits for them"
             )
 
+        step = STEP.get()
+        step_try = None if step is None else StepTry(step.name, step.try_position)
+
         def report(reports: ProgressReports) -> None:
             if type(value) is str:
-                reports.emit_text(value)
+                reports.emit_text(value, step_try)
             else:
-                reports.emit(raw, is_parts(value))
+                reports.emit(raw, is_parts(value), step_try)
 
         self._report(report)
 

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from crdt.typed.hints import Unresolved
 from mesh.base.loggers import escaping_logger
 from mesh.core.function_threads import call_as_simulated_process
+from mesh.extensions.agents.waiting import STEP_DEADLINE
 from mesh.extensions.tasks.execution.attempt import STEP, Attempt
 from mesh.extensions.tasks.execution.forgotten import is_unstarted
 from mesh.extensions.tasks.execution.replay import Operation, bounded_names
@@ -202,6 +203,7 @@ class Step:
     async def _record_failed_try(self, error: Exception, pause_s: float) -> None:
         """Record a try, so that a restart resets neither the count of tries nor the pause."""
         self._log(error, f", and is tried again in {pause_s:g} s")
+        self._attempt.own.flush_reports()
         entry = TryFailed(
             name=self._name,
             error=failures.describe(error).text,
@@ -282,9 +284,11 @@ class Step:
         self._error = None
         self._began_ms = attempt.own.wall_ms()
         operation.try_began = loop.time()
+        operation.try_position = attempt.status.count
         operation.inner_order = None
         operation.is_cut_short = False
         step_token = STEP.set(operation)
+        deadline_token = STEP_DEADLINE.set(self._deadline())
         scope = Scope(attempt.scheduler, self._name)
         operation.scope = scope
         scope_token = OBSERVER.set(scope)
@@ -312,11 +316,19 @@ class Step:
             # The garbage collector may close the coroutine, in a context to which the tokens do not belong.
             with suppress(ValueError):
                 STEP.reset(step_token)
+                STEP_DEADLINE.reset(deadline_token)
                 OBSERVER.reset(scope_token)
         self._duration_ms = round((loop.time() - operation.try_began) * 1000)
         if task.cancelling() > cancels_before and self._is_attempt_ending():
             # The function has caught the engine's cancel. Its fallback or partial result must not be replayed as done.
             raise asyncio.CancelledError("what a step makes of the end of its attempt is no outcome")
+
+    def _deadline(self) -> float:
+        """Return the loop time at which this try times out, or a step around it."""
+        deadline = self._operation.try_began + (self._policy.timeout_s or inf)
+        enclosing = STEP_DEADLINE.get()
+        # The timeout of an enclosing step waits for a ``once``.
+        return deadline if enclosing is None or self._operation.is_once else min(deadline, enclosing)
 
     def _is_attempt_ending(self) -> bool:
         return self._attempt.why is not None or self._attempt.is_closed

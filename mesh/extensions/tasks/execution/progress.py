@@ -6,7 +6,7 @@ import asyncio
 
 from msgspec import Raw
 
-from mesh.extensions.tasks.journal.entries import INLINE_BYTES_MAX, Progress, encode
+from mesh.extensions.tasks.journal.entries import INLINE_BYTES_MAX, Progress, StepTry, encode
 from mesh.extensions.tasks.journal.interface import Journal
 
 JOINED_S = 0.05  # parts of a text that come within this time are one event
@@ -26,6 +26,7 @@ class ProgressReports:
         self._progress: Progress | None = None
         self._texts: list[str] = []
         self._chars = 0
+        self._step_try: StepTry | None = None  # that has emitted those texts
         self._timer: asyncio.TimerHandle | None = None
 
     def progress(self, fraction: float, text: str | None) -> None:
@@ -35,18 +36,19 @@ class ProgressReports:
         interval_s = max(PROGRESS_S, PROGRESS_PART * (now - self._began))
         self._flush_by(max(now, self._written_at + interval_s))
 
-    def emit_text(self, text: str) -> None:
-        """Emit a text. It is joined with the texts around it, as far as they fit into one event."""
-        if self._chars + len(text) > TEXT_CHARS_MAX:
+    def emit_text(self, text: str, step_try: StepTry | None) -> None:
+        """Emit a text. It is joined with the texts of the same try around it, as far as they fit into one event."""
+        if self._chars + len(text) > TEXT_CHARS_MAX or (self._texts and step_try != self._step_try):
             self.flush()
+        self._step_try = step_try
         self._texts.append(text)
         self._chars += len(text)
         self._flush_by(self._loop.time() + JOINED_S)
 
-    def emit(self, stored: bytes, is_parts: bool) -> None:
+    def emit(self, stored: bytes, is_parts: bool, step_try: StepTry | None) -> None:
         """Emit an encoded value as an event of its own, after the earlier reports."""
         self.flush()
-        self._journal.add(Progress(stored=Raw(stored), is_parts=is_parts))
+        self._journal.add(Progress(stored=Raw(stored), is_parts=is_parts, step_try=step_try))
 
     def _flush_by(self, deadline: float) -> None:
         if self._timer is not None:
@@ -66,7 +68,7 @@ class ProgressReports:
             text = "".join(self._texts)
             self._texts = []
             self._chars = 0
-            self._journal.add(Progress(stored=Raw(encode(text))))
+            self._journal.add(Progress(stored=Raw(encode(text)), step_try=self._step_try))
         if self._progress is not None:
             progress = self._progress
             self._progress = None

@@ -79,6 +79,7 @@ class Operation:
     awaits_branches: bool = False  # see ``new_calls``
     scope: Scope | None = None  # of its current try
     try_began: float = 0.0
+    try_position: int = 0  # see ``StepTry``
     number: int = 0  # operations are numbered from 1 as they begin
     waits: int = 0  # above 0 while it waits for something other than its own function
     children: int = 0  # its own calls that are open

@@ -596,6 +596,13 @@ class Queued(Entry, frozen=True, tag="queued"):
     is_queued: bool
 
 
+class StepTry(NamedTuple):
+    """One try of ``step``. ``position`` is the length of the journal at its start, which no other of its tries has."""
+
+    step: str
+    position: int
+
+
 class Progress(Entry, frozen=True, tag="news"):
     """The function reports progress, or emits a value. None leaves ``progress`` or ``text`` as it was."""
 
@@ -603,6 +610,7 @@ class Progress(Entry, frozen=True, tag="news"):
     text: str | None = None
     stored: Raw = NOTHING
     is_parts: bool | None = None
+    step_try: StepTry | None = None  # that has emitted the value; None outside of steps, and in entries of 0.4
 
 
 class AttemptFailed(Entry, frozen=True, tag="attempt"):

@@ -79,6 +79,7 @@ from mesh.extensions.tasks.journal.entries import (
     StateChanged,
     StepCompleted,
     StepFailed,
+    StepTry,
     Submitted,
     TimedOut,
     TimerFired,
@@ -120,6 +121,8 @@ class TaskEvent:
     ``value`` is what the task emitted. ``text`` is the progress text, the name of a step or question, or the reason for
     a change of state. If the event asks a question, ``question`` is its text and ``value`` is its data.
     ``is_parts``: whether ``value`` was a ``Part`` or a list of them, or None if that is not recorded.
+
+    Internal: ``step_try``.
     """
 
     seq: int
@@ -131,6 +134,7 @@ class TaskEvent:
     value: Any = None
     question: str | None = None
     is_parts: bool | None = field(default=None, repr=False, compare=False)
+    step_try: StepTry | None = field(default=None, repr=False, compare=False)  # see ``Status.void_tries``
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,7 +193,8 @@ class Status:
     ``asking``, ``first_question``, ``next_question``, ``find_question``, ``origin_of``, ``answer_to``,
     ``leases``, ``parked``, ``is_repeatable``, ``is_restored``,
     ``defaults``, ``call_records``, ``cancel_positions``, ``checkpoint_position``,
-    ``is_withheld``, ``onces``, ``results``, ``is_key_settled``, ``key_obstacle``, ``may_lose_key``.
+    ``is_withheld``, ``onces``, ``results``, ``is_key_settled``, ``key_obstacle``, ``may_lose_key``,
+    ``emitting``, ``void_tries``.
     """
 
     id: str
@@ -225,6 +230,8 @@ class Status:
     waits: dict[str, None] = field(default_factory=dict)  # an ordered set of what the current attempt waits for
     unnamed: dict[str, None] = field(default_factory=dict)  # an ordered set of the waits that ``is_unnamed`` accepts
     failed_tries: dict[str, FailedTries] = field(default_factory=dict)  # by the name of an open step
+    emitting: dict[str, StepTry] = field(default_factory=dict)  # the running tries that have emitted, by step
+    void_tries: set[StepTry] = field(default_factory=set)  # those that have emitted, and then failed or were cut short
     child_records: ChildRecords = field(default_factory=ChildRecords)
     child_questions: ChildQuestions = field(default_factory=ChildQuestions)
     refused_answers: dict[str, int] = field(default_factory=dict)  # how many the function has refused, by question
@@ -718,6 +725,7 @@ class Status:
                 self._on_ended(entry)
             case StepCompleted(name=name):
                 self.results += 1
+                self.emitting.pop(name, None)
                 if self._settle(name, entry):
                     self._operation_event(name)
                 # A completed step never runs again, so no replay needs the order of its calls. Under "" are the calls
@@ -725,6 +733,7 @@ class Status:
                 if name:
                     self._forget_call_order(name)
             case StepFailed(name=name):
+                self._void_output(name)
                 if self._settle(name, entry):
                     self._operation_event(f"{name}: {entry.failure.text}")
             case TimedOut(name=name) if name in self.inbox.waits:
@@ -1016,6 +1025,7 @@ class Status:
             self.call_records.last_waits = frozenset(self.waits)
             self.call_records.waiting_code = self.call_records.code
         self._leave_attempt()
+        self._void_output(*self.emitting)
         text = self.retry_text if self.is_retried else start_text(entry.cause, self.released)
         self.epoch = (entry.epoch, entry.node)
         self.starts += 1
@@ -1048,7 +1058,15 @@ class Status:
             self.progress = entry.progress
         if entry.text is not None:
             self.text = entry.text
+        if entry.step_try is not None:
+            if self.emitting.get(entry.step_try.step) != entry.step_try:
+                self._void_output(entry.step_try.step)
+            self.emitting[entry.step_try.step] = entry.step_try
         self._event(self.text, entry)
+
+    def _void_output(self, *steps: str) -> None:
+        """Note that the running tries of ``steps`` will have no result."""
+        self.void_tries.update(self.emitting.pop(step) for step in steps if step in self.emitting)
 
     def _on_attempt_failed(self, entry: AttemptFailed) -> None:
         self._leave_attempt()
@@ -1156,6 +1174,7 @@ class Status:
             self._operation_event()
 
     def _on_try_failed(self, entry: TryFailed) -> None:
+        self._void_output(entry.name)
         earlier = self.failed_tries.get(entry.name)
         total = 1 if earlier is None else earlier.total + 1
         self.failed_tries[entry.name] = FailedTries(total, entry)
@@ -1337,6 +1356,7 @@ class Status:
             value=NOTHING if entry is None else entry.stored,
             question=question,
             is_parts=None if entry is None else entry.is_parts,
+            step_try=entry.step_try if isinstance(entry, Progress) else None,
         )
         self.events.append(event)
 

@@ -1,0 +1,58 @@
+"""What other parts can find out about the try of a step: its deadline, and its output."""
+
+import asyncio
+from math import inf
+
+import pytest
+
+from gossamer import Agent, TaskContext
+from gossamer.sim import World
+from mesh.extensions.agents.waiting import STEP_DEADLINE
+
+
+def test_a_step_knows_its_deadline_and_that_of_the_steps_around_it():
+    agent = Agent("worker")
+
+    async def left_s() -> float | None:
+        deadline = STEP_DEADLINE.get()
+        return None if deadline is None else deadline - asyncio.get_running_loop().time()
+
+    @agent.task("job")
+    async def job(ctx: TaskContext) -> list[float | None]:
+        async def outer() -> list[float | None]:
+            return [await ctx.options(timeout=90).step("inner", left_s), await ctx.once("once", left_s)]
+
+        return [await ctx.step("plain", left_s), *await ctx.options(timeout=60).step("outer", outer), await left_s()]
+
+    with World(seed=1) as world:
+        (host,) = world.spawn(1)
+        host.node.add(agent)
+        task = world.run(host.node.submit("job"))
+        assert world.run(task.result()) == [inf, pytest.approx(60, abs=1), inf, None]
+
+
+def test_a_reader_can_drop_the_output_of_failed_tries():
+    agent = Agent("writer")
+    tries = []
+
+    @agent.task("write")
+    async def write(ctx: TaskContext) -> None:
+        async def generate() -> None:
+            tries.append(len(tries))
+            ctx.emit(f"try {len(tries)}")
+            if len(tries) < 3:
+                raise ConnectionError
+
+        ctx.emit("title")
+        await ctx.options(backoff=0).step("generate", generate)
+
+    async def read(task) -> list:
+        return [event async for event in task.events() if event.value is not None]
+
+    with World(seed=1) as world:
+        (host,) = world.spawn(1)
+        host.node.add(agent)
+        task = world.run(host.node.submit("write"))
+        events = world.run(read(task))
+    assert [event.value for event in events] == ["title", "try 1", "try 2", "try 3"]
+    assert [event.value for event in events if event.step_try not in task.known.void_tries] == ["title", "try 3"]
