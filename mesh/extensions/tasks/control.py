@@ -178,13 +178,17 @@ class TaskCommand(TaskChange, frozen=True, tag="task-wish"):
     id: TaskId
     want: Literal["pause", "resume", "cancel", "retry"]
     by: Annotated[str, Meta(max_length=256)] = ""
+    force: bool = False  # of a cancel
 
     async def need(self, node: CoreNode) -> Need:
         return await task_need(node, self.id, "write")
 
     async def apply(self, tasks: Tasks, node: Members) -> Any:
         task = await find_task(tasks, self.id)
-        await getattr(task, self.want)(self.by)
+        if self.want == "cancel":
+            await task.cancel(self.by, force=self.force)
+        else:
+            await getattr(task, self.want)(self.by)
         return _retried_fields(node, task) if self.want == "retry" else task_fields(node, task)
 
 
@@ -200,6 +204,7 @@ class TaskBatch(TaskChange, frozen=True, tag="task-batch"):
     ids: Annotated[tuple[TaskId, ...], Meta(max_length=BATCH_MAX)]
     want: Literal["pause", "resume", "cancel", "retry", "accept"]
     by: Annotated[str, Meta(max_length=256)] = ""
+    force: bool = False  # of a cancel
 
     async def apply(self, tasks: Tasks, node: Members) -> Any:
         return await self._for_each(lambda change: change.apply(tasks, node))
@@ -222,7 +227,9 @@ class TaskBatch(TaskChange, frozen=True, tag="task-batch"):
         turns = asyncio.Semaphore(AT_ONCE)
 
         async def outcome_of(id: str) -> dict[str, str]:
-            change = TaskAccept(id, self.by) if self.want == "accept" else TaskCommand(id, self.want, self.by)
+            change = (
+                TaskAccept(id, self.by) if self.want == "accept" else TaskCommand(id, self.want, self.by, self.force)
+            )
             try:
                 async with turns:
                     changed = await make(change)

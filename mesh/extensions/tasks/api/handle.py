@@ -122,7 +122,7 @@ class TaskHandle(Generic[Result]):
         if loop is not None and self._followed_on not in (None, loop):
             # A client may be used after a fork, or in a new event loop. The old follower does not run there.
             self._following = None
-        if self._following is None and not self._has_firm_end():
+        if self._following is None and not self._is_at_rest():
             # The background task keeps its own handle alive. If that were this one, a handle that the program has
             # dropped would be followed until the task ends.
             follower: TaskHandle = TaskHandle(self._tasks, self.id)
@@ -134,6 +134,14 @@ class TaskHandle(Generic[Result]):
     def _has_firm_end(self) -> bool:
         """Whether the task has an end that is not provisional. A majority may still replace a provisional one."""
         return self.known.is_over and not self.known.is_provisional
+
+    def _is_at_rest(self) -> bool:
+        return self._has_firm_end() and self.known.is_finished
+
+    @property
+    def is_cleaning_up(self) -> bool:
+        """Whether the task was canceled, and its clean-up has yet to end. That can outlast the task's own end."""
+        return self.status.is_cleaning_up
 
     @property
     def state(self) -> State:
@@ -229,7 +237,7 @@ class TaskHandle(Generic[Result]):
         """Keep the history of ``followed`` up to date, until the task has ended or that handle was dropped."""
 
         def is_done() -> bool:
-            return followed() is None or self._has_firm_end()
+            return followed() is None or self._is_at_rest()
 
         # No caller awaits this. After an error, the next read of ``status`` starts a new follower.
         with suppress(MeshError):
@@ -389,7 +397,8 @@ class TaskHandle(Generic[Result]):
         kind = TaskCanceled if status.state == "canceled" else TaskFailed
         failed_onces = (step for step in status.end.clears if step in status.begun and status.has_failed(step))
         once = next(failed_onces, None)
-        raise kind(self.id, status.task.name, status.state, status.error, once, can_retry=not status.is_final)
+        can_retry = status.is_finished and not status.is_final
+        raise kind(self.id, status.task.name, status.state, status.error, once, can_retry=can_retry)
 
     async def events(self, after: int = 0) -> AsyncGenerator[TaskEvent, None]:
         """Iterate over the task's events with a number above ``after``, until it ends. Raises ``UnknownTask``."""
@@ -446,12 +455,14 @@ class TaskHandle(Generic[Result]):
         """Let a paused task continue."""
         await self._request("resume", by)
 
-    async def cancel(self, by: str = "") -> None:
+    async def cancel(self, by: str = "", *, force: bool = False) -> None:
         """Cancel the task. After this returns, no further ``once`` step starts, except in ``finally`` blocks.
+
+        ``force`` skips that clean-up, or ends it while ``is_cleaning_up``. A running ``once`` gets the node's grace.
 
         Raises ``TaskOver`` if it has already ended, and ``NoQuorum`` if no majority of its keepers is reachable.
         """
-        await self._request("cancel", by)
+        await self._request("cancel", by, is_forced=bool(force))
 
     async def retry(self, by: str = "", *, from_step: str | None = None) -> None:
         """Run a failed task again. The step that failed it runs again, and all other outcomes are kept.
@@ -469,12 +480,14 @@ class TaskHandle(Generic[Result]):
         command = Requested("retry", self._by(by), self._tasks.new_id(), from_step=from_step)
         await self._command(command, "to retry a task")
 
-    async def _request(self, do: Literal["pause", "resume", "cancel", "retry"], by: str) -> None:
+    async def _request(
+        self, do: Literal["pause", "resume", "cancel", "retry"], by: str, *, is_forced: bool = False
+    ) -> None:
         status = await self._refresh()
         if do == "retry" and status.was_resolved:
             # ``resolve`` has restarted the task already, so this command would be refused.
             return
-        command = Requested(do, self._by(by), self._tasks.new_id())
+        command = Requested(do, self._by(by), self._tasks.new_id(), is_forced=is_forced)
         await self._command(command, f"to {do} a task")
 
     async def resolve(

@@ -102,13 +102,14 @@ def _command_many(
     data: Path | None,
     mesh: str | None,
     as_json: bool,
+    **fields: Any,
 ) -> int:
     from mesh.extensions.tasks.cli import task_batch
 
     filters = _filters(**{name: value for name, value in selection.items() if name != "is_all"})
     with client_of(data, mesh) as client:
         chosen = [*dict.fromkeys(ids)] or task_batch.select(client, want, filters)
-        return task_batch.send(client, Output(json=as_json), want, chosen, by)
+        return task_batch.send(client, Output(json=as_json), want, chosen, by=by, **fields)
 
 
 def _ask(client: Any, do: str, /, **fields: Any) -> Any:
@@ -468,8 +469,8 @@ def check(file: Path, data: Path | None, mesh: str | None, as_json: bool) -> int
     return task_check.print_report(Output(json=as_json), report)
 
 
-def _add_command(name: str, text: str, done: str) -> None:
-    @task.command(name=name, help=text + _MANY)
+def _add_command(name: str, text: str, done: str, *flags: click.Option) -> None:
+    @task.command(name=name, help=text + _MANY, params=list(flags))
     @_ids
     @_selection_options
     @_by
@@ -477,14 +478,16 @@ def _add_command(name: str, text: str, done: str) -> None:
     def send(
         ids: tuple[str, ...], by: str, data: Path | None, mesh: str | None, as_json: bool, **selection: Any
     ) -> int:
+        fields = {"force": True} if selection.pop("force", False) else {}
         if _is_for_many(ids, selection):
-            return _command_many(name, ids, selection, by, data, mesh, as_json)
+            return _command_many(name, ids, selection, by, data, mesh, as_json, **fields)
         with client_of(data, mesh) as client:
-            found = _ask(client, "task-wish", id=ids[0], want=name, by=by)
+            found = _ask(client, "task-wish", id=ids[0], want=name, by=by, **fields)
         Output(json=as_json).value(found, done)
         return 0
 
 
 _add_command("pause", "Let a task stop at its next step, and stay so.", "it pauses at its next step")
 _add_command("resume", "Let a paused task go on.", "it goes on")
-_add_command("cancel", "End a task where it stands.", "it is canceled")
+_FORCE = click.Option(["--force"], is_flag=True, help="Skip its clean-up, or end one that is under way.")
+_add_command("cancel", "End a task where it stands.", "it is canceled", _FORCE)

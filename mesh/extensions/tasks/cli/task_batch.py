@@ -52,12 +52,13 @@ def _without_children(rows: list[dict[str, Any]], filters: Filters) -> list[dict
     return roots
 
 
-def send(client: Any, out: Output, want: str, ids: Sequence[str], by: str) -> int:
+def send(client: Any, out: Output, want: str, ids: Sequence[str], **fields: Any) -> int:
     """Give the command to each task, and report the outcomes. Return the exit code."""
     outcomes: list[dict[str, str]] = []
     try:
         for first in range(0, len(ids), BATCH):
-            outcomes += client.ask("task-batch", wait=TASK_WAIT_S, ids=ids[first : first + BATCH], want=want, by=by)
+            batch = ids[first : first + BATCH]
+            outcomes += client.ask("task-batch", wait=TASK_WAIT_S, ids=batch, want=want, **fields)
     finally:
         # After Ctrl-C or the loss of the node, the operator still has to know how far it got.
         for row in outcomes:

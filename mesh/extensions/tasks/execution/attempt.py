@@ -11,6 +11,10 @@ call. An operation with a name passes through these methods of ``Attempt``:
 The engine ends an attempt early with ``interrupt``. After a cancel of the task, or the timeout of its last attempt, the
 function may still run steps in its ``finally`` and ``except`` blocks: the *clean-up*. A new owner of such a task first
 replays the function up to where it stood, so that it is inside the same ``try`` blocks, and interrupts it there.
+
+A cancel *spares* a running ``once``: the function gets its result, and is interrupted at its next call. That call may
+be the first of a ``finally`` block, which the cancel would then end. So a second attempt is interrupted in the ``once``
+itself. If its clean-up comes to the same call, that was so, and it continues from there.
 """
 
 from __future__ import annotations
@@ -60,7 +64,8 @@ if TYPE_CHECKING:
     from mesh.extensions.consensus.recipes.lock import Lock
     from mesh.extensions.tasks.execution.leases import Leases
 
-CLEANUP_S = 10.0  # for ``finally`` blocks after a cancel or a timeout, and for a ``once`` that outlives its attempt
+CLEANUP_S = 10.0  # for a clean-up outside of its calls, and for a ``once`` that outlives its attempt
+CLEANUP_MAX_S = 3600.0  # for a whole clean-up
 UNWIND_S = 1.0  # for a function that may run no further step
 ONCE_S = 3600.0  # a replay waits this long for a running ``once``, which may need a branch that is blocked; a guess
 SUSPEND_S = 0.002  # a slot is given back when nothing has computed for this long
@@ -99,11 +104,18 @@ class Finally(Generic[T]):
 class Attempt:
     """Runs a task's function once. ``retries`` are those of the task, and the default for its steps.
 
-    ``code`` is the fingerprint of the function.
+    ``code`` is the fingerprint of the function. ``first`` is the attempt that has got the result of a spared ``once``.
     """
 
     def __init__(
-        self, own: Ownership, timeout: float | None, stalled: float | None, *, retries: int, code: bytes
+        self,
+        own: Ownership,
+        timeout: float | None,
+        stalled: float | None,
+        *,
+        retries: int,
+        code: bytes,
+        first: Attempt | None = None,
     ) -> None:
         status = own.journal.status
         self.own = own
@@ -148,6 +160,7 @@ class Attempt:
         self._is_backing_off = False
         self._is_paused = False
         self.on_suspended: Callable[[Attempt], object] = lambda attempt: None
+        self.on_canceled: Callable[[], object] = lambda: None
         self._update_timer: asyncio.TimerHandle | None = None
 
         # How it has ended, for ``Run`` to judge.
@@ -168,7 +181,13 @@ class Attempt:
         self.is_replaying = bool(status.outcomes) or status.checkpoint is not None  # until new work begins
         self.unreached = status.frontier  # the last recorded operation; "" once the function has called it again
         self.is_standing = False  # a branch of a replay for the clean-up has come to new work
-        self._once_timer: asyncio.TimerHandle | None = None  # see ``_spares_once``
+        self.spared = ""  # a ``once`` whose result the function has got after a cancel
+        self.cut_calls: set[str] = set()  # the calls that followed, in which the cancel has arrived
+        self._is_second = first is not None
+        self._awaited_calls = set() if first is None else set(first.cut_calls)  # the clean-up begins with one of these
+        self._once_timer: asyncio.TimerHandle | None = None  # ends the grace of a ``once`` after a cancel,
+        self._force_timer: asyncio.TimerHandle | None = None  # and after a forced one
+        self._is_skipping = False  # a forced cancel has interrupted it
         self._must_replay = False  # see ``_replay_soon``
         self._canceled_at: float | None = None  # from this loop time on, it only replays and cleans up
         self._after_replay: Interruption = "canceled"
@@ -310,6 +329,21 @@ class Attempt:
         has_time = self.why in WITH_CLEANUP and not self.is_out_of_time
         return has_time and any(operation.is_cleanup and operation.name for operation in self._branches)
 
+    @property
+    def _may_clean_up(self) -> bool:
+        """If another attempt or owner continues the task, a clean-up would undo work that its replay takes for done."""
+        is_task_ending = self.why == "canceled" or (self.why == "timeout" and self._is_last)
+        return is_task_ending and not self._is_skipping
+
+    def _time_cleanup(self) -> None:
+        """Count the time outside of calls. A wait for an answer or a signal counts too: an ended task takes none."""
+        status = self.status
+        calls = (operation.name for operation in self._branches if operation.is_cleanup)
+        if self.backoffs or any(name not in status.questions and name not in status.inbox.waits for name in calls):
+            self.limits.pause()
+        elif not self.is_out_of_time:
+            self.limits.resume()
+
     def _lacks_majority_to_clean_up(self) -> bool:
         is_waiting = any(operation.is_cleanup and operation.waits for operation in self._branches)
         return is_waiting and (self.journal.lacks_majority() or bool(self.status.key_obstacle))
@@ -317,6 +351,8 @@ class Attempt:
     def _on_time_over(self, was_cut_off: bool = False) -> None:
         """Stop waiting for an interrupted function, unless its clean-up was waiting for a majority."""
         is_cut_off = self.why in WITH_CLEANUP and self._lacks_majority_to_clean_up()
+        assert self._end_timer is not None
+        self._end_timer.cancel()
         if is_cut_off or was_cut_off:
             # Without a majority the task cannot end, so giving up would only lose the clean-up. It gets one whole
             # period after the majority has returned.
@@ -329,7 +365,7 @@ class Attempt:
     def _close(self) -> None:
         self.is_closed = True
         self.limits.pause()
-        for timer in (self._end_timer, self._update_timer, self._once_timer):
+        for timer in (self._end_timer, self._update_timer, self._once_timer, self._force_timer):
             if timer is not None:
                 timer.cancel()
 
@@ -394,7 +430,7 @@ class Attempt:
         # The function now leaves its recorded path, so an outcome would wait in vain for the calls on that path.
         for order in self._open_orders():
             order.release_all()
-        seconds = CLEANUP_S if why in WITH_CLEANUP else UNWIND_S
+        seconds = CLEANUP_S if why in WITH_CLEANUP and not self._is_skipping else UNWIND_S
         if self.is_plain:
             # A thread can be interrupted only in its calls of the context. If it is in none, only a canceled task
             # waits for the next one.
@@ -407,7 +443,13 @@ class Attempt:
             # The function itself may be the caller, and its context cannot be entered while it runs.
             self._loop.call_soon(self._cancel_main)
             self.scheduler.on_callback()
+        if self._may_clean_up and seconds:
+            self.limits = TimeLimits(seconds, None, lambda _: self._on_time_over())
+            self.limits.resume()
+            seconds = CLEANUP_MAX_S
         self._end_timer = self._loop.call_later(seconds, self._on_time_over)
+        if why == "canceled":
+            self.on_canceled()
         self.own.notify()
 
     def _cancel_main(self) -> None:
@@ -435,6 +477,13 @@ class Attempt:
     async def stop_here(self, why: Interruption) -> None:
         """Interrupt the attempt from one of its operations. This never returns: it waits until it is cancelled."""
         self.interrupt(why)
+        await self._loop.create_future()
+
+    async def stop_for_cancel(self, operation: Operation) -> None:
+        """``stop_here``, but a ``once`` that runs beside ``operation`` keeps its grace."""
+        self.update()
+        if operation.is_in_once or not self._spares_once():
+            self.interrupt("canceled")
         await self._loop.create_future()
 
     # -- a replay after the engine has used up a timeout -------------------------------------------------------------
@@ -514,6 +563,9 @@ class Attempt:
 
     def _end_replay(self) -> None:
         assert self._canceled_at is not None
+        if self._spares_once():
+            # Its end restarts the timer.
+            return
         is_replaying = any(
             operation.name in self.status.outcomes or operation.is_held_back or operation.is_detour
             for operation in self._branches
@@ -527,13 +579,21 @@ class Attempt:
             self.interrupt(self._after_replay)
 
     def _is_withheld(self, operation: Operation) -> bool:
-        """Return whether the replay must stop before this outcome, which the function never saw.
+        """Return whether a canceled task must stop before this outcome, which the function never saw.
 
         With the outcome it could leave a ``try``, and the cancel would then end its ``finally`` block.
         """
-        return (
-            self.why is None and self.status.is_withheld(operation.name) and not self._detour.leads_past(operation.name)
-        )
+        name = operation.name
+        if self.why is not None or not self.status.is_withheld(name):
+            return False
+        is_spared = operation.is_in_once or (self.status.is_spared(name) and not self._is_second)
+        return not (is_spared or operation.is_detour or self._detour.leads_past(name))
+
+    @property
+    def needs_second(self) -> bool:
+        """Whether a spared ``once`` may have led the function past a clean-up: to its end, or into ``finally``."""
+        was_cut = self.why == "canceled" and bool(self.cut_calls)
+        return bool(self.spared) and (self.why is None or was_cut) and not self.status.request.is_forced
 
     # -- the state of the task ---------------------------------------------------------------------------------------
 
@@ -541,25 +601,46 @@ class Attempt:
         """React to a change: a request came, the node wants to stop, or an operation began or ceased to wait."""
         if self.is_closed:
             return
-        if self.status.request.do == "cancel" and self._canceled_at is None and not self._spares_once():
-            self._canceled_at = self._loop.time()
-            if self.unreached:
-                # A cancel now would miss the ``finally`` blocks of each ``try`` that the replay has yet to enter.
-                self._extend_replay()
-            else:
-                self.interrupt("canceled")
+        if self.status.request.do == "cancel" and self._canceled_at is None:
+            self._on_cancel()
+        if self.status.request.is_forced:
+            if not self._has_once():
+                self._skip_cleanup()
+            elif self._force_timer is None:
+                self._force_timer = self._loop.call_later(self.own.grace_s, self._skip_cleanup)
+        if self._may_clean_up:
+            self._time_cleanup()
         may_change = self.activity.waiting or self._is_busy or self._is_backing_off or self.own.must_stop
         if self._update_timer is None and (may_change or self._must_replay):
             # Between two steps nothing computes for a moment. That should neither cost the slot nor write entries.
             self._update_timer = self._loop.call_later(SUSPEND_S, self._update)
 
+    def _on_cancel(self) -> None:
+        self._canceled_at = self._loop.time()
+        if self._spares_once():
+            self._once_timer = self._loop.call_later(self.own.grace_s, self.interrupt, "canceled")
+            self.on_canceled()
+        elif self.unreached:
+            # A cancel now would miss the ``finally`` blocks of each ``try`` that the replay has yet to enter.
+            self._extend_replay()
+        else:
+            self.interrupt("canceled")
+
     def _spares_once(self) -> bool:
-        """Return whether a cancel has to wait for a running ``once``, which would be uncertain after a retry."""
-        if not self.status.request.is_resumable or not self._has_once():
-            return False
-        if self._once_timer is None:
-            self._once_timer = self._loop.call_later(CLEANUP_S, self.interrupt, "canceled")
-        return True
+        """Return whether a cancel waits for a ``once``. Without its result, the clean-up could not undo its effect."""
+        return self.why is None and any(call.has_run_once and not self._is_withheld(call) for call in self._branches)
+
+    def _skip_cleanup(self) -> None:
+        if not self._is_skipping and self.why in (None, *WITH_CLEANUP):
+            self._is_skipping = True
+            # ``interrupt`` would leave a clean-up alone.
+            self.why = None
+            self.interrupt("canceled")
+
+    @property
+    def _may_move(self) -> bool:
+        """A short clean-up finishes here. One that outlasts the end of its task moves like other work."""
+        return self.why is None or (self._may_clean_up and self.status.is_over)
 
     def _update(self) -> None:
         self._update_timer = None
@@ -567,13 +648,14 @@ class Attempt:
         is_suspended = self.activity.is_suspended
         must_end = own.must_stop or self._must_replay or (own.is_leaving and is_suspended)
         # A move would make a running ``once`` uncertain. Its end leads here again.
-        if self.why is None and must_end and not self._has_once():
+        if self._may_move and must_end and not self._has_once():
             self.interrupt("moved")
             return
         if is_suspended and own.has_slot:
             # Tasks that wait could otherwise hold all slots, also those that their own children need.
             own.give_slot()
-            self.limits.pause()
+            if self.why is None:
+                self.limits.pause()
         self._record_state(is_suspended)
         if is_suspended:
             self.on_suspended(self)
@@ -630,6 +712,8 @@ class Attempt:
         self._branches[operation] = task
         if is_cleanup and name:
             self.cleanups.append(name)
+        elif self.spared and operation.parent is None and name and not name.startswith(TIMER):
+            self.cut_calls.add(name)
         self.activity.change(operation, is_open=True)
         self._detour.on_call(name)
         if name == self.unreached:
@@ -651,6 +735,8 @@ class Attempt:
             self.leases.on_outcome(operation)
         del self._branches[operation]
         self.activity.change(operation, is_open=False)
+        if operation.has_run_once:
+            self._extend_replay()
         self.update()
         # ``notify`` tests every waiter, and only in these cases can one be waiting for the end of an operation.
         if self.is_closed or operation.parent is not None or self.why is not None:
@@ -695,9 +781,11 @@ class Attempt:
         # A ``once`` gets time to finish after the function has returned, and may need further calls for that.
         if self.why is None and (not self.is_closed or operation.is_in_once):
             return
-        # If another attempt or owner continues the task, a clean-up would undo work that its replay takes for done.
-        is_task_ending = self.why == "canceled" or (self.why == "timeout" and self._is_last)
-        if is_task_ending and operation.is_cleanup and not self.is_closed:
+        if operation.name in self._awaited_calls:
+            self._awaited_calls.clear()
+        # Before that call, a second attempt is in handlers that do not apply, since the ``once`` has returned.
+        is_early = self._awaited_calls and operation.name and operation.name not in self.status.outcomes
+        if self._may_clean_up and operation.is_cleanup and not is_early and not self.is_closed:
             return
         if self.why == "canceled" and self.is_closed and operation.name:
             self.left_out.append(operation.name)
@@ -784,7 +872,7 @@ class Attempt:
         """Return when the task has a slot, or the attempt is closed."""
         while not self.own.has_slot and not self.is_closed:
             # The time for a clean-up would run out in the queue, so it takes a slot beyond the limit.
-            self.own.request_slot(force=self.why is not None)
+            self.own.request_slot(force=self.why is not None or self._canceled_at is not None)
             with self.waiting(operation):
                 await self.own.wait_for_slot(lambda: self.is_closed)
         if self.why is None and not self.is_closed:
@@ -792,8 +880,8 @@ class Attempt:
 
     def _is_held(self, operation: Operation | None) -> bool:
         """Return whether new work must wait, since the task is paused or about to move."""
-        # A clean-up has little time, and a move waits for a running ``once``. So neither is held.
-        if self.why is not None or (operation is not None and operation.is_in_once):
+        # A move waits for a running ``once``, so that is not held.
+        if not self._may_move or (operation is not None and operation.is_in_once):
             return False
         return self.status.request.do == "pause" or self.own.is_leaving
 
@@ -813,7 +901,7 @@ class Attempt:
         """Return when new work may begin. Raises ``CancelledError`` if the attempt ends first."""
         if self.replay_check.differences and not operation.is_in_once:
             await self._stop_for_differences(operation)
-        if self._canceled_at is not None and self.why is None and not operation.is_detour:
+        if self._canceled_at is not None and self.why is None and not (operation.is_detour or operation.is_in_once):
             # A replay for the clean-up must do no new work. The branch stays here until it is interrupted.
             self.is_standing = True
             self._extend_replay()
@@ -909,16 +997,19 @@ class Attempt:
                 self.unreached = ""
             outcome = await perform()
         else:
-            if self._is_withheld(operation):
-                self.is_standing = True
-                self._extend_replay()
-                await self.own.wait(lambda: self.why is not None)
             outcome = self.status.outcomes[operation.name]
-        self._tickets[operation] = self._turnstile_of(operation).join(outcome.position)
+        self._join_turnstile(operation, outcome)
         if is_new and self._is_held_by_pause(operation):
             # With the outcome the function could enter a ``finally`` block, which a cancel in the pause would end.
             operation.was_paused = True
             await self.wait(operation, lambda: not self._is_held_by_pause(operation))
+        if self._is_withheld(operation):
+            # In line it would block the result of a spared ``once``.
+            self._leave_turnstile(operation)
+            self.is_standing = True
+            self._extend_replay()
+            await self.own.wait(lambda: not self._is_withheld(operation))
+            self._join_turnstile(operation, outcome)
         return outcome
 
     async def deliver(self, operation: Operation, outcome: Outcome) -> None:
@@ -940,6 +1031,8 @@ class Attempt:
         await self._turnstile_of(operation).enter(self._tickets[operation], branch, is_alone=is_alone)
         if self.why is not None:
             await self._let_cancel_arrive(operation)
+        elif self.status.is_spared(operation.name) and operation.parent is None:
+            self.spared = operation.name
         order.saw(operation)
         self.errors.saw(operation)
 
@@ -968,6 +1061,9 @@ class Attempt:
             self._inner_turnstile = self._new_turnstile()
         return self._inner_turnstile
 
+    def _join_turnstile(self, operation: Operation, outcome: Outcome) -> None:
+        self._tickets[operation] = self._turnstile_of(operation).join(outcome.position)
+
     def _leave_turnstile(self, operation: Operation) -> None:
         ticket = self._tickets.pop(operation, None)
         if ticket is not None:
@@ -988,7 +1084,7 @@ class Attempt:
             raise
 
     def _is_cancelled_by_engine(self, operation: Operation) -> bool:
-        if self.is_closed:
+        if self.is_closed or self._is_skipping:
             return True
         if self.why in WITH_CLEANUP:
             return not operation.is_cleanup

@@ -96,20 +96,22 @@ class ChildHandle(TaskHandle[Result]):
             self._history = History(self._tasks.store, id)
             self._following = None
 
-    async def _request(self, do: Literal["pause", "resume", "cancel", "retry"], by: str) -> None:
+    async def _request(
+        self, do: Literal["pause", "resume", "cancel", "retry"], by: str, *, is_forced: bool = False
+    ) -> None:
         assert do != "retry"
         if do == "cancel":
             await self._children.give_up(self._name)
-            await self._send(do, by)
+            await self._send(do, by, is_forced=is_forced)
         else:
             # A replay may repeat a cancel, but a repeated pause or resume would undo a later command.
             await self._record(do, partial(self._send, do, by))
 
-    async def _send(self, do: Literal["pause", "resume", "cancel"], by: str) -> None:
+    async def _send(self, do: Literal["pause", "resume", "cancel"], by: str, *, is_forced: bool = False) -> None:
         self._follow_replacement()
         # By the time of a replay the child may have ended. An error would send the parent down another branch.
         with suppress(TaskOver, UnknownTask):
-            await super()._request(do, by)
+            await super()._request(do, by, is_forced=is_forced)
 
     async def _send_signal(self, name: str, raw: bytes, by: str, key: str | None, readings: tuple[bytes, ...]) -> None:
         """Send it once. An error that depends on the moment would send a replay down another branch."""

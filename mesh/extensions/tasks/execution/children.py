@@ -462,7 +462,9 @@ class Children:
 
 async def cancel_children(engine: EngineAccess, context: Context, parent: Status, end: Ended) -> None:
     """Cancel each attached child. Returns when a majority of its keepers has the cancel, however long that takes."""
-    remaining = iter([*parent.attached.values()])
+    # A clean-up that continues still needs its own children.
+    needed = parent.cleanup_calls if end.is_cleaning_up else ()
+    remaining = iter([child for child in parent.attached.values() if child.started.name not in needed])
     rng = context.rng(BACKOFF_STREAM)
     may_be_retried = end.state == "failed" or (end.state == "canceled" and parent.request.is_resumable)
 

@@ -250,6 +250,7 @@ class Step:
             attempt.journal.write(Cleared(self._name, "start"))
             raise
         operation.is_once = True
+        operation.has_run_once = True
         attempt.unsure.add(self._name)
         await self._try()
         return await self._record()
@@ -270,7 +271,7 @@ class Step:
             # An empty write detects it. The rounds are limited, so that a slow link cannot prevent the step.
             entry = None
         if attempt.status.request.do == "cancel" and not operation.is_cleanup:
-            await attempt.stop_here("canceled")
+            await attempt.stop_for_cancel(operation)
         await attempt.check(operation)
 
     async def _try(self) -> None:
@@ -431,9 +432,6 @@ class Step:
         # From here on a cancel does no harm: the write is queued before the next wait, and then continues by itself.
         operation.is_once = False
         attempt.unsure.discard(self._name)
-        if attempt.status.request.is_resumable:
-            # The cancel has waited for this step, and must arrive before the function leaves its ``try`` block.
-            attempt.update()
         inner = bounded_names(operation.names)
         if operation.parent is not None:
             # The timeout or the next try of an enclosing step may be waiting for this ``once``.

@@ -50,6 +50,7 @@ class Ownership:
         self.threads: dict[str, asyncio.Future[Any]] = {}  # that still run, by the name of their step
         self.once_results: list[StepCompleted] = []  # those that a majority may lack
         self.is_simulated = False
+        self.grace_s = 0.0  # for a running ``once`` after a cancel
         self._slots = slots
         self._is_queued = False  # as last recorded
         self._reports: ProgressReports | None = None

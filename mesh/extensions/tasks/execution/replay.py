@@ -65,6 +65,7 @@ class Operation:
     parent: Operation | None
     is_cleanup: bool = False
     is_once: bool = False  # its function is running, and must not be cut short
+    has_run_once: bool = False  # it is a ``once`` whose function this attempt has called
     is_overdue: bool = False  # its timeout is over, and waits for a ``once`` below it
     is_open: bool = False
     was_paused: bool = False  # the engine has held it back, for a pause or a move

@@ -57,7 +57,7 @@ from mesh.extensions.tasks.journal.status import Status
 from mesh.extensions.tasks.journal.submission import encoded
 from mesh.extensions.tasks.journal.timeline import NODE_IS_LEAVING
 from mesh.extensions.tasks.journal.wire import Offer
-from mesh.extensions.tasks.scheduling.decisions import canceled
+from mesh.extensions.tasks.scheduling.decisions import SKIPPED, canceled
 from mesh.messaging.content.part import is_parts
 from mesh.transport.backoff import pause_after
 from mesh.transport.identity import NodeId
@@ -121,6 +121,7 @@ class Run:
         self._parking = Parking(own)
         self._parked: Parked | None = None  # how the task was waiting when this node began to stop
         self._is_cut_off = False
+        self._is_finishing = False
         self._needs_cleanup = False  # the last attempt timed out, and the steps in its ``finally`` blocks did not run
 
     @property
@@ -219,7 +220,7 @@ class Run:
                 if await self.own.wait(lambda: self.own.is_leaving, REOPEN_S):
                     return False
         status = self.status
-        if status.is_over:
+        if status.is_finished:
             return False
         # An offer may arrive late. It must not displace an owner that has started since it was made.
         epoch, owner = status.epoch
@@ -315,6 +316,7 @@ class Run:
 
     async def _finish(self, entry: Ended | Released) -> None:
         """Write the last entry. The run lasts until a majority has it, since it may have to be sent again."""
+        self._is_finishing = True
         self.own.flush_reports()
         if self._children is not None or self.status.attached:
             if isinstance(entry, Ended):
@@ -329,6 +331,22 @@ class Run:
         elif entry.state == "failed":
             # Another node counts ``keep`` from this time. A wrong clock here must not shorten the time for a retry.
             entry = replace(entry, at_ms=await self.own.clock.now_ms())
+        await self._write_end(entry)
+
+    async def _show_end(self) -> None:
+        """End a canceled task for its callers if its clean-up takes long, since they should not wait for that."""
+        await asyncio.sleep(CLEANUP_S)
+        # A majority confirms this owner first, since the cancel of a child cannot be undone.
+        await self._journal.write(None, decision=True)
+        if self.attempt is None or self.attempt.is_closed or self.status.is_over or self.status.request.is_resumable:
+            return
+        end = replace(canceled(self.status.request.by, self._context.now_ms()), is_cleaning_up=True)
+        await self._engine.cancel_children(self.status, end)
+        if not self._is_finishing:
+            await self._write_end(end)
+
+    async def _write_end(self, entry: Ended | Released) -> None:
+        was_over = self.status.is_over
         try:
             written = self._journal.write(entry, decision=True)
         except UnfitValue as too_large:
@@ -336,8 +354,9 @@ class Run:
             written = self._journal.write(entry, decision=True)
         await self._wait_for_keepers(written)
         if isinstance(entry, Ended):
-            self.metrics.ends[entry.state] += 1
-            audit_end(AuditExtension.of(self._context.node), self.status, entry)
+            if not was_over:
+                self.metrics.ends[entry.state] += 1
+                audit_end(AuditExtension.of(self._context.node), self.status, entry)
             # An end with a traceback was logged by ``_judge_failure``.
             if not entry.traceback:
                 log_end(self.status, entry)
@@ -357,8 +376,10 @@ class Run:
                 return Released(NODE_IS_LEAVING)
             self._journal.add(StateChanged("processing"))
 
-    async def _attempt(self, function: TaskFunction, arguments: bytes) -> AttemptFailed | Ended | Released:
-        """Call the function once, and return what that means for the task."""
+    async def _attempt(
+        self, function: TaskFunction, arguments: bytes, first: Attempt | None = None
+    ) -> AttemptFailed | Ended | Released:
+        """Call the function once, and return what that means for the task. ``first`` is as for ``Attempt``."""
         own = self.own
         checkpoint = self.status.checkpoint
         try:
@@ -369,10 +390,15 @@ class Run:
         await own.wait_for_slot(self._is_leaving_or_canceled)
         if own.is_leaving and not self._is_cancel_requested:
             return Released(NODE_IS_LEAVING)
+        if self.status.request.is_forced:
+            return canceled(self.status.request.by, self._context.now_ms(), SKIPPED)
         # A canceled task is replayed only for its ``finally`` blocks. Its end must not wait for other tasks.
         own.request_slot(force=True)
-        attempt = Attempt(own, function.timeout, function.stalled, retries=function.retries, code=function.code)
+        attempt = Attempt(
+            own, function.timeout, function.stalled, retries=function.retries, code=function.code, first=first
+        )
         attempt.on_suspended = self._parking.consider
+        attempt.on_canceled = lambda: self._journal.run_beside(self._show_end, "end of a canceled task")
         self.attempt = attempt
         context = TaskContext(attempt, self.children, restored)
         began = self._context.clock()
@@ -390,6 +416,12 @@ class Run:
             raise asyncio.CancelledError
         if attempt.replay_check.differences and attempt.why != "canceled":
             return await self._release_for_differences(attempt)
+        if attempt.needs_second:
+            return await self._attempt(function, arguments, attempt)
+        if first is not None and attempt.why != "moved":
+            attempt.cleanups += first.cleanups
+            note = _cleanup_note(first) if first.why else f"the `once` {first.spared!r:.200} has had its effect"
+            return self._canceled(attempt, _cleanup_note(attempt) if attempt.error or attempt.is_out_of_time else note)
         if attempt.why is None and (skipped := attempt.replay_check.describe_skipped()):
             log.warning("in the task %s (%s), %s. Check its effect", self.status.id, function.name, skipped)
         return self._judge(function, attempt, main)
@@ -630,6 +662,8 @@ def _error_of(attempt: Attempt, main: asyncio.Task[Any]) -> BaseException | None
 
 def _cleanup_note(attempt: Attempt) -> str:
     """Describe what went wrong with the clean-up of an attempt. Returns "" if nothing did."""
+    if attempt.status.request.is_forced:
+        return SKIPPED
     if attempt.left_out:
         names = ", ".join(repr(name) for name in attempt.left_out[:NAMES_SHOWN])
         return f"left out: {names:.1000}"
@@ -643,7 +677,7 @@ def _cleanup_note(attempt: Attempt) -> str:
     if attempt.unreached:
         return f"its clean-up may not have run: a replay did not reach where it stood in {CATCH_UP_S:g} s"
     if attempt.is_out_of_time:
-        return f"its clean-up did not end within {CLEANUP_S:g} s"
+        return f"its clean-up did not end within {CLEANUP_S:g} s outside of its steps, or within an hour"
     if attempt.cut_short:
         return f"its clean-up was cut short in {attempt.cut_short!r:.200}"
     if skipped := attempt.replay_check.describe_skipped():

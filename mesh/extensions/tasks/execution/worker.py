@@ -152,6 +152,7 @@ class Worker:
         key = KeySettlement(self._context, self._store.records, journal, self._store.journal)
         own = Ownership(journal, key, slots, self._store.records.clock, self._context.now_ms, self._context.entropy)
         own.is_simulated = self._is_simulated
+        own.grace_s = self._context.config.grace_s
         run = Run(self._node, self._context, self._engine, own, functions, offer, self._me)
         self.runs[offer.id] = run
         work = self._run(run, row.header, is_granted=is_granted, is_own=is_own)

@@ -643,7 +643,10 @@ class Released(Entry, frozen=True, tag="left"):
 
 
 class Ended(Entry, frozen=True, tag="ended"):
-    """The task has ended. After a failure, a second such entry means that the task can no longer be retried."""
+    """The task has ended. After a failure, a second such entry means that the task can no longer be retried.
+
+    With ``is_cleaning_up`` a canceled task has ended for its callers, and a second such entry ends its clean-up.
+    """
 
     state: Literal["completed", "failed", "canceled", "rejected"]
     at_ms: int
@@ -656,6 +659,7 @@ class Ended(Entry, frozen=True, tag="ended"):
     step: str = ""  # as in ``AttemptFailed``
     traceback: str = ""
     is_parts: bool | None = None
+    is_cleaning_up: bool = False
 
 
 class Requested(Entry, frozen=True, tag="requested"):
@@ -667,6 +671,7 @@ class Requested(Entry, frozen=True, tag="requested"):
     number: int = 0  # its position among the requests to an imported task
     is_resumable: bool = False  # the failure of its parent cancels the task, so a retry may let it continue
     from_step: str | None = None  # a retry runs this step again, and those that have ended after it
+    is_forced: bool = False  # a cancel skips the clean-up
 
 
 class Resolved(Entry, frozen=True, tag="resolved"):

@@ -93,6 +93,13 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     is_held: bool = False  # it continues when a person accepts that; ``left`` has the reason
     held_child: str = ""  # the id of a descendant that is held
     signal: str = ""  # the first one for which it waits
+    cleanup_state: State | None = None  # of its clean-up, while that continues after its end
+    is_forced: bool = False  # see ``Requested``
+
+    @property
+    def open_state(self) -> State:
+        """See ``Status``."""
+        return self.cleanup_state or self.state
 
 
 decode_head = msgspec.msgpack.Decoder(Head).decode

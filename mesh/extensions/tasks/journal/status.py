@@ -173,7 +173,7 @@ class FailedTries(NamedTuple):
 
 def was_computing(task: Head | Status) -> bool:
     """Return whether the task may have caused the death of its owner. A task that only waits cannot."""
-    is_waiting = task.state in WAITING or task.is_joining or task.is_backing_off
+    is_waiting = task.open_state in WAITING or task.is_joining or task.is_backing_off
     return task.is_busy or not is_waiting
 
 
@@ -194,7 +194,8 @@ class Status:
     ``leases``, ``parked``, ``is_repeatable``, ``is_restored``,
     ``defaults``, ``call_records``, ``cancel_positions``, ``checkpoint_position``,
     ``is_withheld``, ``onces``, ``results``, ``is_key_settled``, ``key_obstacle``, ``may_lose_key``,
-    ``emitting``, ``void_tries``.
+    ``emitting``, ``void_tries``, ``open_state``, ``is_finished``, ``is_cleaning_up``, ``cleanup_calls``,
+    ``is_spared``.
     """
 
     id: str
@@ -263,6 +264,7 @@ class Status:
     keep_ms: int = 0  # how long the task stays after its end; 0 for the default
     request: Requested = NO_REQUEST  # the last request that had an effect
     held_from: int = 0  # the position from which a pause or a cancel withholds outcomes from the function
+    cleanup_calls: set[str] = field(default_factory=set)  # each ``once`` and child that has begun after a cancel
     accepted: set[str] = field(default_factory=set)  # ids of the commands that had an effect
     is_busy: bool = False
     is_backing_off: bool = False
@@ -291,7 +293,12 @@ class Status:
     @property
     def state(self) -> State:
         """The state of the task, such as "pending", "processing", "waiting_input" or "completed"."""
-        if self.end is not None:
+        return self.open_state if self.end is None else self.end.state
+
+    @property
+    def open_state(self) -> State:
+        """``state``, or that of the clean-up while that continues after the end."""
+        if self.end is not None and self.is_finished:
             return self.end.state
         needs_owner = not self.starts or self.released is not None or self.is_retried
         # A held task is replayed now and then. That changes its state only if it gets further.
@@ -329,7 +336,7 @@ class Status:
     def may_lose_key(self) -> bool:
         """Whether this record can still be dropped for another one with its key."""
         # An owner of format 3 may have started a ``once`` or a child without settling the key.
-        return not (self.is_key_settled or self.is_over or self.onces or self.child_records)
+        return not (self.is_key_settled or self.is_finished or self.onces or self.child_records)
 
     @property
     def parent(self) -> str | None:
@@ -367,6 +374,16 @@ class Status:
         return self.end is not None
 
     @property
+    def is_finished(self) -> bool:
+        """Whether the task has ended, and so has its clean-up."""
+        return self.end is not None and not self.end.is_cleaning_up
+
+    @property
+    def is_cleaning_up(self) -> bool:
+        """Whether the task was canceled after its start, and has yet to finish."""
+        return self.request.do == "cancel" and self.starts > 0 and not self.is_finished
+
+    @property
     def is_resumable(self) -> bool:
         """Whether the failure of its parent has canceled the task. It can then be retried like a failed one."""
         return self.end is not None and self.end.state == "canceled" and self.request.is_resumable
@@ -396,6 +413,8 @@ class Status:
         return list(self._asking())
 
     def _asking(self) -> Iterator[Asked]:
+        if self.is_over:
+            return
         for operation in self.waits:
             if not operation.startswith(TIMER):
                 yield self.questions[operation]
@@ -431,7 +450,7 @@ class Status:
     @property
     def awaited_signals(self) -> list[Receiving]:
         """The calls of ``ctx.receive`` in which the function waits."""
-        return [wait for operation, wait in self.inbox.waits.items() if operation in self.waits]
+        return [wait for operation, wait in self.inbox.waits.items() if operation in self.waits and not self.is_over]
 
     @property
     def steps(self) -> dict[str, Any]:
@@ -455,7 +474,9 @@ class Status:
         delayed = self.released or self.backoff
         if delayed is not None:
             return delayed.next_ms
-        if not self.starts and self.end is None:
+        if self.is_over:
+            return None
+        if not self.starts:
             return self.task.start_ms
         wake_times = (self.timers[operation].until_ms for operation in self.waits if operation in self.timers)
         deadlines = (wait.until_ms for wait in self.awaited_signals if wait.until_ms is not None)
@@ -546,7 +567,10 @@ class Status:
             is_joining=self.is_joining,
             has_attached=bool(self.attached),
             is_backing_off=self.is_backing_off,
-            is_resumable=self.is_resumable,
+            # This also keeps a coordinator of 0.4 from sealing the record during the clean-up.
+            is_resumable=self.request.is_resumable or (self.is_over and self.is_cleaning_up),
+            cleanup_state=self.open_state if self.is_over and self.is_cleaning_up else None,
+            is_forced=self.request.is_forced,
             parked=self.parked,
             is_held=bool(self.call_records.hold),
             held_child=self.child_records.first_held,
@@ -575,7 +599,7 @@ class Status:
                 return self._answer_refusal(name)
             case Signaled():
                 # A failed task keeps its signals for a retry.
-                if self.is_final:
+                if self.is_over and not self._can_retry():
                     return TaskOver(self.id, self.state, "signal")
                 return None if self.inbox.has_space_for(command) else SignalsFull(self.id, len(self.inbox.queued))
             case Resolved(name=name):
@@ -588,6 +612,8 @@ class Status:
                 is_at_rest = self.is_over or (self.released is not None and self.request.do != "cancel")
                 obstacle = rewind.obstacle(self, step) if is_at_rest else "it is being replayed; try again in a moment"
                 return UsageError(f"the task {self.id} was not retried: {obstacle}") if obstacle else None
+            case Requested(is_forced=True) if self.is_cleaning_up:
+                return None
             case Requested(do=do):
                 is_allowed = self._can_retry() if do == "retry" else not self.is_over
                 return None if is_allowed else TaskOver(self.id, self.state, do)
@@ -615,7 +641,7 @@ class Status:
         return None
 
     def _can_retry(self) -> bool:
-        return self.is_over and not self.is_final
+        return self.is_finished and not self.is_final
 
     def has_failed(self, operation: str) -> bool:
         """Return whether ``operation`` has failed, timed out or was cancelled, or has no outcome at all."""
@@ -641,6 +667,11 @@ class Status:
         # The function has seen that outcome, even if a request was written first.
         was_seen = isinstance(outcome.entry, TimerFired) and not outcome.entry.at_ms
         return not was_seen
+
+    def is_spared(self, operation: str) -> bool:
+        """Return whether ``operation`` is a ``once`` that ran at a cancel or the pause before it, and returned."""
+        was_running = self.is_withheld(operation) and operation in self.begun and operation not in self.cleanup_calls
+        return was_running and self._has_result(operation)
 
     @property
     def has_running_once(self) -> bool:
@@ -676,7 +707,7 @@ class Status:
             self._on_late_result(entry)
         elif isinstance(entry, Migrated):
             self.is_migrated = True
-        elif self.end is None:
+        elif self.end is None or self.end.is_cleaning_up:
             self._apply(entry)
         elif not self.is_final:
             self._apply_after_failure(entry, self.end)
@@ -707,8 +738,10 @@ class Status:
         self.timed.append(entry)
 
     def _apply(self, entry: AnyEntry | None) -> None:
-        """Apply an entry other than a command to a task that has not ended."""
+        """Apply an entry other than a command to a task that has not finished."""
         self._add_to_timeline(entry)
+        if self.request.do == "cancel" and isinstance(entry, OnceStarted | ChildStarted):
+            self.cleanup_calls.add(entry.name)
         if self.call_records.last_waits and isinstance(entry, _Advance) and self.request.do != "cancel":
             self.call_records.last_waits = frozenset()
         if self.call_records.hold and isinstance(entry, _Advance):
@@ -904,6 +937,8 @@ class Status:
                     self._rewind(command.from_step)
                 self._retry(command_text(command))
                 self.request = command
+            case Requested(is_forced=True) if self.request.do == "cancel":
+                self.request = replace(self.request, is_forced=True)
             # No later request replaces a cancel, since the function may have begun to clean up.
             case Requested() if self.request.do != "cancel":
                 # A cancel during a pause keeps the position of the pause: the function has seen no outcome since.
@@ -931,7 +966,7 @@ class Status:
             self.call_records.accept()
         self.call_records.was_accepted = True
         self._end_hold()
-        if self.is_over:
+        if self.is_finished:
             self._retry(command_text(command))
             self.was_resolved = True
 
@@ -998,6 +1033,7 @@ class Status:
         self.is_retried = True
         self.retry_text = text
         self.request = NO_REQUEST
+        self.cleanup_calls.clear()
         # The limits start anew. Otherwise the one that has ended the task would still be used up.
         self.failed_tries.clear()
         self.tries = 0
@@ -1079,13 +1115,26 @@ class Status:
         self._event(entry.error)
 
     def _on_ended(self, entry: Ended) -> None:
-        self._leave_attempt()
+        shown = self.end
+        if shown is not None and entry.state != "canceled":
+            # Callers have seen the task as canceled, whatever has become of its clean-up.
+            entry = replace(shown, error="; ".join(filter(None, (shown.error, entry.error))), is_cleaning_up=False)
+        elif self.request.is_resumable:
+            # After such an end, 0.4 would take the next start for a retry.
+            entry = replace(entry, is_cleaning_up=False)
         self.end = entry
         self.child_questions.open.clear()
+        self.keep_ms = entry.keep_ms or self.keep_ms
+        if not entry.is_cleaning_up:
+            self._finish(entry)
+        if shown is None:
+            self._event(entry.error, entry)
+
+    def _finish(self, entry: Ended) -> None:
+        self._leave_attempt()
         self.call_records.hold = ""
         # A sealed record takes no entries, so that of a failed task stays open for a retry.
         self.is_final = entry.state != "failed" and not self.is_resumable
-        self.keep_ms = entry.keep_ms or self.keep_ms
         self.released = None
         self.is_retried = False
         self.was_resolved = False
@@ -1093,7 +1142,6 @@ class Status:
             self.progress = 1.0
         elif entry.state == "failed":
             self.attempts.append(Attempt(entry.error, entry.at_ms, entry.step, entry.traceback))
-        self._event(entry.error, entry)
 
     def _leave_attempt(self) -> None:
         """Reset what describes the current attempt.
@@ -1341,6 +1389,9 @@ class Status:
         state: State | None = None,
         question: str | None = None,
     ) -> None:
+        if self.is_over and entry is not self.end:
+            # The end is the last event, also if the clean-up continues.
+            return
         # Events are counted even if they are not collected, so that ``seq`` means the same to every reader.
         self.seq += 1
         if self.events is None:

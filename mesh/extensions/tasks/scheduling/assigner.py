@@ -28,7 +28,7 @@ from mesh.extensions.records.wire import CREATED, Header, Row, encode
 from mesh.extensions.tasks.journal.audit_entries import audit_end
 from mesh.extensions.tasks.journal.end_log import log_end
 from mesh.extensions.tasks.journal.entries import Ended, StateChanged
-from mesh.extensions.tasks.journal.head import ENDED, Head, decode_head
+from mesh.extensions.tasks.journal.head import ENDED, Head
 from mesh.extensions.tasks.journal.history import History
 from mesh.extensions.tasks.journal.spans import task_span
 from mesh.extensions.tasks.journal.status import Status
@@ -46,7 +46,16 @@ from mesh.extensions.tasks.journal.wire import (
     Waiting,
 )
 from mesh.extensions.tasks.scheduling.candidates import Candidates
-from mesh.extensions.tasks.scheduling.decisions import Assign, Decision, Finish, Owner, Situation, Wait, decide
+from mesh.extensions.tasks.scheduling.decisions import (
+    Assign,
+    Decision,
+    Finish,
+    Owner,
+    Situation,
+    Wait,
+    decide,
+    open_head,
+)
 from mesh.extensions.tasks.scheduling.metrics import TaskMetrics
 from mesh.extensions.tasks.scheduling.queue import Kind, Queue
 from mesh.extensions.tasks.scheduling.slots import AT_ONCE
@@ -270,13 +279,13 @@ class Assigner:
         elif row.header.head != task.header.head:
             if task.is_parked:
                 self._unpark(key)
-            self._update_head(task, decode_head(row.header.head))
+            self._update_head(task, open_head(row.header.head))
         task.header = row.header
         self._evaluate(key, task)
 
     def _add(self, key: str, header: Header) -> OpenTask:
         now = self._context.clock()
-        head = decode_head(header.head)
+        head = open_head(header.head)
         # Other code may have arrived since a release that this node has not seen, so its delay counts as over.
         task = OpenTask(header.id, head, header, released_at=now - head.delay_ms / 1000)
         self._open[key] = task
@@ -548,8 +557,8 @@ class Assigner:
             is_committed=task.is_committed,
             still_silent=sum(self._fate_of(node_id(former)) != "alive" for former in former_owners),
             is_delayed=is_delayed,
-            # The clean-up of a restored task could undo work that has succeeded after the backup.
-            can_run=can_run and not task.header.is_restored,
+            can_run=can_run,
+            is_restored=task.header.is_restored,
             is_early=task.is_early,
             is_exposed=self._context.namespace is None and self._context.is_private(head.namespace),
         )
@@ -625,7 +634,7 @@ class Assigner:
                 return
             await self._cancel_children(parent.status, end)
 
-        if await journal.finish(end, is_unchanged):
+        if await journal.finish(end, is_unchanged) and head.cleanup_state is None:
             self._metrics.other_ends[end.state] += 1
             audit_end(self._store.audit, journal.status, end)
         if journal.status.end == end:

@@ -5,13 +5,17 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal, TypeAlias
 
+from msgspec.structs import replace
+
 from mesh.extensions.tasks.journal.entries import Ended
 from mesh.extensions.tasks.journal.errors import NOW_PRIVATE
-from mesh.extensions.tasks.journal.head import ENDED, Head
-from mesh.extensions.tasks.journal.status import FAILED_KEEP_MS, was_computing
+from mesh.extensions.tasks.journal.head import ENDED, Head, decode_head
+from mesh.extensions.tasks.journal.status import FAILED_KEEP_MS, KEEP_MS, was_computing
 
 DEATHS_MAX = 3  # owners that may die while they run a task, without any progress in between
 SILENCES_MAX = 10  # the same for owners that fell silent and returned: the task may block their event loop
+CLEANUP_WAIT_MS = KEEP_MS  # a clean-up waits this long for an agent, as long as an ended task usually stays
+SKIPPED = "its clean-up was skipped"
 
 Owner: TypeAlias = Literal["none", "alive", "closed", "timeout", "left", "lost"]
 """What is known of the node that owns a task.
@@ -31,6 +35,7 @@ class Situation:
     still_silent: int = 0  # how many of the former owners that fell silent have not returned
     is_delayed: bool = False  # the delay after a release has not passed
     can_run: bool = True  # there is an agent for its clean-up; this matters only after a cancel
+    is_restored: bool = False  # its record is from a backup
     is_early: bool = False  # its start time has not come
     is_exposed: bool = False  # its namespace is private, and its record is not
 
@@ -59,8 +64,14 @@ class Finish:
 Decision: TypeAlias = Wait | Assign | Finish
 
 
+def open_head(raw: bytes) -> Head:
+    """Decode a head for the coordinator, to which a task is open until its clean-up has ended."""
+    head = decode_head(raw)
+    return head if head.cleanup_state is None else replace(head, state=head.cleanup_state)
+
+
 def decide(head: Head, known: Situation) -> Decision:
-    """Return what to do about the task with this head."""
+    """Return what to do about the task with this head, which comes from ``open_head``."""
     if head.state in ENDED:
         return _decide_ended(head, known)
     now_ms = known.now_ms
@@ -73,12 +84,7 @@ def decide(head: Head, known: Situation) -> Decision:
     is_poison = _is_poison(head, owner, known.still_silent)
     # A cancel comes before all reasons to wait, so that it also ends a delayed task at once.
     if head.request == "cancel":
-        if not head.starts:
-            return Finish(canceled(head.request_by, now_ms))
-        # A task that has begun needs a node once more, so that its `finally` blocks run.
-        if known.can_run and not is_poison and not known.is_delayed:
-            return Assign(owner)
-        return Finish(canceled(head.request_by, now_ms, "its clean-up did not run: no node could run it"))
+        return _decide_canceled(head, known, owner, is_poison=is_poison)
     if known.is_early:
         return Wait(head.start_ms)
     has_expired = not head.starts and head.until_ms is not None and now_ms >= head.until_ms
@@ -92,6 +98,26 @@ def decide(head: Head, known: Situation) -> Decision:
     if head.request == "retry" and head.left:
         return Assign("retry")
     return Assign("" if owner == "none" else owner)
+
+
+def _decide_canceled(head: Head, known: Situation, owner: Owner, *, is_poison: bool) -> Decision:
+    """Decide about a canceled task that no node runs. If it has begun, it needs one for its ``finally`` blocks."""
+    by = head.request_by
+    if not head.starts or head.is_forced:
+        return Finish(canceled(by, known.now_ms, SKIPPED if head.starts else ""))
+    deadline_ms = None if head.ended_ms is None else head.ended_ms + CLEANUP_WAIT_MS
+    has_expired = deadline_ms is not None and known.now_ms >= deadline_ms
+    # The clean-up of a restored task could undo work that has succeeded after the backup.
+    if has_expired or is_poison or known.is_restored:
+        return Finish(canceled(by, known.now_ms, "its clean-up did not run: no node could run it"))
+    if known.can_run and not known.is_delayed:
+        return Assign(owner)
+    if head.cleanup_state is not None:
+        return Wait(deadline_ms) if known.is_committed else Finish(None)
+    if head.is_resumable:
+        # The retry of its parent goes by what the clean-up has done, so its end comes after that.
+        return Wait()
+    return Finish(replace(canceled(by, known.now_ms), is_cleaning_up=True))
 
 
 def _decide_ended(head: Head, known: Situation) -> Decision:

@@ -98,6 +98,8 @@ class Reasons:
             case "failed" if status.late_results and not status.is_final:
                 names = ", ".join(f"{name!r:.80}" for name in [*status.late_results][:NAMES_SHOWN])
                 return f"the result of {names} came late: `gossamer task retry {status.id}` continues with it"
+            case "canceled" if status.call_records.hold:
+                return f"its clean-up has yet to run: {status.call_records.hold}"
             case "retrying":
                 return f"an attempt failed, and the next one begins soon: {status.attempts[-1].error}"
             case "pending" if status.released is not None and status.released.next_ms is not None:
@@ -113,6 +115,8 @@ class Reasons:
         match state:
             case "paused" | "pending" | "recovering" if head.request == "pause":
                 return f"it was paused by {head.request_by}" if head.request_by else "it was paused"
+            case "canceled" if head.cleanup_state is not None:
+                return "its clean-up is running, or waits for an agent; `gossamer task cancel --force` skips it"
             case _ if head.is_held:
                 return head.left or "it is held, and is being replayed"
             case "processing" if head.held_child:

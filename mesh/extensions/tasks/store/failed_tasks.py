@@ -67,7 +67,7 @@ class FailedTasks:
         if len(candidates) <= count_max and sum(map(size_of, candidates)) <= bytes_max:
             return []
         heads = {header.key: decode_head(header.head) for header in candidates}
-        failed = [header for header in candidates if heads[header.key].state in ("failed", "canceled")]
+        failed = [header for header in candidates if heads[header.key].open_state in ("failed", "canceled")]
         failed.sort(key=lambda header: heads[header.key].ended_ms or 0, reverse=True)
         size = 0
         for count, header in enumerate(failed):
