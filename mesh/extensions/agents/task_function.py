@@ -16,7 +16,7 @@ from crdt.typed.differences import differences
 from crdt.typed.plain import plain
 from mesh.base.callbacks import log
 from mesh.base.durations import to_seconds
-from mesh.extensions.agents.digests import code_fingerprint
+from mesh.extensions.agents.fingerprints import Fingerprint, code_fingerprint
 from mesh.extensions.agents.parameters import Parameters
 from mesh.extensions.agents.records import TITLE_CHARS_MAX, Capability
 
@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
 RETRIES = 2  # attempts after the first one, by default
 KEEP_MAX_S = 1e11  # 3,000 years; longer times are capped
+NO_CODE = Fingerprint(b"", b"")
 
 
 class BaseTaskContext:
@@ -48,7 +49,7 @@ class TaskFunction:
     cron: Cron | None = None
     exclusive: bool = False
     arguments: Any = None
-    code: bytes = b""
+    code: Fingerprint = NO_CODE
 
 
 def declare(

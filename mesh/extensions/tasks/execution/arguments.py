@@ -13,6 +13,7 @@ from mesh.extensions.agents.digests import digest
 from mesh.extensions.agents.parameters import ArgumentsRefused, Parameters
 from mesh.extensions.agents.task_function import TaskFunction
 from mesh.extensions.tasks.journal import values
+from mesh.extensions.tasks.journal.call_records import CallRecords
 from mesh.extensions.tasks.journal.entries import NOTHING, encode
 
 EMPTY_DICT = b"\x80"  # in MessagePack
@@ -35,7 +36,9 @@ class _Default(msgspec.Struct, frozen=True, array_like=True):
     code: bytes
 
 
-def read_arguments(function: TaskFunction, given: bytes, stored_defaults: bytes | None) -> Arguments:
+def read_arguments(
+    function: TaskFunction, given: bytes, stored_defaults: bytes | None, calls: CallRecords
+) -> Arguments:
     """Return the arguments for ``function``. Raises ``ArgumentsRefused`` and ``ValueUnfit``."""
     parameters = function.parameters
     if not (parameters.defaults or parameters.has_structures or stored_defaults):
@@ -44,7 +47,7 @@ def read_arguments(function: TaskFunction, given: bytes, stored_defaults: bytes 
         return Arguments(given, is_filled=False, defaults=None)
     recorded = msgspec.msgpack.decode(stored_defaults, type=list[_Default]) if stored_defaults else []
     if recorded:
-        given = _with_former_defaults(function, given, recorded)
+        given = _with_former_defaults(function, given, recorded, calls)
     if parameters.has_structures:
         if given == bytes(NOTHING):
             given = EMPTY_DICT
@@ -58,7 +61,7 @@ def read_arguments(function: TaskFunction, given: bytes, stored_defaults: bytes 
         # A default that is no data, such as a connection, belongs to the code.
         with suppress(values.ValueUnfit):
             if keys not in known and all(isinstance(key, str | int) for key in keys):
-                new.append(_Default(keys, values.encode(value), digest(value), function.code))
+                new.append(_Default(keys, values.encode(value), digest(value), function.code.text))
     return Arguments(filled, filled is not given, encode(recorded + new) if new else None)
 
 
@@ -87,7 +90,7 @@ def _constant_fields(cls: type) -> dict[str, Any]:
     return {name: factory for name, factory in fields.items() if factory is None or isinstance(factory, type)}
 
 
-def _with_former_defaults(function: TaskFunction, given: bytes, recorded: list[_Default]) -> bytes:
+def _with_former_defaults(function: TaskFunction, given: bytes, recorded: list[_Default], calls: CallRecords) -> bytes:
     """Add the recorded defaults that have changed. The others stay unset, as ``exclude_unset`` needs."""
     parameters = function.parameters
     try:
@@ -96,7 +99,11 @@ def _with_former_defaults(function: TaskFunction, given: bytes, recorded: list[_
         # What had a default may be required now.
         changed = [default for default in recorded if default.keys[0] in parameters.names]
     else:
-        changed = [default for default in recorded if _has_changed(default, current, function.code)]
+        # Unless the code has changed, another default of a parameter is a setting of this machine, or an object that
+        # the program changes as it runs, such as a cache. A copy must replace neither.
+        code = calls.identify(*function.code)
+        may_change = (default for default in recorded if len(default.keys) > 1 or calls.identify(default.code) != code)
+        changed = [default for default in may_change if _has_changed(default, current)]
     named = parameters.by_name(values.decode(given))
     if not changed or not named.keys() <= set(parameters.names):
         return given
@@ -108,9 +115,5 @@ def _with_former_defaults(function: TaskFunction, given: bytes, recorded: list[_
         return given
 
 
-def _has_changed(default: _Default, current: dict[Keys, Any], code: bytes) -> bool:
-    # The fingerprint covers the defaults of parameters. With the same one, this is an object that the program changes
-    # as it runs, such as a cache, and a copy must not replace it.
-    if len(default.keys) == 1 and default.code == code:
-        return False
+def _has_changed(default: _Default, current: dict[Keys, Any]) -> bool:
     return default.keys in current and digest(current[default.keys]) != default.digest

@@ -31,6 +31,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from msgspec import Raw
 
 from mesh.core import function_threads as threads
+from mesh.extensions.agents.fingerprints import Fingerprint
 from mesh.extensions.agents.waiting import HOLDER, STEP_DEADLINE
 from mesh.extensions.tasks.execution.call_order import CallOrder
 from mesh.extensions.tasks.execution.detour import Detour
@@ -114,7 +115,7 @@ class Attempt:
         stalled: float | None,
         *,
         retries: int,
-        code: bytes,
+        code: Fingerprint,
         first: Attempt | None = None,
     ) -> None:
         status = own.journal.status
@@ -176,8 +177,9 @@ class Attempt:
         self.unsure = status.begun - status.outcomes.keys()  # each ``once`` that has begun and has no outcome
 
         # Replay.
-        self.replay_check = ReplayCheck(self.journal, code)
-        self._detour = Detour(status, code)
+        known_code = status.call_records.identify(*code)
+        self.replay_check = ReplayCheck(self.journal, known_code)
+        self._detour = Detour(status, known_code)
         self.is_replaying = bool(status.outcomes) or status.checkpoint is not None  # until new work begins
         self.unreached = status.frontier  # the last recorded operation; "" once the function has called it again
         self.is_standing = False  # a branch of a replay for the clean-up has come to new work

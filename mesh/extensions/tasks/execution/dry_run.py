@@ -49,7 +49,7 @@ async def dry_run(functions: Sequence[TaskFunction], status: Status, load: Load,
     given = await load(status.filled.get("", status.task.stored))
     defaults = None if status.defaults is None else await load(status.defaults)
     try:
-        arguments = read_arguments(function, given, defaults).encoded
+        arguments = read_arguments(function, given, defaults, status.call_records).encoded
     except (ArgumentsRefused, values.ValueUnfit) as refusal:
         return Verdict("held", f"the code here takes other arguments than it has: {refusal}")
     if not (status.outcomes or status.begun or status.questions):
@@ -58,7 +58,7 @@ async def dry_run(functions: Sequence[TaskFunction], status: Status, load: Load,
 
     status.request = NO_REQUEST
     status.overdue = None
-    status.call_records.start(function.code)
+    status.call_records.start(*function.code)
     own = DryOwnership(DryJournal(status, load))
     attempt = await _replay(function, arguments, own, node_class)
     if attempt.replay_check.differences and not attempt.replay_check.is_certain:

@@ -238,7 +238,7 @@ class Run:
         try:
             recorded = await self._load(self.status.filled.get("", self.status.task.stored))
             defaults = None if self.status.defaults is None else await self._load(self.status.defaults)
-            filled = read_arguments(function, recorded, defaults)
+            filled = read_arguments(function, recorded, defaults, self.status.call_records)
         except Fatal as expired:
             await self._finish(self._failed(expired))
             return
@@ -277,7 +277,8 @@ class Run:
             version=function.version,
             epoch=self.own.epoch,
             node=self._me,
-            code=function.code,
+            code=function.code.text,
+            tree=function.code.tree,
             keep_ms=function.offer.keep_ms,
         )
         # The epoch of an exclusive task is a fencing token. Until a majority has it, another owner could get it too.

@@ -43,9 +43,16 @@ class CallRecords:
     compensations: list[str] = field(default_factory=list)  # see ``on_retry``
     last_waits: frozenset[str] = frozenset()  # in which an earlier owner has left the task, until it advances
     waiting_code: bytes = b""  # the fingerprint of that owner's code
+    _codes: dict[bytes, bytes] = field(default_factory=dict)  # see ``identify``
 
-    def start(self, code: bytes) -> None:
-        """Note that a new owner runs ``code``."""
+    def identify(self, text: bytes, tree: bytes = b"") -> bytes:
+        """Return the one name of all fingerprints that share ``text`` or ``tree``, which is called ``code`` here."""
+        return self._codes.get(text) or self._codes.get(tree) or text
+
+    def start(self, text: bytes, tree: bytes) -> None:
+        """Note that a new owner runs the code with this fingerprint."""
+        code = self.identify(text, tree)
+        self._codes.update({part: code for part in (text, tree) if part})
         if code != self.code:
             self.hold = ""
         self.code = code

@@ -155,7 +155,8 @@ class Started(Entry, frozen=True, tag="began"):
     epoch: int = 0  # increases with each owner
     node: str = ""
     keep_ms: int = 0  # the ``keep`` option of that function
-    code: bytes = b""  # the fingerprint of its code
+    code: bytes = b""  # ``Fingerprint.text`` of its code
+    tree: bytes = b""  # and ``Fingerprint.tree``, which 0.4 lacks
 
 
 class StepCompleted(Entry, frozen=True, tag="step"):

@@ -1065,7 +1065,7 @@ class Status:
         text = self.retry_text if self.is_retried else start_text(entry.cause, self.released)
         self.epoch = (entry.epoch, entry.node)
         self.starts += 1
-        self.call_records.start(entry.code)
+        self.call_records.start(entry.code, entry.tree)
         self.key_obstacle = ""
         self.began_ms = self.began_ms or entry.at_ms
         self.version = entry.version or self.version or None

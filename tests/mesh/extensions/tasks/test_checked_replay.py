@@ -16,7 +16,8 @@ from gossamer import Agent, Fatal, Node, TaskCanceled, TaskContext, TaskOver, Us
 from gossamer.sim import World, survives
 from mesh.extensions.agents.cli.arguments import Input
 from mesh.extensions.agents.cli.schemas import Expected
-from mesh.extensions.agents.digests import OPAQUE, code_fingerprint, digest
+from mesh.extensions.agents.digests import OPAQUE, digest
+from mesh.extensions.agents.fingerprints import code_fingerprint
 from mesh.extensions.tasks.api.handle import signal_untyped
 from mesh.extensions.tasks.cli.task_check import check_task
 from mesh.extensions.tasks.execution.call_digests import digests_of, once_call
@@ -104,6 +105,7 @@ def release(shop: Shop, **changes: Any) -> Any:
         await ctx.ask(changes.get("text", "Refund 100?"), name="go")
         await ctx.once("refund", shop.do, -amount)
 
+    changes["build"] = len(changes)  # a text in a closure is no other code
     return order
 
 
@@ -182,15 +184,15 @@ def test_a_clean_up_after_a_deploy_refunds_no_other_amount(
 
 @pytest.mark.parametrize("is_held", [False, True])
 def test_a_cancel_refunds_although_the_open_question_was_reworded(shop: Shop, is_held: bool) -> None:
-    async def order(text: str, ctx: TaskContext) -> None:
+    async def order(text: str, build: int, ctx: TaskContext) -> None:
         try:
             # With a timer, the task is replayed right after the deploy.
             await asyncio.wait_for(ctx.ask(text, name="go"), 3600 if is_held else None)
         finally:
             await ctx.once("refund", shop.do, -100)
 
-    shop.start(partial(order, "Aprove?"))
-    shop.deploy(partial(order, "Approve?"))
+    shop.start(partial(order, "Aprove?", 1))
+    shop.deploy(partial(order, "Approve?", 2))
     assert ("it is held" in shop.task.reason) == is_held
     shop.world.run(shop.task.cancel())
     shop.settle()
@@ -198,11 +200,11 @@ def test_a_cancel_refunds_although_the_open_question_was_reworded(shop: Shop, is
 
 
 def test_the_reason_leads_to_the_fix_of_a_failed_once(shop: Shop) -> None:
-    async def order(text: str, ctx: TaskContext) -> int:
+    async def order(text: str, build: int, ctx: TaskContext) -> int:
         return await ctx.once("parse", int, text)
 
-    shop.start(partial(order, "typo"))
-    shop.deploy(partial(order, "7"))
+    shop.start(partial(order, "typo", 1))
+    shop.deploy(partial(order, "7", 2))
     shop.world.run(shop.task.retry())
     shop.settle()
     assert f"resolve {shop.task.id} parse --run-again" in shop.task.reason
@@ -440,6 +442,6 @@ def test_a_fingerprint_covers_the_module(tmp_path: Any, has_source: bool) -> Non
         (tmp_path / file).write_text(source)
         module: dict[str, Any] = {}
         exec(compile(source, str(tmp_path / file) if has_source else "<string>", "exec"), module)
-        return code_fingerprint(module["order"])
+        return code_fingerprint(module["order"]).tree
 
     assert fingerprint(1, "a.py") == fingerprint(1, "b.py") != fingerprint(20, "a.py")
