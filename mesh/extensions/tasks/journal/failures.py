@@ -23,6 +23,7 @@ import msgspec
 from crdt.compat import present_path
 from mesh.base.error_texts import leaves, message_of, summary
 from mesh.compat.stored_names import stored_module
+from mesh.extensions.tasks.journal.http_responses import Response, describe_headers, describe_response, rebuild_response
 
 TEXT_CHARS_MAX = 3000
 TEXT_BYTES_MAX = 6000  # leaves space for the details where a character takes four bytes
@@ -84,6 +85,7 @@ class _Object(msgspec.Struct, array_like=True):
     attributes: dict[str, Any] = {}
     text: Any = None
     shown: Any = None
+    response: Response | None = None
 
 
 class _Limits(NamedTuple):
@@ -213,6 +215,11 @@ class _Recorder:
             record.message = self.value(message, depth)
         if self._limits.items:
             record.attributes = {name: self.value(value, depth + 1) for name, value in attributes.items()}
+            if headers := describe_headers(error):
+                record.attributes["headers"] = [
+                    "outline",
+                    _Object([_name(type(error.headers))], False, response=headers),
+                ]
             record.cause = self._chained(error.__cause__, depth)
             if not error.__suppress_context__:
                 record.context = self._chained(error.__context__, depth)
@@ -314,6 +321,7 @@ class _Recorder:
             outline.truth = bool(thing)
         if with_attributes:
             with suppress(Exception):
+                outline.response = describe_response(thing, self._message, self._limits.chars)
                 public = [(name, value) for name, value in _attributes(thing).items() if not name.startswith("_")]
                 for name, value in public[: self._limits.items]:
                     is_scalar = value is None or isinstance(value, (*_SCALAR_BASES, Enum))
@@ -472,6 +480,13 @@ class _Builder:
                 return of_own_class
         return Exception(message)
 
+    def _object(self, outline: _Object) -> Any:
+        if outline.response is not None:
+            with suppress(Exception):
+                attributes = {name: self.value(value) for name, value in outline.attributes.items()}
+                return rebuild_response(outline.response, attributes)
+        return RecordedObject(outline, self.value)
+
     def value(self, value: Any) -> Any:
         if not isinstance(value, list):
             return value
@@ -490,7 +505,7 @@ class _Builder:
             case ["class", [module, qualified], outline]:
                 return _loaded_class(module, qualified) or self.value(outline)
             case ["outline", outline]:
-                return RecordedObject(msgspec.convert(outline, _Object), self.value)
+                return self._object(msgspec.convert(outline, _Object))
             case ["object", name, attributes, *texts]:
                 # An older form of an outline, without the module of its class and without its truth.
                 outline = _Object([_Name("", name)], True, True, attributes, *texts)

@@ -6,6 +6,7 @@ import asyncio
 import builtins
 import errno
 import gc
+import io
 import json
 import ssl
 import subprocess
@@ -16,6 +17,7 @@ from datetime import date
 from decimal import Decimal
 from http import HTTPStatus
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import aiohttp
@@ -241,8 +243,40 @@ def test_an_httpx_error_keeps_the_status_of_its_response() -> None:
     found = again(error)
     assert (type(found), str(found), found.response.status_code) == (type(error), str(error), 404)
     assert b"hunter2" not in describe(error).details
-    with pytest.raises(AttributeError, match="read it inside the step"):
-        found.response.json()
+
+
+@pytest.mark.parametrize("library", ["httpx", "requests"])
+@pytest.mark.parametrize("size", [1, 200_000])
+def test_an_http_error_keeps_headers_and_body(library: str, size: int) -> None:
+    module = pytest.importorskip(library)
+    headers, body = {"Retry-After": "7", "Set-Cookie": "hunter2"}, b'{"code": "%b"}' % (b"x" * size)
+    if library == "httpx":
+        response = module.Response(409, headers=headers, content=body, request=module.Request("GET", "http://a/b"))
+    else:
+        response = module.Response()
+        response.status_code, response.url, response.raw = 409, "http://a/b", io.BytesIO(body)
+        response.headers.update(headers)
+        assert response.content
+    error = raised(response.raise_for_status)
+    found = again(again(error)).response
+    assert (found.status_code, found.headers["retry-after"], found.json()) == (409, "7", response.json())
+    assert (found.text, str(found.url)) == (response.text, "http://a/b")
+    assert b"hunter2" not in describe(error).details
+
+
+def test_a_body_that_is_too_large_cannot_be_read_in_part() -> None:
+    httpx = pytest.importorskip("httpx")
+    response = httpx.Response(500, content=Random(0).randbytes(20_000), request=httpx.Request("GET", "http://a"))
+    found = again(raised(response.raise_for_status)).response
+    assert found.status_code == 500
+    with pytest.raises(httpx.ResponseNotRead):
+        found.json()
+
+
+def test_an_aiohttp_error_keeps_the_headers_of_its_response() -> None:
+    request = aiohttp.RequestInfo("http://a", "GET", {}, "http://a")
+    error = aiohttp.ClientResponseError(request, (), status=429, headers=CIMultiDict({"Retry-After": "7"}))
+    assert again(error).headers["retry-after"] == "7"
 
 
 def test_leaves_and_chain() -> None:
