@@ -138,7 +138,7 @@ class Attempt:
 
         # Its operations.
         self.names = Names()
-        self.errors = Errors()
+        self.errors = Errors(status)
         self.activity = Activity()
         self.reuse = NameReuse(self.names)
         self.forgotten = ForgottenCalls()

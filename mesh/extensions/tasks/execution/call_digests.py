@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import inspect
 from collections import deque
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -31,7 +32,24 @@ def once_call(function: Callable[..., Any], arguments: Sequence[Any], named: Map
     labeled = {f"argument {position}": value for position, value in enumerate(arguments, 1)}
     labeled |= {f"argument {positions.get(name, name)}": value for name, value in named.items()}
     target = str(getattr(function, "__name__", ""))[:STEP_CHARS_MAX]
-    return CallDigested("", "once", digests_of(labeled), target)
+    return CallDigested("", "once", digests_of(labeled), target, bound=b"" if labeled else _bound_digest(function))
+
+
+def _bound_digest(function: Callable[..., Any]) -> bytes:
+    """A function without arguments may have them in its closure. Objects are left out, since they change."""
+    bound = list(getattr(function, "__defaults__", None) or ())
+    for cell in getattr(function, "__closure__", None) or ():
+        with suppress(ValueError):  # the variable has no value yet
+            bound.append(cell.cell_contents)
+    return digest([value for value in bound if type(value) in SCALARS])
+
+
+def identity_of(call: CallDigested) -> Hashable:
+    """Return what two calls of ``once`` share if they have the same function and arguments, or None if unknown."""
+    arguments = {value for path, value in call.digests.items() if path != ARGUMENT_LIST}
+    if call.kind != "once" or call.target in ("", "<lambda>") or arguments == {OPAQUE}:
+        return None
+    return call.target, call.bound, frozenset(call.digests.items())
 
 
 def _positions_of(function: Callable[..., Any]) -> dict[str, int]:

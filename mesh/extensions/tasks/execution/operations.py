@@ -197,6 +197,7 @@ class Step:
             failed += 1
             await self._record_failed_try(error, pause_s)
             await attempt.end_calls(operation, error)
+            attempt.replay_check.expect_again(operation.names)
             attempt.names.release(operation)
             await self._pause(pause_s)
 

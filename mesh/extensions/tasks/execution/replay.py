@@ -413,7 +413,11 @@ class Errors:
     would take the other path as well. It is *unused* if nothing recorded follows from it, and can then be cleared.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, status: Status) -> None:
+        # A replay that fails early does not see what has followed from an error. These positions are before that.
+        is_open = status.frontier and status.frontier not in status.outcomes and status.frontier not in status.cancelled
+        positions = (outcome.position for outcome in status.outcomes.values())
+        self._followed_before = status.count + 1 if is_open else max(positions, default=0)
         self.unseen: dict[str, None] = {}  # steps and waits for children whose failure is recorded, and not raised yet
         self.unused_cancels: set[str] = set()  # recorded in this attempt, and no new work has begun since
         self._newest_number = 0
@@ -547,7 +551,14 @@ class Errors:
         pause_s = pause_after(status.tries + 1, RETRY_S, RETRY_MAX_S, rng)
         # The timeout of a question stays. Otherwise each attempt would ask again, and accept a late answer.
         cleared = [cause.operation for cause in causes if cause.kind != "question" and self._is_unused(cause, chain)]
+        cleared = [operation for operation in cleared if not self._was_followed(operation, status)]
         return AttemptFailed(text, now_ms, now_ms + int(pause_s * 1000), bounded_names(cleared), step, trace)
+
+    def _was_followed(self, operation: str, status: Status) -> bool:
+        """Return whether an earlier run has recorded further calls behind the failure or cancel of ``operation``."""
+        outcome = status.outcomes.get(operation)
+        position = status.cancel_positions.get(operation) or (outcome and outcome.position)
+        return position is not None and position < self._followed_before
 
     def _involved_in(self, error: BaseException, chain: Collection[int]) -> list[Raised]:
         """Return the errors that led to ``error``, and the cancels that came with them, in their order."""

@@ -1,6 +1,6 @@
 """Compares the calls of a replay with the recorded ones, and decides whether the task is held.
 
-A task is held in five cases:
+A task is held in seven cases:
 
 1. Other code makes a recorded ``once``, question or child with other arguments. An argument that also differs between
    two runs of the same code, such as a time, is only reported. So the first difference leads to a second replay.
@@ -8,6 +8,8 @@ A task is held in five cases:
 3. A new ``once`` would get the arguments of a recorded one that got others in this replay, as in a loop over a set.
 4. A new question without a name would take the place of an answered one of other code. It may have been reworded.
 5. A retry comes to the block of a lock that has results, and another caller has had the lock. ``leases`` finds that.
+6. A new ``once`` has the function and the arguments of a completed one that was not called, whatever the code.
+7. A new ``once`` would follow an answer to other data than two replays in a row have shown, whatever the code.
 
 A child counts as a ``once``. After a difference the replay continues up to its first new work, so that two replays are
 enough for any number of calls.
@@ -15,16 +17,20 @@ enough for any number of calls.
 
 from __future__ import annotations
 
+from collections.abc import Hashable
+
 from msgspec.structs import replace
 
 from mesh.base.loggers import escaping_logger
 from mesh.extensions.agents.digests import digest
+from mesh.extensions.tasks.execution.call_digests import identity_of
 from mesh.extensions.tasks.execution.replay import Operation, bounded_names
 from mesh.extensions.tasks.journal.call_records import differing
 from mesh.extensions.tasks.journal.entries import Answered, CallDiffered, CallDigested, CallKind
 from mesh.extensions.tasks.journal.interface import Journal
 
 SHOWN_MAX = 3  # calls in a reason, and paths for each
+DATA_PATHS = ("data", "the items of data")  # the beginnings of the paths in the data of a question
 KINDS: dict[CallKind, str] = {"once": "`once`", "question": "question", "child": "child"}
 
 log = escaping_logger("gossamer.tasks")
@@ -33,6 +39,10 @@ log = escaping_logger("gossamer.tasks")
 def title_of(call: CallDigested) -> str:
     """Return how messages name a recorded call."""
     return f"the {KINDS[call.kind]} {call.name!r:.200}"
+
+
+def _difference(call: CallDigested, paths: set[str]) -> str:
+    return f"{title_of(call)} differs from the recorded call in {', '.join(sorted(paths)[:SHOWN_MAX])}"
 
 
 class ReplayCheck:
@@ -56,6 +66,11 @@ class ReplayCheck:
         self._position = 0  # of the latest outcome that this replay has come to
         # The recorded calls that got other arguments, with the paths of those; by each such path and its old digest.
         self._displaced: dict[tuple[str, bytes], list[tuple[CallDigested, set[str]]]] = {}
+        # Each recorded ``once`` that this replay has not called, by its function and arguments.
+        self._uncalled: dict[Hashable, set[str]] = {}
+        self.expect_again(list(journal.status.call_records.expected))
+        # The questions that got other data, each as this replay and as the one before it has asked it.
+        self._other_data: dict[str, tuple[CallDigested, CallDiffered | None]] = {}
 
     @property
     def summary(self) -> str:
@@ -75,6 +90,13 @@ class ReplayCheck:
         return name in status.begun or name in status.questions or name in status.child_records
 
     # -- recorded calls ----------------------------------------------------------------------------------------------
+
+    def expect_again(self, names: list[str]) -> None:
+        """Note that a new run of a function has yet to repeat these operations."""
+        expected = self._journal.status.call_records.expected
+        for name in names:
+            if name in expected and (identity := identity_of(expected[name].entry)):
+                self._uncalled.setdefault(identity, set()).add(name)
 
     def compare(self, operation: Operation) -> None:
         """Note that the function calls ``operation``, and compare its arguments if they are recorded."""
@@ -98,9 +120,13 @@ class ReplayCheck:
         record = records.by_name.get(name)
         if record is None or record.entry.kind != call.kind:
             return
+        if self._uncalled:
+            self._uncalled.get(identity_of(record.entry), set()).discard(name)
         paths = differing(record.entry.digests, call.digests)
         if not paths:
             return
+        if call.kind == "question":
+            self._other_data.setdefault(name, (call, record.last))
 
         for path in paths:
             self._displaced.setdefault((path, record.entry.digests[path]), []).append((record.entry, paths))
@@ -109,8 +135,7 @@ class ReplayCheck:
         changed = paths - varying
         if varying != record.varying or (changed and not is_second_run):
             self._journal.add(CallDiffered(name, call.digests))
-        shown = ", ".join(sorted(changed or paths)[:SHOWN_MAX])
-        text = f"{title_of(record.entry)} differs from the recorded call in {shown}"
+        text = _difference(record.entry, changed or paths)
         if changed:
             self.differences.append(text)
             self.is_certain |= is_second_run
@@ -162,9 +187,35 @@ class ReplayCheck:
         if operation.call is None or not self.is_new(operation):
             return []
         if operation.call.kind != "question":
-            return self._missing_effects()
+            return self._missing_effects() or self._skipped_twins(operation.call)
         has_name = operation.call.digests["text"] != digest(operation.name)
         return [] if has_name else list(filter(self._may_be_reworded, self.missing()))
+
+    def _skipped_twins(self, call: CallDigested) -> list[CallDigested]:
+        """Return each completed ``once`` that ``call`` would repeat, unless a finished step or a checkpoint has it."""
+        status = self._journal.status
+        expected = status.call_records.expected
+        names = sorted(self._uncalled.get(identity_of(call), ())) if self._uncalled else ()
+        twins = (expected[name].entry for name in names if name in expected and not status.has_failed(name))
+        return [twin for twin in twins if not any(step in status.outcomes for step in twin.steps)]
+
+    def judge_answers(self, *, with_open: bool = False) -> None:
+        """Add a difference for each answered question whose data differ from the record, unless they vary."""
+        status = self._journal.status
+        for name, (call, last) in list(self._other_data.items()):
+            record = status.call_records.by_name.get(name)
+            if record is None or not (with_open or status.answer_to(name)):
+                continue
+            del self._other_data[name]
+            paths = {path for path in differing(record.entry.digests, call.digests) if path.startswith(DATA_PATHS)}
+            if not paths:
+                continue
+            alike = set() if last is None else paths - differing(last.digests, call.digests)
+            is_doubted = not alike and not (last and last.is_doubted)
+            self._journal.add(CallDiffered(name, call.digests, is_doubted))
+            if alike or is_doubted:
+                self.differences.append(_difference(record.entry, alike or paths))
+                self.is_certain |= bool(alike)
 
     def _may_be_reworded(self, call: CallDigested) -> bool:
         """Return whether ``call`` is an answered question without a name, at whose place the replay may be."""
@@ -176,7 +227,10 @@ class ReplayCheck:
         return outcome.position > self._position or any(call.name in calls for calls in status.calls.values())
 
     def judge(self, operation: Operation) -> None:
-        """Add a difference if the new ``operation`` may repeat a recorded call."""
+        """Add a difference if the new ``operation`` may repeat a recorded call, or follow a misleading answer."""
+        has_effect = operation.call is not None and operation.call.kind != "question"
+        if has_effect and not operation.is_cleanup and not operation.is_in_once:
+            self.judge_answers()
         if difference := self._objection_to(operation):
             self.differences.append(difference)
             self.is_certain = True

@@ -24,6 +24,7 @@ class CallRecord:
     code: bytes
     seen: dict[bytes, Digests]  # the last digests, by the fingerprint of the code
     varying: frozenset[str] = frozenset()  # the paths that have differed between two runs of the same code
+    last: CallDiffered | None = None
 
     def varying_with(self, code: bytes, digests: Digests) -> frozenset[str]:
         """Return what ``varying`` is after a run of ``code`` that has these digests."""
@@ -68,6 +69,7 @@ class CallRecords:
             record = self.by_name[entry.name]
             record.varying = record.varying_with(self.code, entry.digests)
             record.seen[self.code] = entry.digests
+            record.last = entry
 
     def accept(self) -> None:
         """Let the calls of the next replay count as the recorded ones."""

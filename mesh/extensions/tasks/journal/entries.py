@@ -211,6 +211,7 @@ class CallDigested(Entry, frozen=True, tag="digested"):
     target: str = ""  # the name of its function or task
     steps: tuple[str, ...] = ()  # that enclose it
     handles_error: bool = False  # it was called while an exception was being handled
+    bound: bytes = b""  # for a ``once`` without arguments, a digest of the scalars in the closure of its function
 
 
 class CallDiffered(Entry, frozen=True, tag="differed"):
@@ -218,6 +219,7 @@ class CallDiffered(Entry, frozen=True, tag="differed"):
 
     name: str
     digests: dict[str, bytes]
+    is_doubted: bool = False  # the replay ends, so that the next one shows whether they vary between runs
 
 
 class Sampled(Entry, frozen=True, tag="sampled"):

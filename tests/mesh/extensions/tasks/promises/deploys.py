@@ -13,6 +13,7 @@ from dataclasses import replace
 from itertools import count
 from random import Random
 from typing import Any
+from zlib import crc32
 
 from gossamer import Agent, Fatal, TaskContext
 from tests.mesh.extensions.tasks.promises.program import Data, data, walk
@@ -122,13 +123,16 @@ class Bank:
         self.misled: list[str] = []  # work that has followed from an effect with another amount
         self.retried: set[int] = set()
         self.events = 0
+        self.build = 0  # of the release that ran last
 
     def agent(self, release: Release) -> Agent:
         agent = Agent("shop")
+        build = crc32(repr(release).encode())  # a text in a closure is no other code
 
         @agent.task("order", retries=0)
         async def order(ctx: TaskContext, number: int) -> list[str]:
             wrong: list[str] = []
+            self.build = build
             await Order(self, agent, ctx, number).run(release.calls, 100, release.fee, wrong)
             return wrong
 
