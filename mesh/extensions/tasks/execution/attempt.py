@@ -960,7 +960,7 @@ class Attempt:
         if self.leases is not None:
             self.leases.on_checkpoint()
         for order in self._open_orders():
-            order.pace.checkpoint()
+            order.on_checkpoint()
 
     # -- outcomes ----------------------------------------------------------------------------------------------------
 

@@ -22,14 +22,15 @@ from math import inf
 from typing import Any, NamedTuple
 
 from mesh.base.loggers import escaping_logger
-from mesh.extensions.tasks.execution.pace import Pace
+from mesh.extensions.tasks.execution.pace import TICKS_MAX, Pace, is_same_delay
 from mesh.extensions.tasks.execution.replay import POLL_S, Operation, ReplayDeadline
 from mesh.extensions.tasks.execution.scheduler import Scope, Timer
-from mesh.extensions.tasks.journal.entries import CANCEL, AnyEntry, Called, Cancelled, Cleared, Paced
+from mesh.extensions.tasks.journal.entries import CANCEL, AnyEntry, Called, Cancelled, Cleared, Paced, TimersPassed
 from mesh.extensions.tasks.journal.interface import Journal
 
 BRANCHES_MAX = 1000  # whose last timer is remembered
 CLEANUP_TIMERS_MAX = 8  # of each of them
+PASSED_MIN_MS = 1000  # a shorter timer outside of calls is not worth an entry
 LOGGED_S = 60.0  # a longer wait is logged, since the task seems to hang meanwhile
 
 log = escaping_logger("gossamer.tasks")
@@ -69,6 +70,9 @@ class CallOrder:
         self._just_fired: dict[int, None] = {}  # the times of the recorded timers to which the function still reacts
         self._cancelled_by: dict[Operation, tuple[int, ...]] = {}  # the same for calls that are slow to end
         self._last_timers: dict[asyncio.Task[Any], list[int]] = {}  # the times of those that may end each branch
+        # The delays of timers outside of calls, as in ``TimersPassed``. The next try of a step waits for them again.
+        self._new_passed: list[int] = []
+        self._passed = {} if step else {after: list(delays) for after, delays in status.passed_timers.items()}
 
         # This run.
         self._last_outcome = ""  # the operation whose outcome the function saw last
@@ -122,6 +126,9 @@ class CallOrder:
         if is_recorded:
             # The call may follow from a timer.
             self._record_pace()
+            if self._new_passed:
+                self._add(TimersPassed(self._place(), self._new_passed))
+        self._new_passed = []
         self.pace.begin(name, self._loop.time())
         self.advance()
         if not is_overlapping:
@@ -183,6 +190,8 @@ class CallOrder:
         self.advance()
 
     def on_timer_fired(self, timer: Timer) -> None:
+        if not self._open and not self._step and timer.start.delay_ms >= PASSED_MIN_MS:
+            self._note_passed(timer)
         at_ms = self.pace.fired(timer.start, timer.branch, self._loop.time())
         if at_ms is not None:
             if not self._just_fired:
@@ -208,11 +217,40 @@ class CallOrder:
 
     def next_timer(self) -> Timer | None:
         """Return the timer that has to fire before the next outcome, if there is one."""
-        return self.pace.next_timer(self.scope.timers)
+        return self.pace.next_timer(self.scope.timers) or self._passed_timer()
+
+    def _place(self) -> str:
+        """Return the ``after`` of a ``TimersPassed``."""
+        status = self._journal.status
+        outcome = status.outcomes.get(self._last_outcome)
+        return self._last_outcome if outcome is not None and outcome.position > status.checkpoint_position else ""
+
+    def _passed_timer(self) -> Timer | None:
+        """Return the pending timer that has fired at this place in an earlier run."""
+        delays = self._passed.get(self._place())
+        if self._open or not delays:
+            return None
+        timers = [timer for timer in self.scope.timers() if timer.start.delay_ms >= PASSED_MIN_MS]
+        sleeps = [timer for timer in timers if getattr(timer.callback, "__module__", "") == "asyncio.futures"]
+        same = (timer for timer in timers if is_same_delay(timer.start.delay_ms, delays[0]))
+        # A pause with jitter has another delay in each run.
+        return next(same, sleeps[0] if len(sleeps) == 1 else None)
+
+    def _note_passed(self, timer: Timer) -> None:
+        if delays := self._passed.get(self._place()):
+            del delays[0]
+        elif len(self._new_passed) < TICKS_MAX:
+            self._new_passed.append(timer.start.delay_ms)
+
+    def on_checkpoint(self) -> None:
+        """Note that a replay skips all that came before."""
+        self.pace.checkpoint()
+        self._new_passed = []
+        self._passed.clear()
 
     def advance(self) -> None:
         """Fire that timer when the function is idle."""
-        if self.pace.is_replaying and not self._is_advancing:
+        if (self.pace.is_replaying or self._passed.get(self._place())) and not self._is_advancing:
             self._is_advancing = True
             self.scope.scheduler.when_idle(self._advance)
 
@@ -295,6 +333,7 @@ class CallOrder:
         """Stop holding outcomes back in this run."""
         self._missing.clear()
         self.pace.forget()
+        self._passed.clear()
         self._release()
 
     def _release(self) -> None:

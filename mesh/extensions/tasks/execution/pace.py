@@ -285,6 +285,9 @@ def _is_same(start: TimerStart, fired: FiredTimer) -> bool:
         return any(abs(due_ms - fired.at_ms) <= NEAR_MS for due_ms in due_times)
     if start.outcome_ms > fired.outcome_ms:
         return False
-    # ``asyncio.timeout`` passes a deadline, so its delay is short by the time that has gone by since it read the clock.
-    slack_ms = min(1 + start.delay_ms // 50, NEAR_MS // 4)
-    return any(abs(start.delay_ms - delay_ms) <= slack_ms for delay_ms in (fired.delay_ms, fired.first_delay_ms))
+    return is_same_delay(start.delay_ms, fired.delay_ms) or is_same_delay(start.delay_ms, fired.first_delay_ms)
+
+
+def is_same_delay(delay_ms: int, recorded_ms: int) -> bool:
+    """``asyncio.timeout`` passes a deadline, so its delay is short by the time since it has read the clock."""
+    return abs(delay_ms - recorded_ms) <= min(1 + delay_ms // 50, NEAR_MS // 4)

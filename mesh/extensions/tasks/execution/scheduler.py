@@ -91,9 +91,10 @@ class TimerListener(Protocol):
 class Timer:
     """A pending timer of a function. ``branch`` has started it, and ``when`` is the loop time at which it is due."""
 
-    __slots__ = ("branch", "context", "handle", "is_cleanup", "order", "run", "start", "when")
+    __slots__ = ("branch", "callback", "context", "handle", "is_cleanup", "order", "run", "start", "when")
 
     branch: asyncio.Task[Any] | None
+    callback: Callable[..., object]
     context: Context
     handle: asyncio.TimerHandle
     is_cleanup: bool  # its branch was handling an exception
@@ -149,6 +150,7 @@ class Scope:
         loop = self.scheduler.loop
         timer = Timer()
         timer.when = when
+        timer.callback = callback
         timer.start = self.clock.start_timer(when - delay, delay)
         timer.order = (timer.start.due_ms, next(self._numbers))
         timer.branch = asyncio.current_task(loop)
@@ -178,6 +180,10 @@ class Scope:
     def fire_early(self, timer: Timer) -> None:
         """Run the callback of ``timer`` now."""
         timer.handle.cancel()
+        owner: Any = getattr(timer.callback, "__self__", None)
+        if type(owner).__module__.startswith("anyio.") and hasattr(owner, "deadline"):
+            # A cancel scope compares its deadline with the clock, and would start its timer again.
+            timer.run = lambda: setattr(owner, "deadline", self.scheduler.loop.time())
         timer.context.run(self._fire, timer)
 
     def _fire(self, timer: Timer) -> None:

@@ -509,6 +509,13 @@ class Paced(Entry, frozen=True, tag="pace"):
     cleared: list[int] = []  # the times of earlier timers that no longer count
 
 
+class TimersPassed(Entry, frozen=True, tag="timers passed"):
+    """Timers of asyncio with these delays have fired while no call was open, after the outcome of ``after``."""
+
+    after: str  # "" if there was none since the start or the last checkpoint
+    delays_ms: list[int]
+
+
 class Cleared(Entry, frozen=True, tag="cleared"):
     """An earlier entry no longer counts. ``what`` is one of these:
 
@@ -742,6 +749,7 @@ AnyEntry: TypeAlias = (
     | Checkpoint
     | StateChanged
     | Paced
+    | TimersPassed
     | Overdue
     | Busy
     | BackingOff

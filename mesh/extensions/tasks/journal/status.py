@@ -83,6 +83,7 @@ from mesh.extensions.tasks.journal.entries import (
     Submitted,
     TimedOut,
     TimerFired,
+    TimersPassed,
     TimerStarted,
     TryFailed,
     is_unnamed,
@@ -195,7 +196,7 @@ class Status:
     ``defaults``, ``call_records``, ``cancel_positions``, ``checkpoint_position``,
     ``is_withheld``, ``onces``, ``results``, ``is_key_settled``, ``key_obstacle``, ``may_lose_key``,
     ``emitting``, ``void_tries``, ``open_state``, ``is_finished``, ``is_cleaning_up``, ``cleanup_calls``,
-    ``is_spared``.
+    ``is_spared``, ``passed_timers``, ``patches``, ``reopened``.
     """
 
     id: str
@@ -221,6 +222,7 @@ class Status:
     cancel_positions: dict[str, int] = field(default_factory=dict)  # of those entries
     calls: dict[str, dict[str, Called]] = field(default_factory=dict)  # by step and operation, since the checkpoint
     paces: dict[str, Paced] = field(default_factory=dict)  # by step, with all its entries merged into one
+    passed_timers: dict[str, list[int]] = field(default_factory=dict)  # see ``TimersPassed``
     frontier: str = ""  # the last operation recorded since the checkpoint; a replay has caught up when it calls this
     begun: set[str] = field(default_factory=set)  # each ``once`` that may have run
     once_epochs: dict[str, int] = field(default_factory=dict)  # of the owner that began each of them
@@ -802,6 +804,8 @@ class Status:
                 self._add_call(entry)
             case Paced():
                 self._on_paced(entry)
+            case TimersPassed():
+                self.passed_timers.setdefault(entry.after, []).extend(entry.delays_ms)
             case Cleared():
                 self._on_cleared(entry)
             case Leased():
@@ -1301,6 +1305,7 @@ class Status:
         self._reset_lost_owners()
         # A replay continues from the checkpoint, so it would wait in vain for the calls before it.
         self.calls = {}
+        self.passed_timers.clear()
         self.frontier = ""
         # Unnamed waits are counted anew from here. A later sleep would find the outcome of an earlier one under its
         # name, and end at once. A wait that is still open keeps its name, unless that is a position (format 2).
@@ -1315,6 +1320,8 @@ class Status:
 
         With ``with_children``, the waits for children among them are repeated too.
         """
+        # A timeout may have led to the failure. If it fired at once, the work that it limits could never succeed.
+        self.passed_timers.clear()
         for operation in operations:
             if operation.startswith(LOST_LEASE):
                 self._forget_block(int(operation.removeprefix(LOST_LEASE)))
