@@ -70,7 +70,7 @@ CORES = (
     "mesh/extensions/tasks/scheduling/candidates.py",
     "mesh/extensions/tasks/scheduling/decisions.py", "mesh/extensions/tasks/scheduling/queue.py",
     "mesh/extensions/tasks/execution/replay.py",
-    "mesh/extensions/tasks/execution/pace.py",
+    "mesh/extensions/tasks/execution/pace.py", "mesh/extensions/tasks/execution/position.py",
     "mesh/compat/format_2/records.py",
     *(f"mesh/extensions/archive/{each}.py" for each in ("errors", "interface", "items", "columns", "sql")),
     "mesh/base/adapter_errors.py", "mesh/extensions/archive/config.py", "mesh/extensions/audit/config.py",

@@ -40,6 +40,7 @@ from mesh.extensions.tasks.execution.name_reuse import NameReuse
 from mesh.extensions.tasks.execution.new_calls import admit_call
 from mesh.extensions.tasks.execution.ownership import Ownership
 from mesh.extensions.tasks.execution.pace import SAME_MS
+from mesh.extensions.tasks.execution.position import ReplayPosition
 from mesh.extensions.tasks.execution.replay import STEP_CHARS_MAX, Activity, Errors, Interruption, Names, Operation
 from mesh.extensions.tasks.execution.replay_check import ReplayCheck
 from mesh.extensions.tasks.execution.scheduler import Scheduler, Scope
@@ -180,6 +181,7 @@ class Attempt:
         known_code = status.call_records.identify(*code)
         self.replay_check = ReplayCheck(self.journal, known_code)
         self._detour = Detour(status, known_code)
+        self.position = ReplayPosition(status)
         self.is_replaying = bool(status.outcomes) or status.checkpoint is not None  # until new work begins
         self.unreached = status.frontier  # the last recorded operation; "" once the function has called it again
         self.is_standing = False  # a branch of a replay for the clean-up has come to new work
@@ -718,6 +720,7 @@ class Attempt:
             self.cut_calls.add(name)
         self.activity.change(operation, is_open=True)
         self._detour.on_call(name)
+        self.position.on_call(name)
         if name == self.unreached:
             self.unreached = ""
         self._extend_replay()
@@ -957,6 +960,7 @@ class Attempt:
 
     def on_checkpoint(self) -> None:
         """Note that a new checkpoint is recorded."""
+        self.position.arrive()
         if self.leases is not None:
             self.leases.on_checkpoint()
         for order in self._open_orders():
@@ -1035,6 +1039,7 @@ class Attempt:
             await self._let_cancel_arrive(operation)
         elif self.status.is_spared(operation.name) and operation.parent is None:
             self.spared = operation.name
+        self.position.on_outcome(outcome.position)
         order.saw(operation)
         self.errors.saw(operation)
 

@@ -37,6 +37,7 @@ from mesh.extensions.tasks.journal.entries import (
     PRIORITIES,
     TIMER,
     CallDigested,
+    Patched,
     Priority,
     StepTry,
 )
@@ -83,6 +84,7 @@ class TaskContext(BaseTaskContext):
         self.epoch: int = attempt.own.epoch
         self._restored = restored
         self._is_restored_read = False
+        self._patches = dict(status.patches)
 
     @property
     def restored(self) -> Any:
@@ -388,6 +390,27 @@ class TaskContext(BaseTaskContext):
 
         return self._operate(make_name, work)
 
+    def patched(self, name: str) -> Coroutine[Any, Any, bool]:
+        """Return whether this task follows the change ``name``: ``if await ctx.patched("tax"): …``.
+
+        It is false for a task that had passed this place before the call was deployed. The result is recorded, so each
+        later call with this ``name`` gets the same one.
+        """
+        attempt = self._attempt
+        if not isinstance(name, str) or not name:
+            raise TypeError(f"the name of a patch is a text that is not empty, not {name!r:.80}")
+
+        async def decide(operation: Operation) -> bool:
+            if name not in self._patches:
+                is_patched = not attempt.position.is_behind
+                # Entries keep their order, so nothing that follows from the result is recorded without it.
+                attempt.add(Patched(name, is_patched))
+                self._patches[name] = is_patched
+            return self._patches[name]
+
+        result = self._operate(_unnamed, decide)
+        return result if attempt.is_plain else _Answer(result, "patched")
+
     def checkpoint(self, value: Any, replicas: int = 2, *, strict: bool = False) -> Coroutine[Any, Any, int]:
         """Save ``value`` as the point from which a long loop continues. ``restored`` has the last saved value.
 
@@ -435,7 +458,7 @@ class TaskContext(BaseTaskContext):
         def make_name() -> str:
             if name is not None:
                 return attempt.names.use(name, STEP.get(), is_timer=True)
-            return attempt.names.sleep(round(duration * 1000), STEP.get(), place, attempt.status)
+            return attempt.names.sleep(round(duration * 1000), STEP.get(), place, attempt.status, attempt.position.seen)
 
         return self._operate(make_name, lambda operation: operations.sleep(attempt, operation, duration, place))
 

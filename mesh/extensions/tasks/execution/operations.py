@@ -745,6 +745,8 @@ async def checkpoint(attempt: Attempt, operation: Operation, raw: bytes) -> int:
         entry = Checkpoint(Raw(raw), attempt.reuse.take(), signals=signals)
     copies = await attempt.write(operation, entry, with_grace=True)
     await attempt.resume(operation)
-    if not is_replay:
+    if is_replay:
+        attempt.position.on_outcome(attempt.status.checkpoint_position)
+    else:
         attempt.on_checkpoint()
     return copies

@@ -5,6 +5,7 @@ The shell in ``attempt`` reports what the function does, and carries out what fo
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Collection, Coroutine, Iterable
 from dataclasses import dataclass, field
@@ -202,6 +203,7 @@ class Names:
         self._wait_counts: dict[str, int] = {}  # by prefix
         self._recorded_samples: dict[str, RecordedSamples] = {}  # by prefix; read anew when its count begins
         self._recorded_sleeps: dict[SleepSite, deque[TimerStarted]] | None = None  # built when it is first needed
+        self._finished_sleeps: list[tuple[int, str]] | None = None  # the same; with the positions of their outcomes
 
     def __len__(self) -> int:
         return len(self._used)
@@ -274,10 +276,11 @@ class Names:
         step.names.clear()
         step.sleeps.clear()
 
-    def sleep(self, duration_ms: int, parent: Operation | None, place: str, status: Status) -> str:
+    def sleep(self, duration_ms: int, parent: Operation | None, place: str, status: Status, seen: int = 0) -> str:
         """Return a name for a sleep that has none, and is called at ``place`` in the code.
 
         It consists of the enclosing step, the duration, and the count among equal sleeps since the last checkpoint.
+        ``seen`` is the position of the outcome that the function has seen last.
         """
         self.slept += 1
         # A journal that was imported from format 2 knows a sleep only by its number.
@@ -288,7 +291,12 @@ class Names:
         operation = self._next_wait(f"{TIMER}{step}/{duration_ms}/")
         if operation not in status.timers and operation not in status.outcomes:
             # A duration with jitter differs in each run, and the sleep would begin anew in each replay.
-            operation = self._similar_sleep(SleepSite(step, place), duration_ms, status) or operation
+            site = SleepSite(step, place)
+            if similar := self._similar_sleep(site, duration_ms, status):
+                operation = similar
+            elif finished := self._finished_sleep(site, seen, status):
+                # It is not used up, since this sleep may have been added before it.
+                return finished
         self._open_waits.add(operation)
         self._used_waits.add(operation)
         while parent is not None:
@@ -362,6 +370,20 @@ class Names:
         is_similar = timer.duration_ms / JITTER_MAX <= duration_ms <= timer.duration_ms * JITTER_MAX
         return TIMER + timer.name if is_similar else None
 
+    def _finished_sleep(self, site: SleepSite, seen: int, status: Status) -> str | None:
+        """Return the next finished sleep that ran alone, if this one may be it with another duration."""
+        if self._finished_sleeps is None:
+            sleeps = (name for name in status.unnamed if name.startswith(f"{TIMER}in/") and name in status.outcomes)
+            self._finished_sleeps = sorted((status.outcomes[name].position, name) for name in sleeps)
+        overlapping = status.calls.get(site.step.removeprefix("in/"), {})
+        for _, name in self._finished_sleeps[bisect_left(self._finished_sleeps, (seen + 1, "")) :]:
+            is_in_step = name.rsplit("/", 2)[0] == TIMER + site.step
+            is_at_place = name in status.timers and status.timers[name].place == site.place
+            is_free = name not in overlapping and name not in self.repeated and not self._is_taken(name)
+            if is_in_step and is_free and (is_at_place or status.call_records.has_deploy):
+                return name
+        return None
+
     def wake(self, operation: str) -> None:
         """Note that a wait is over."""
         self._open_waits.discard(operation)
@@ -375,6 +397,7 @@ class Names:
         counts = self._wait_counts.items()
         self._wait_counts = {prefix: count for prefix, count in counts if prefix.startswith(LASTING_SAMPLE)}
         self._recorded_sleeps = None
+        self._finished_sleeps = None
 
 
 def _sleeps_by_site(status: Status) -> dict[SleepSite, deque[TimerStarted]]:

@@ -46,6 +46,11 @@ class CallRecords:
     waiting_code: bytes = b""  # the fingerprint of that owner's code
     _codes: dict[bytes, bytes] = field(default_factory=dict)  # see ``identify``
 
+    @property
+    def has_deploy(self) -> bool:
+        """Whether the owners of the task have had different code."""
+        return len(set(self._codes.values())) > 1
+
     def identify(self, text: bytes, tree: bytes = b"") -> bytes:
         """Return the one name of all fingerprints that share ``text`` or ``tree``, which is called ``code`` here."""
         return self._codes.get(text) or self._codes.get(tree) or text

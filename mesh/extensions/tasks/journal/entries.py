@@ -230,6 +230,13 @@ class Sampled(Entry, frozen=True, tag="sampled"):
     site: tuple[bytes, ...] = ()  # see ``sample_sites``
 
 
+class Patched(Entry, frozen=True, tag="patched"):
+    """The result of ``ctx.patched``."""
+
+    name: str
+    is_patched: bool
+
+
 class StepFailed(Entry, frozen=True, tag="failed"):
     """A step has raised at its last try, or a ``once`` has raised or is uncertain."""
 
@@ -718,6 +725,7 @@ AnyEntry: TypeAlias = (
     | CallDigested
     | CallDiffered
     | Sampled
+    | Patched
     | StepFailed
     | TryFailed
     | KeyAwaited

@@ -64,6 +64,7 @@ from mesh.extensions.tasks.journal.entries import (
     Overdue,
     Paced,
     Parked,
+    Patched,
     Progress,
     QuestionId,
     Queued,
@@ -223,6 +224,8 @@ class Status:
     calls: dict[str, dict[str, Called]] = field(default_factory=dict)  # by step and operation, since the checkpoint
     paces: dict[str, Paced] = field(default_factory=dict)  # by step, with all its entries merged into one
     passed_timers: dict[str, list[int]] = field(default_factory=dict)  # see ``TimersPassed``
+    patches: dict[str, bool] = field(default_factory=dict)  # see ``Patched``
+    reopened: set[str] = field(default_factory=set)  # the operations whose failure was cleared
     frontier: str = ""  # the last operation recorded since the checkpoint; a replay has caught up when it calls this
     begun: set[str] = field(default_factory=set)  # each ``once`` that may have run
     once_epochs: dict[str, int] = field(default_factory=dict)  # of the owner that began each of them
@@ -821,6 +824,8 @@ class Status:
                 self._on_progress(entry)
             case Filled():
                 self.filled[entry.name] = entry.stored
+            case Patched():
+                self.patches.setdefault(entry.name, entry.is_patched)
             case Defaulted():
                 self.defaults = entry.stored
             case CallDigested() | CallDiffered():
@@ -1322,6 +1327,7 @@ class Status:
         """
         # A timeout may have led to the failure. If it fired at once, the work that it limits could never succeed.
         self.passed_timers.clear()
+        self.reopened.update(operations)
         for operation in operations:
             if operation.startswith(LOST_LEASE):
                 self._forget_block(int(operation.removeprefix(LOST_LEASE)))
