@@ -40,13 +40,17 @@ class Receive:
     async def result(self) -> Any:
         """Return the value of the signal. Raises ``TimeoutError``."""
         attempt = self._attempt
-        operation = self._operation
-        attempt.receivers[operation.name] = self._name
+        attempt.receivers[self._operation.name] = self._name
         try:
-            outcome = await attempt.outcome(operation, self._perform)
+            return await self._value()
         finally:
-            del attempt.receivers[operation.name]
+            del attempt.receivers[self._operation.name]
             attempt.own.notify()
+
+    async def _value(self) -> Any:
+        attempt = self._attempt
+        operation = self._operation
+        outcome = await attempt.outcome(operation, self._perform)
         if not isinstance(outcome.entry, Received):
             await attempt.deliver(operation, outcome)
             error = TimeoutError(f"no signal {self._name!r} in time")
@@ -87,15 +91,38 @@ class Receive:
         operation = self._operation
         has_time = True
         while operation.name not in attempt.status.outcomes:
-            signal = self._next()
-            if signal is not None:
-                await self._take(signal)
+            if self._next() is not None:
+                await self._take_in_turn()
             elif has_time:
                 has_time = await self._wait()
             else:
                 await attempt.write(operation, TimedOut(operation.name, attempt.own.wall_ms()))
                 break
         return await outcome_of(attempt, operation)
+
+    async def _take_in_turn(self) -> None:
+        """Take the signal if no open call has an earlier one. Otherwise wait until that call has returned."""
+        attempt = self._attempt
+        name = self._operation.name
+        # The function may be about to make further calls, or to cancel this one after another has returned.
+        await attempt.scheduler.idle()
+        unserved = {call: signal for call, signal in attempt.receivers.items() if call not in attempt.status.cancelled}
+        signals = attempt.status.inbox.share_out(unserved, attempt.status.outcomes)
+        if name not in signals:
+            return
+        earlier = [call for call in signals if signals[call].position < signals[name].position]
+        if not earlier:
+            await self._take(signals[name].entry)
+            # If the signal was dropped, the next call need not wait for this one.
+            attempt.own.notify()
+            return
+        last = max(earlier, key=lambda call: signals[call].position)
+
+        def has_returned() -> bool:
+            inbox = attempt.status.inbox
+            return last not in attempt.receivers or not (last in inbox.taken or signals[last].entry.id in inbox.queued)
+
+        await attempt.wait(self._operation, has_returned)
 
     async def _take(self, signal: Signaled) -> None:
         """Record ``signal`` as the outcome. One of another type is dropped, or it would block those behind it."""

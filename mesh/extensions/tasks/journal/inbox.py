@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections import defaultdict, deque
+from collections.abc import Container, Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -43,6 +44,17 @@ class Inbox:
     def named(self, name: str) -> Iterator[Signaled]:
         """Return the queued signals of that name, the oldest first."""
         return (signal.entry for signal in self.queued.values() if signal.entry.name == name)
+
+    def share_out(self, calls: dict[str, str], ended: Container[str]) -> dict[str, Signal]:
+        """Return the signal that each of these calls has taken or will take. ``calls`` has the name for each."""
+        queues: defaultdict[str, deque[Signal]] = defaultdict(deque)
+        for signal in self.queued.values():
+            queues[signal.entry.name].append(signal)
+        signals = {call: self.taken[call] for call in calls if call in self.taken}
+        for call, name in calls.items():
+            if call not in ended and queues[name]:
+                signals[call] = queues[name].popleft()
+        return signals
 
     def remove(self, id: str) -> Signal | None:
         signal = self.queued.pop(id, None)
