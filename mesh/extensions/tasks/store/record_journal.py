@@ -65,6 +65,14 @@ class LineId(NamedTuple):
     term: Term
 
 
+class Snapshot(NamedTuple):
+    """The status of the record ``key`` at a committed ``line``. One journal at a time may continue from it."""
+
+    key: str
+    line: LineId
+    status: Status
+
+
 def add_lines(bodies: Bodies, write: Write, after: int, term: Term) -> AnyEntry:
     """Add the lines of an entry to ``bodies``, which follow the line ``after``. Return the entry as it will be read."""
     entry = write.entry
@@ -119,18 +127,26 @@ class RecordJournal(Journal):
         self._writer.use_first_ballot()
         self._base = LineId(row.header.seq, row.header.term)
 
-    async def open(self) -> None:
+    async def open(self, snapshot: Snapshot | None = None) -> None:
         writer = self._writer
         await writer.poll(exact=True)
-        await self._read_all()
+        is_usable = snapshot is not None and snapshot.key == writer.header.key
+        await self._read_all(snapshot if is_usable else None)
         self._base = LineId(writer.seq, writer.term)
         self._seen = writer.header
         self._head = writer.header.head
 
-    async def _read_all(self) -> None:
+    def snapshot(self) -> Snapshot:
+        """Call this only if all that was read and written is committed."""
+        return Snapshot(self._writer.header.key, self._base, self.status)
+
+    async def _read_all(self, snapshot: Snapshot | None = None) -> None:
         # The task may be running, and must not see a status that is half read.
         status = Status(self.status.id)
         self._writer.move_to(0, CREATED)
+        if snapshot is not None:
+            status = snapshot.status
+            self._writer.move_to(*snapshot.line)
         while self._writer.is_behind:
             page = await self._writer.page()
             if page is None:

@@ -34,6 +34,7 @@ class RecordSource:
         self._is_stale = False  # the keepers must be asked before the next page
         self._has_moved = False  # to another record, which is read from its beginning
         self._first: list[AnyEntry | None] = []  # see ``begin``
+        self.last_command: Any = None  # the ``Snapshot`` after the last command through this source
 
     def begin(self, bodies: Sequence[tuple[Kind, bytes]]) -> None:
         """Take the lines with which this node has just created the record as the first page, which saves a read."""

@@ -29,7 +29,7 @@ from mesh.extensions.tasks.journal.interface import Source, Write, prepare
 from mesh.extensions.tasks.journal.status import Status
 from mesh.extensions.tasks.store.failed_tasks import FailedTasks
 from mesh.extensions.tasks.store.forwarding import Steer, forward
-from mesh.extensions.tasks.store.record_journal import Bodies, RecordJournal, add_lines
+from mesh.extensions.tasks.store.record_journal import Bodies, RecordJournal, Snapshot, add_lines
 from mesh.extensions.tasks.store.record_source import RecordSource
 from mesh.transport.backoff import Backoff
 from mesh.transport.identity import NodeId
@@ -404,7 +404,7 @@ class TaskStore:
         if isinstance(command, Accepted) and source.is_restored():
             await self._resume(source, command, what)
         else:
-            await self._decide(source.reader.header, command, what)
+            await self._decide(source, command, what)
         audit_command(self.audit, status, command)
 
     async def _resume(self, source: RecordSource, command: Accepted, what: str) -> None:
@@ -421,12 +421,17 @@ class TaskStore:
                         await root.command(child_source, history.status, command, what)
         await self.records.resume(source.reader.header)
 
-    async def _decide(self, header: Header, command: Command, what: str) -> None:
+    async def _decide(self, source: RecordSource, command: Command, what: str) -> None:
+        header = source.reader.header
         journal = self.journal(header, is_owner=False)
+        # Without it, each signal would read the whole journal. It is taken, since the journal changes its status.
+        snapshot: Snapshot | None = source.last_command
+        source.last_command = None
         has_sent = False
         try:
             async with asyncio.timeout(COMMAND_S):
-                while not await self._write(journal, command):
+                while not await self._write(journal, command, snapshot):
+                    snapshot = None
                     has_sent = has_sent or journal.has_sent
                     journal = self.journal(header, is_owner=False)
         except TimeoutError:
@@ -434,6 +439,7 @@ class TaskStore:
             # A line that has reached one keeper, in any of the tries, may be committed by the next writer.
             may_take_effect = has_sent or journal.has_sent
             raise self.records.no_quorum(header.id, missing, what, may_take_effect=may_take_effect) from None
+        source.last_command = journal.snapshot()
         # This comes first, since an answer that was accepted would now be refused as a second one.
         if command.id in journal.status.accepted:
             return
@@ -441,7 +447,7 @@ class TaskStore:
         if refusal is not None:
             raise refusal
 
-    async def _write(self, journal: RecordJournal, command: Command) -> bool:
+    async def _write(self, journal: RecordJournal, command: Command, snapshot: Snapshot | None) -> bool:
         """Try once. Return whether ``journal.status`` is now committed, and shows the outcome of the command."""
         lost: asyncio.Future[Exception | None] = asyncio.get_running_loop().create_future()
         journal.on_lost = lost.set_result
@@ -452,7 +458,7 @@ class TaskStore:
             return command.id in journal.status.accepted or journal.status.refusal(command) is not None
 
         try:
-            await journal.open()
+            await journal.open(snapshot)
             if is_settled() and journal.is_committed:
                 return True
             # An outcome that rests on uncommitted lines could still change. An empty write commits them.
