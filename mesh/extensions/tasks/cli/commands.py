@@ -453,7 +453,8 @@ def check(file: Path, data: Path | None, mesh: str | None, as_json: bool) -> int
     Exit 0 if all tasks fit the code, and 1 if one would or may be held.
 
     It also exits with 1 if a task would end without a recorded `once` or child. A task "may be held" if that depends on
-    a new step, or on `agent.node` outside of steps.
+    the result of a new step, or on `agent.node` outside of steps. One that would only run an added step fits, and is
+    listed.
     """
     import asyncio
 

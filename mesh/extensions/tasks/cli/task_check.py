@@ -22,7 +22,7 @@ from mesh.extensions.tasks.store.listing import TaskSummary
 from mesh.node import Node
 
 AT_ONCE = 32  # tasks that are read and replayed together
-WORDS = {"held": "would be held", "unknown": "may be held", "skips": "would end"}
+WORDS = {"held": "would be held", "unknown": "may be held", "skips": "would end", "fits": "fits"}
 
 
 async def check_open_tasks(client: Client, agents: Sequence[Agent]) -> dict[str, Any]:
@@ -63,10 +63,10 @@ def _functions_for(task: TaskSummary | Submitted, agents: Sequence[Agent]) -> li
 
 
 def print_report(out: Output, report: dict[str, Any]) -> int:
-    """Print the tasks that may not continue, and return the exit code."""
+    """Print the tasks that may not continue or would run an added step, and return the exit code."""
     rows = report["tasks"]
     unfit = [row for row in rows if row["result"] != "fits"]
-    lines = [f"{row['id']} ({row['name']}) {WORDS[row['result']]}: {row['reason']}" for row in unfit]
+    lines = [f"{row['id']} ({row['name']}) {WORDS[row['result']]}: {row['reason']}" for row in rows if row["reason"]]
     lines.append(f"{len(rows) - len(unfit)} of {len(rows)} open tasks fit this code")
     if report["not_offered"]:
         others = ", ".join(f"{name} ({count})" for name, count in report["not_offered"].items())

@@ -1,12 +1,14 @@
 """Replays an open task against code that is not deployed yet. It runs no step, and writes nothing.
 
 The function gets the recorded outcomes from a real ``Attempt``, and each of its branches stops at its first new work.
+If a recorded ``once``, question or child lies behind a new step, it continues as if that step had run.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from contextlib import suppress
 from contextvars import copy_context
 from typing import Any, Literal, NamedTuple, NoReturn, cast
 
@@ -28,6 +30,7 @@ from mesh.transport.tasks import start_later
 POLL_S = 0.02
 IDLE_POLLS = 3  # a replay is over when all its branches have stood for this many in a row
 REPLAY_S = 30.0  # the limit of one replay
+ADDED_MAX = 32  # steps that a replay passes; a loop may have new ones without end
 
 
 class Verdict(NamedTuple):
@@ -38,6 +41,20 @@ class Verdict(NamedTuple):
 
 
 FITS = Verdict("fits")
+
+
+class _Passed(Exception):
+    """Ends a step that a dry run passes."""
+
+
+class _UnknownResult:
+    """Stands for the result of a passed step. A decision by it raises, and an argument with it differs."""
+
+    def __bool__(self) -> NoReturn:
+        raise TypeError("the result of an added step is not known")
+
+    def __eq__(self, other: object) -> bool:
+        return bool(self)
 
 
 async def dry_run(functions: Sequence[TaskFunction], status: Status, load: Load, node_class: type) -> Verdict:
@@ -82,6 +99,9 @@ async def _replay(function: TaskFunction, arguments: bytes, own: DryOwnership, n
         await attempt.run(function.call, named)
     finally:
         watcher.cancel()
+    if attempt.why is not None:
+        # A ``once`` may follow, also behind a question that is still open.
+        attempt.replay_check.judge_answers(with_open=True)
     return attempt
 
 
@@ -93,6 +113,13 @@ class _DryAttempt(Attempt):
         self._node = node
         self._standing: dict[Operation, None] = {}  # the operations that would be new work
         self._is_too_slow = False
+        self._passed: list[Operation] = []
+
+    async def recorded(self, operation: Operation, work: Coroutine[Any, Any, Any]) -> Any:
+        try:
+            return await super().recorded(operation, work)
+        except _Passed:
+            return None if operation.result_type in (None, type(None)) else _UnknownResult()
 
     async def outcome(
         self, operation: Operation, perform: Callable[[], Awaitable[Outcome]], *, is_repeated: bool = False
@@ -106,9 +133,28 @@ class _DryAttempt(Attempt):
 
     async def _stand(self, operation: Operation) -> NoReturn:
         self._standing[operation] = None
+        is_enclosing = any(operation.name in call.steps for call in self.replay_check.missing())
+        if is_enclosing or operation.name in self.status.failed_tries:
+            operation.passable_as = None
         self.replay_check.pass_step(operation.name)
-        await self._block_until_end(operation)
+        while self.why is None and not self.is_closed and operation not in self._passed:
+            with suppress(asyncio.CancelledError):
+                await self.wait(operation, lambda: self.why is not None or operation in self._passed)
+        if operation in self._passed:
+            raise _Passed
         raise asyncio.CancelledError("the attempt has ended")
+
+    def _pass_added_step(self) -> bool:
+        """Let the function continue behind a new step, if only that can lead to the recorded calls."""
+        check = self.replay_check
+        steps = [operation for operation in self._standing if operation.passable_as == "step"]
+        is_decided = check.differences or any(map(check.is_new, self._standing))
+        if not steps or not check.missing() or is_decided or len(self._passed) >= ADDED_MAX:
+            return False
+        del self._standing[steps[0]]
+        self._passed.append(steps[0])
+        self.own.notify()
+        return True
 
     async def end_when_idle(self) -> None:
         """Interrupt the function when it can make no further recorded call."""
@@ -117,6 +163,8 @@ class _DryAttempt(Attempt):
         while idle_polls < IDLE_POLLS and not self._is_too_slow:
             await asyncio.sleep(POLL_S)
             idle_polls = idle_polls + 1 if self._is_idle() else 0
+            if idle_polls == IDLE_POLLS and self._pass_added_step():
+                idle_polls = 0
             self._is_too_slow = self._loop.time() > ends
         self.interrupt("fenced")
 
@@ -134,6 +182,12 @@ class _DryAttempt(Attempt):
             return Verdict("unknown", f"it uses `agent.node.{self._node.used}` outside of steps, which needs a node")
         for operation in filter(check.is_new, self._standing):
             check.judge(operation)
+        unknown = next((step for step in self._passed if step.result_type not in (None, type(None))), None)
+        if unknown is not None and (check.differences or check.missing()):
+            reason = f"that depends on the result of the added step {unknown.name!r:.200}"
+            return Verdict(
+                "unknown", "; ".join([reason, check.summary or f"it has yet to call {title_of(check.missing()[0])}"])
+            )
         if check.differences or self.unfit:
             return Verdict("held", check.summary or self.unfit)
         if self._is_too_slow:
@@ -142,16 +196,21 @@ class _DryAttempt(Attempt):
             # The function has ended, so it begins nothing that could repeat a recorded call.
             error = "" if self.error is None else failures.describe(self.error).text
             is_new_error = error and all(attempt.error != error for attempt in self.status.attempts)
-            if is_new_error:
+            if is_new_error and unknown is None:
                 return Verdict("unknown", f"its replay raises {error}")
             skipped = check.describe_skipped()
-            return Verdict("skips", skipped) if skipped else FITS
+            return Verdict("skips", skipped) if skipped else self._fits()
         missing = check.missing()
         if not missing:
-            return FITS
+            return self._fits()
         names = (repr(operation.name) for operation in self._standing if operation.name[:1] not in ("", TIMER))
         return Verdict(
             "unknown",
             f"it comes to {next(names, 'new work'):.200} before {title_of(missing[0])}, which is recorded. It may be "
             "held if that call then differs, or is skipped. A step that replaces the call would repeat its effect",
         )
+
+    def _fits(self) -> Verdict:
+        behind = [step for step in self._standing if step.passable_as == "step" and self.position.is_behind]
+        names = ", ".join(f"{step.name!r:.80}" for step in (*self._passed, *behind))
+        return Verdict("fits", names and f"it would run the step {names}, although it has passed that place")

@@ -119,6 +119,7 @@ class Step:
         # What has begun as a ``once`` must not run again, even if a deploy has made it a step since.
         is_once = is_once or self._name in attempt.status.begun
         operation.passable_as = None if is_once else "step"
+        operation.result_type = self._wanted
         outcome = await attempt.outcome(operation, self._run_once if is_once else self._run)
         entry = outcome.entry
         if isinstance(entry, StepCompleted | StepFailed) and not operation.names:

@@ -77,6 +77,7 @@ class Operation:
     inner_order: CallOrder | None = None  # of the calls of its current try
     call: CallDigested | None = None  # its arguments, if a replay compares them
     passable_as: Passable | None = None  # see ``detour``
+    result_type: Any = Any  # of a step
     is_detour: bool = False  # it is performed although the task is canceled
     awaits_branches: bool = False  # see ``new_calls``
     scope: Scope | None = None  # of its current try
