@@ -111,6 +111,10 @@ def survives(
                     f"{case} took another path on replay: it did not call {found.skipped[0]!r} again. What decides its "
                     "path must come from its arguments or from a step, not from a clock, a random number or its node"
                 )
+            for error, skipped in found.errors:
+                # The next attempt may hide this. In a cut or a freeze, code outside of steps may rightly fail.
+                if fault == "kill" and skipped and not found.is_uncertain and error not in dict(wanted.errors):
+                    raise Violated(f"{case} took another path on replay: it raised {error} before {skipped[0]!r}")
     if varying:
         # This is no error, since an argument such as a time for a log may rightly vary.
         warnings.warn(
@@ -136,6 +140,7 @@ class _Outcome(NamedTuple):
     is_uncertain: bool
     skipped: list[str]
     varying: Sequence[str] = ()  # the calls that got other arguments in a replay
+    errors: Sequence[tuple[str, list[str]]] = ()  # see ``_Observer``
 
 
 @dataclass(slots=True)
@@ -149,28 +154,44 @@ class _Observer:
     replayed: dict[tuple[int, str], list[str]] = field(default_factory=dict)  # those that no checkpoint has followed
     first_arguments: dict[str, list[tuple[Any, bytes]]] = field(default_factory=dict)  # with their digests, by call
     varying: list[str] = field(default_factory=list)
+    # The class of each error of the function, and the calls of earlier owners that it had not repeated by then.
+    errors: list[tuple[str, list[str]]] = field(default_factory=list)
 
     @contextmanager
     def watching(self, agent: Agent, made: TaskFunction) -> Iterator[None]:
         """In this block the nodes of ``agent`` run the function through this observer."""
         from mesh import TaskContext
         from mesh.core import function_threads as threads
+        from mesh.extensions.tasks.execution.context import status_of
 
-        def begin(named: dict[str, Any]) -> None:
-            for each in named.values():
-                if isinstance(each, TaskContext):
-                    if each.parent is not None:  # the function has submitted itself as a child
-                        return
-                    self._wrap(each, (each.epoch, str(agent.node.id)))
+        def begin(named: dict[str, Any]) -> Callable[[Exception], None]:
+            """Observe one run of the function, and return what notes its error."""
+            context = next((value for value in named.values() if isinstance(value, TaskContext)), None)
+            if context is None:
+                self._reach("at its start")
+            if context is None or context.parent is not None:  # the function may have submitted itself as a child
+                return lambda error: None
+            owner = (context.epoch, str(agent.node.id))
+            recorded = {*status_of(context).outcomes}
+            self._wrap(context, owner)
             self._reach("at its start")
+            return lambda error: self.errors.append((type(error).__name__, self.skipped(owner, recorded)))
 
         def call_plain(**named: Any) -> Any:
-            begin(named)
-            return made.call(**named)
+            on_error = begin(named)
+            try:
+                return made.call(**named)
+            except Exception as error:
+                on_error(error)
+                raise
 
         async def call(**named: Any) -> Any:
-            begin(named)
-            return await made.call(**named)
+            on_error = begin(named)
+            try:
+                return await made.call(**named)
+            except Exception as error:
+                on_error(error)
+                raise
 
         at = agent.tasks.index(made)
         agent.tasks[at] = replace(made, call=call if threads.is_async(made.call) else call_plain)
@@ -333,7 +354,9 @@ class _Trial:
             skipped = observer.skipped(status.epoch, {*status.outcomes, *status.begun, *status.questions})
             # In a cut, both sides may run a step, and pass different results on.
             varying = observer.varying if fault == "kill" else []
-            return _Outcome(status.state, result, [*observer.points], observer.is_uncertain, skipped, varying)
+            return _Outcome(
+                status.state, result, [*observer.points], observer.is_uncertain, skipped, varying, observer.errors
+            )
 
     @contextmanager
     def _world(self) -> Iterator[World]:
