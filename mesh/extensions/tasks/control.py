@@ -205,6 +205,7 @@ class TaskBatch(TaskChange, frozen=True, tag="task-batch"):
     want: Literal["pause", "resume", "cancel", "retry", "accept"]
     by: Annotated[str, Meta(max_length=256)] = ""
     force: bool = False  # of a cancel
+    from_step: str | None = None  # of a retry
 
     async def apply(self, tasks: Tasks, node: Members) -> Any:
         return await self._for_each(lambda change: change.apply(tasks, node))
@@ -223,16 +224,20 @@ class TaskBatch(TaskChange, frozen=True, tag="task-batch"):
 
         return await self._for_each(as_caller)
 
+    def _change(self, id: str) -> TaskChange:
+        if self.want == "accept":
+            return TaskAccept(id, self.by)
+        if self.want == "retry" and self.from_step is not None:
+            return TaskRetryFrom(id, self.from_step, self.by)
+        return TaskCommand(id, self.want, self.by, self.force)
+
     async def _for_each(self, make: Callable[[TaskChange], Awaitable[Any]]) -> list[dict[str, str]]:
         turns = asyncio.Semaphore(AT_ONCE)
 
         async def outcome_of(id: str) -> dict[str, str]:
-            change = (
-                TaskAccept(id, self.by) if self.want == "accept" else TaskCommand(id, self.want, self.by, self.force)
-            )
             try:
                 async with turns:
-                    changed = await make(change)
+                    changed = await make(self._change(id))
             except (MeshError, ValueError) as failed:
                 # A failed task that cannot be retried any more still needs attention.
                 is_needless = isinstance(failed, TaskOver) and (self.want, failed.state) != ("retry", "failed")

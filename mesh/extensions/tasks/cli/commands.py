@@ -428,9 +428,7 @@ def retry(
     **selection: Any,
 ) -> int:
     if _is_for_many(ids, selection):
-        if from_step is not None:
-            raise click.UsageError("--from-step applies to one task: give one ID")
-        return _command_many("retry", ids, selection, by, data, mesh, as_json)
+        return _command_many("retry", ids, selection, by, data, mesh, as_json, from_step=from_step)
     (id,) = ids
     with client_of(data, mesh) as client:
         if from_step is None:

@@ -21,7 +21,8 @@ RISKS = {"cancel": ", which cannot be undone", "accept": ", and may repeat a `on
 def select(client: Any, want: str, filters: Filters) -> list[str]:
     """Return the ids of the matching tasks that can take the command, the oldest first, once a person has agreed."""
     if want == "retry":
-        rows = _without_children(fetch(client, replace(filters, states=filters.states or ("failed",))), filters)
+        states = filters.states or (() if filters.is_held else ("failed",))
+        rows = _without_children(fetch(client, replace(filters, states=states)), filters)
     elif want == "resume":
         rows = [row for row in fetch(client, replace(filters, is_open=True)) if _is_paused(row)]
     else:
