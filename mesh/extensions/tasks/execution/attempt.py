@@ -341,6 +341,8 @@ class Attempt:
 
     def _time_cleanup(self) -> None:
         """Count the time outside of calls. A wait for an answer or a signal counts too: an ended task takes none."""
+        if not self._may_clean_up or self.is_closed:
+            return
         status = self.status
         calls = (operation.name for operation in self._branches if operation.is_cleanup)
         if self.backoffs or any(name not in status.questions and name not in status.inbox.waits for name in calls):
@@ -612,8 +614,7 @@ class Attempt:
                 self._skip_cleanup()
             elif self._force_timer is None:
                 self._force_timer = self._loop.call_later(self.own.grace_s, self._skip_cleanup)
-        if self._may_clean_up:
-            self._time_cleanup()
+        self._time_cleanup()
         may_change = self.activity.waiting or self._is_busy or self._is_backing_off or self.own.must_stop
         if self._update_timer is None and (may_change or self._must_replay):
             # Between two steps nothing computes for a moment. That should neither cost the slot nor write entries.
@@ -721,6 +722,7 @@ class Attempt:
         self.activity.change(operation, is_open=True)
         self._detour.on_call(name)
         self.position.on_call(name)
+        self._time_cleanup()
         if name == self.unreached:
             self.unreached = ""
         self._extend_replay()

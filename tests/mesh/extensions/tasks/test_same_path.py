@@ -409,22 +409,27 @@ async def decline() -> None:
     [
         (0.0, (work, None), "the `once` 'pay' may have had its effect"),
         (60.0, (decline,), "its clean-up failed: ConnectionError: declined"),
-        (60.0, (work, None, 15.0), "the `once` 'refund' may have had its effect"),
+        (60.0, (work, None, 9999.0), "the `once` 'refund' may have had its effect"),
     ],
 )
 def test_a_cancel_says_what_was_left_undone(world: World, sleep_s: float, refund: tuple, text: str) -> None:
     async def job(ctx: TaskContext) -> None:
         try:
             await ctx.sleep(sleep_s)
-            await ctx.once("pay", work, None, 5.0)
+            await ctx.once("pay", work, None, 15.0)
         finally:
             await ctx.once("refund", *refund)
 
     one = OneNode(world, job)
     world.run_for(2.0)
     world.run(one.task.cancel())
-    with pytest.raises(TaskCanceled, match=text):
+    task = one.task
+    with pytest.raises(TaskCanceled):
         one.result()
+    if refund[-1] == 9999.0:
+        world.run(task.cancel(force=True))
+    world.run_for(15.0)
+    assert text in world.run(task.refresh()).error
 
 
 def test_the_error_of_a_failed_once_names_resolve(world: World) -> None:
