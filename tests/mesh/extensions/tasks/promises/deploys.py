@@ -19,6 +19,7 @@ from gossamer import Agent, Fatal, TaskContext
 from tests.mesh.extensions.tasks.promises.program import Data, data, walk
 
 SIMPLE = ("step", "step", "once", "once", "once", "ask", "child", "sleep", "pause", "uuid")
+HELPER = "helper"  # an edit in another module, which the fingerprint does not show
 HARMLESS = ("bodies", "append")
 EDITS = ("add", "remove", "rename", "reorder", "move")
 
@@ -38,10 +39,11 @@ class Call(Data):
 
 @data
 class Release(Data):
-    """``fee`` is what the bodies of steps add to the amount."""
+    """``fee`` is what the bodies of steps add to the amount. ``price`` is its first value, from another module."""
 
     calls: tuple[Call, ...]
     fee: int = 1
+    price: int = 100
 
 
 class Releases:
@@ -75,6 +77,8 @@ class Releases:
     def changed(self, release: Release, edit: str) -> Release:
         if edit == "bodies":
             return replace(release, fee=release.fee + 100)
+        if edit == HELPER:
+            return replace(release, price=release.price + 20)
         if edit == "append":
             return replace(release, calls=release.calls + self.calls(2))
         return replace(release, calls=self.edited(release.calls, edit))
@@ -125,7 +129,9 @@ class Bank:
         self.events = 0
         self.build = 0  # of the release that ran last
 
-    def agent(self, release: Release) -> Agent:
+    def agent(self, whole: Release) -> Agent:
+        pricing = type("pricing", (), {"price": whole.price})  # the fingerprint does not look into a class
+        release = replace(whole, price=0)
         agent = Agent("shop")
         build = crc32(repr(release).encode())  # a text in a closure is no other code
 
@@ -133,7 +139,7 @@ class Bank:
         async def order(ctx: TaskContext, number: int) -> list[str]:
             wrong: list[str] = []
             self.build = build
-            await Order(self, agent, ctx, number).run(release.calls, 100, release.fee, wrong)
+            await Order(self, agent, ctx, number).run(release.calls, pricing.price, release.fee, wrong)
             return wrong
 
         @agent.task("part")
@@ -184,7 +190,7 @@ class Order:
         if call.kind == "once":
             return await self.ctx.once(call.name, pay, payment)
         if call.kind == "ask":
-            return await self.ctx.ask(str(amount), payment["at"], name=call.name)
+            return await self.ctx.ask(str(amount), payment, name=call.name)
         return await (await self.ctx.submit("part", {"number": self.number, "call": call, **payment}, name=call.name))
 
     async def compute(self, call: Call, amount: int, fee: int, wrong: list[str]) -> int:

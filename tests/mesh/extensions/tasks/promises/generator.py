@@ -160,7 +160,7 @@ class Programs:
         catch = self.pick("Exception", "Exception", "Exception", "Declined", "Fatal", "TimeoutError")
         if self.simple or any(isinstance(each, Parallel) for each in walk(body)):
             catch = "Exception"
-        cleanup = self.some(lambda: self.pick(Step, Once)(self.name("c"), self.seconds(0.0, 0.5)), 0, 2, 35)
+        cleanup = self.some(lambda: self.pick(Step, Once)(self.name("c"), self.seconds(0.0, 12.0)), 0, 2, 35)
         return Try(body, catch, self.branch(depth + 1), self.branch(depth + 1), cleanup)
 
     def loop(self, depth: int, checkpoint: str | None = None) -> Loop:
@@ -237,7 +237,18 @@ class Cases(Programs):
         )
         if not self.simple and self.chance(50):
             case = replace(case, jobs=tuple(replace(each, program=self.extended(each.program)) for each in case.jobs))
-        return replace(case, faults=tuple(self.with_kill_at_heal(each, nodes) for each in case.faults))
+        case = replace(case, faults=tuple(self.with_kill_at_heal(each, nodes) for each in case.faults))
+        return self.with_cancel_in_outage(case) if not self.simple and self.chance(30) else case
+
+    def with_cancel_in_outage(self, case: Case) -> Case:
+        """The first task has a slow clean-up around all of it, and its cancel comes at about the time of a fault."""
+        job, fault = case.jobs[0], self.fault(case.nodes)
+        if any(isinstance(each, Loop) and each.checkpoint for each in job.program):
+            return case
+        cleanup = (Step(self.name("c"), self.pick(0.5, 12.0), fails=self.pick(0, 2)), Once(self.name("c")))
+        cancel = Cancel(fault.mark, self.pick(0.0, 0.002, 0.3, 1.0, 4.0), self.below(4))
+        job = replace(job, program=(Try(job.program, "Fatal", cleanup=cleanup),), actions=(cancel,), retry=False)
+        return replace(case, jobs=(job, *case.jobs[1:]), faults=(fault, *case.faults[1:]))
 
     def with_kill_at_heal(self, fault: Fault, size: int) -> Fault:
         if not isinstance(fault, Cut) or not self.chance(30):

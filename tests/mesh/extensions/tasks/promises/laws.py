@@ -231,13 +231,27 @@ def cancel_stops_onces(task: Task) -> Iterator[str]:
 
 
 def cancel_runs_cleanup(task: Task) -> Iterator[str]:
-    """Judged without faults, and outside of steps, branches and time limits, which have cancels of their own."""
-    if task.history.all("fault") or not task.ends or task.ends[0].state != "canceled":
+    """Judged outside of steps, branches and time limits, which have cancels of their own. Under faults too: a task
+    that has begun gets a node for it, unless it seems to kill its owners, or is from a backup."""
+    if not task.ends or task.ends[0].state != "canceled":
         return
+    if task.may_have_lost_three_owners() or task.history.had("Restore"):
+        return
+    if any("clean-up did not run" in (each.error or "") for each in task.ends):
+        yield "its clean-up did not run"
+    if task.ends[-1].cleaning:
+        yield "its clean-up has not ended"
     inner = [each for step in walk(task.job.program) if isinstance(step, Step) for each in walk(step.body)]
     done = {each.name for each in task.of("outcome")}
+    # A function also unwinds when its task moves, and then must not clean up.
+    moved = {each.run for each in task.of("unwind") if any(task.history.during(each.at - MINORITY_S, each.at))}
     for each in task.of("unwind"):
-        if each.run == task.of("start")[-1].run and each.name not in done and task.operation(each.name) not in inner:
+        if (
+            each.run == task.of("start")[-1].run
+            and each.run not in moved
+            and each.name not in done
+            and task.operation(each.name) not in inner
+        ):
             yield f"the clean-up that began at {each.at:.3f} did not finish {each.name}"
 
 
@@ -246,7 +260,8 @@ def end_stays(task: Task) -> Iterator[str]:
     last = None
     for each in task.of("read"):
         if each.firm and each.state:
-            is_same = last is None or (each.state, each.path, each.error) == (last.state, last.path, last.error)
+            is_same = last is None or (each.state, each.path) == (last.state, last.path)
+            is_same &= last is None or bool(last.cleaning) or each.error == last.error  # a clean-up adds its notes
             if not is_same and each.state != "unknown":
                 yield f"it was {last.state} at {last.at:.3f}, and {each.state} in another way at {each.at:.3f}"
             last = each if each.over else last
@@ -254,7 +269,7 @@ def end_stays(task: Task) -> Iterator[str]:
 
 def finished_task_rests(task: Task) -> Iterator[str]:
     """Except for clean-up, and for ordinary steps on a node that has missed the end and may be in a minority."""
-    end = next((each for each in task.of("read") if each.firm and each.over), None)
+    end = next((each for each in task.of("read") if each.firm and each.over and not each.cleaning), None)
     for each in task.of("start", "begin") if end else ():
         faults = task.history.during(each.at - MINORITY_S, each.at)
         faults = (fault for fault in faults if fault.kind != "Suspend" or each.at < fault.end + AWAKE_S)
@@ -370,7 +385,7 @@ def one_child_per_name(task: Task) -> Iterator[str]:
 def children_end_with_their_parent(task: Task) -> Iterator[str]:
     """Those that are not detached have ended or are canceled. The others are never canceled."""
     names = {each.id: each.name for each in task.of("submitted", "child")}
-    for read in task.ends:
+    for read in (each for each in task.ends if not each.cleaning):
         for id, state in (read.children or {}).items():
             if task.operation(names[id]).detached:
                 if state == "canceled":

@@ -146,7 +146,7 @@ class People:
             except Exception as error:  # noqa: BLE001 - a violation
                 return self._broken("events", node.process.name, error)
             entry = await self.read(await self.cluster.pick(self.job.via + 1, self.task))
-            if entry.firm and entry.over:
+            if entry.firm and entry.over and not entry.cleaning:
                 return entry.state
             await asyncio.sleep(AGAIN_S)
             if entry.over:
@@ -158,7 +158,7 @@ class People:
         async def read(node: Node) -> dict[str, Any]:
             task = node.task(self.id)
             status = await task.refresh()
-            found = {"state": status.state, "over": status.is_over}
+            found = {"state": status.state, "over": status.is_over, "cleaning": status.is_cleaning_up}
             if not status.is_over:
                 return found | {"text": task.reason}
             try:

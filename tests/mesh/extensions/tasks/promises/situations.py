@@ -90,6 +90,7 @@ def _of_task(task: Task) -> Iterator[tuple[str, object]]:
         "once: clean-up after a cancel",
         canceled_at and any(each.at >= canceled_at for each in task.onces if each.cleanup),
     )
+    yield "cancel: a clean-up after the end", any(each.cleaning for each in task.ends)
     fates = {state for each in task.ends for state in (each.children or {}).values()}
     yield "child: submitted again on a second owner", len({each.process for each in task.of("submitted")}) > 1
     yield "child: submitted during a cut", any(map(in_cut, task.of("submitting")))

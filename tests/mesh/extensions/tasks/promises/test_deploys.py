@@ -20,7 +20,7 @@ import pytest
 from gossamer import MeshError, Node, TaskHandle
 from gossamer.sim import World
 from mesh.extensions.tasks.execution.replay_check import ReplayCheck
-from tests.mesh.extensions.tasks.promises.deploys import EDITS, HARMLESS, Bank, Release, Releases, calls_in
+from tests.mesh.extensions.tasks.promises.deploys import EDITS, HARMLESS, HELPER, Bank, Release, Releases, calls_in
 from tests.mesh.extensions.tasks.support import SECRET
 
 pytestmark = pytest.mark.pure
@@ -156,6 +156,32 @@ def check_seed(seed: int) -> Counter[str]:
 @pytest.mark.parametrize("seed", [*range(16), 145])
 def test_a_task_ends_consistently_or_is_held(seed: int) -> None:
     check_seed(seed)
+
+
+def check_helper_seed(seed: int) -> Counter[str]:
+    """An order is approved before its other calls. No edit in a helper module makes it pay for another price."""
+    rng = Random(seed)
+    draws = Releases(rng)
+    approval = draws.call("ask")
+    calls = (approval, *draws.calls(rng.randint(2, 5), ("parallel", "nested")), draws.call("once"))
+    with World(seed) as world:
+        site = Site(world, Release(calls), size=1)
+        site.tasks.append(site.run(site.desk.node.submit("order", 0)))
+        world.run_for(0.5)
+        for _ in range(rng.randint(1, 2)):
+            site.releases.append(draws.changed(site.releases[-1], HELPER))
+            site.restart(kills=rng.random() < 0.25)
+            site.run(site.attend(events=rng.randint(0, 3)))
+        assert site.run(site.attend()) == ["held"] and approval.name in site.tasks[0].reason
+        assert not site.bank.paid, f"paid for another price: {site.bank.paid}"
+        for fault in world.faults:
+            fault.asked = False  # a drawn fault need not have an effect
+    return site.reached
+
+
+@pytest.mark.parametrize("seed", [*range(6), *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(6, 200))])
+def test_an_edit_in_a_helper_module_pays_no_other_price(seed: int) -> None:
+    check_helper_seed(seed)
 
 
 @pytest.mark.soak
