@@ -99,7 +99,8 @@ def test_each_branch_cleans_up_once(how: str, branches: int, end: str, fault: st
 def test_a_replay_that_is_too_short_is_reported_also_if_an_outer_block_cleans_up(world: World) -> None:
     async def job(ctx: TaskContext) -> None:
         try:
-            await asyncio.sleep(70.0)
+            for _ in range(140):
+                await asyncio.sleep(0.5)  # too short to be recorded
             await ctx.once("hold", work, None)
             await ctx.sleep(999.0)
         finally:

@@ -23,6 +23,7 @@ from sim import World
 from tests.mesh.extensions.tasks.support import start
 
 REQUESTS = Agents | Call | CallStream | control.TaskSubmit | control.TaskList
+COMMANDS = control.TaskResolve | control.TaskCommand | control.TaskBatch
 RED = "\x1b[31m"
 
 
@@ -43,6 +44,20 @@ def define(agent: Agent) -> None:
     @agent.task("pay")
     async def pay(ctx: TaskContext) -> str:
         return await ctx.once("charge", charge)
+
+    @agent.task("book")
+    async def book(ctx: TaskContext) -> None:
+        try:
+            await ctx.sleep(60)
+        finally:
+            await ctx.sleep(60)
+
+    @agent.task("stock")
+    async def stock(ctx: TaskContext) -> int:
+        attempt = await ctx.step("read", int, ctx.attempt)
+        if attempt == 1:
+            raise Fatal("out of date")
+        return attempt
 
     @agent.task("leaf")
     async def leaf() -> None: ...
@@ -66,7 +81,7 @@ def typed(world: World, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureF
             raise Refused(type(error).__name__, str(error)) from None
 
     def request(do: str, fields: dict[str, Any]) -> Any:
-        return msgspec.convert({"do": do, **fields}, REQUESTS | control.TaskShow | control.TaskResolve)
+        return msgspec.convert({"do": do, **fields}, REQUESTS | control.TaskShow | COMMANDS)
 
     def stream(do: str, **fields: Any) -> Iterator[Any]:
         async def items() -> list[Any]:
@@ -165,3 +180,20 @@ def test_a_result_is_read_as_the_type_of_its_once(typed: Any) -> None:
     assert typed(f"task resolve {id} charge --result [1]").code == 2
     assert typed(f"task resolve {id} charge --result 12345").code == 0
     assert typed(f"task show {id} --json")["result"] == "12345"
+
+
+@pytest.mark.parametrize("count", [1, 2])
+def test_a_forced_cancel_skips_the_clean_up(typed: Any, world: World, count: int) -> None:
+    ids = [typed("task submit book --json")["id"] for _ in range(count)]
+    world.run_for(1)
+    assert typed(f"task cancel --force {' '.join(ids)}").code == 0
+    world.run_for(2)
+    assert all("clean-up was skipped" in typed(f"task show {id} --json")["error"] for id in ids)
+
+
+def test_many_tasks_are_retried_from_a_step(typed: Any, world: World) -> None:
+    ids = [typed("task submit stock --json")["id"] for _ in range(2)]
+    world.run_for(1)
+    assert typed("task retry --name stock --from-step read --yes").out == "2 tasks retried\n"
+    world.run_for(1)
+    assert [typed(f"task show {id} --json")["result"] for id in ids] == [2, 2]
