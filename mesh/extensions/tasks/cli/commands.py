@@ -102,13 +102,14 @@ def _command_many(
     data: Path | None,
     mesh: str | None,
     as_json: bool,
+    **fields: Any,
 ) -> int:
     from mesh.extensions.tasks.cli import task_batch
 
     filters = _filters(**{name: value for name, value in selection.items() if name != "is_all"})
     with client_of(data, mesh) as client:
         chosen = [*dict.fromkeys(ids)] or task_batch.select(client, want, filters)
-        return task_batch.send(client, Output(json=as_json), want, chosen, by)
+        return task_batch.send(client, Output(json=as_json), want, chosen, by=by, **fields)
 
 
 def _ask(client: Any, do: str, /, **fields: Any) -> Any:
@@ -427,9 +428,7 @@ def retry(
     **selection: Any,
 ) -> int:
     if _is_for_many(ids, selection):
-        if from_step is not None:
-            raise click.UsageError("--from-step applies to one task: give one ID")
-        return _command_many("retry", ids, selection, by, data, mesh, as_json)
+        return _command_many("retry", ids, selection, by, data, mesh, as_json, from_step=from_step)
     (id,) = ids
     with client_of(data, mesh) as client:
         if from_step is None:
@@ -452,7 +451,8 @@ def check(file: Path, data: Path | None, mesh: str | None, as_json: bool) -> int
     Exit 0 if all tasks fit the code, and 1 if one would or may be held.
 
     It also exits with 1 if a task would end without a recorded `once` or child. A task "may be held" if that depends on
-    a new step, or on `agent.node` outside of steps.
+    the result of a new step, or on `agent.node` outside of steps. One that would only run an added step fits, and is
+    listed.
     """
     import asyncio
 
@@ -468,8 +468,8 @@ def check(file: Path, data: Path | None, mesh: str | None, as_json: bool) -> int
     return task_check.print_report(Output(json=as_json), report)
 
 
-def _add_command(name: str, text: str, done: str) -> None:
-    @task.command(name=name, help=text + _MANY)
+def _add_command(name: str, text: str, done: str, *flags: click.Option) -> None:
+    @task.command(name=name, help=text + _MANY, params=list(flags))
     @_ids
     @_selection_options
     @_by
@@ -477,14 +477,16 @@ def _add_command(name: str, text: str, done: str) -> None:
     def send(
         ids: tuple[str, ...], by: str, data: Path | None, mesh: str | None, as_json: bool, **selection: Any
     ) -> int:
+        fields = {"force": True} if selection.pop("force", False) else {}
         if _is_for_many(ids, selection):
-            return _command_many(name, ids, selection, by, data, mesh, as_json)
+            return _command_many(name, ids, selection, by, data, mesh, as_json, **fields)
         with client_of(data, mesh) as client:
-            found = _ask(client, "task-wish", id=ids[0], want=name, by=by)
+            found = _ask(client, "task-wish", id=ids[0], want=name, by=by, **fields)
         Output(json=as_json).value(found, done)
         return 0
 
 
 _add_command("pause", "Let a task stop at its next step, and stay so.", "it pauses at its next step")
 _add_command("resume", "Let a paused task go on.", "it goes on")
-_add_command("cancel", "End a task where it stands.", "it is canceled")
+_FORCE = click.Option(["--force"], is_flag=True, help="Skip its clean-up, or end one that is under way.")
+_add_command("cancel", "End a task where it stands.", "it is canceled", _FORCE)

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from crdt.typed.hints import Unresolved
 from mesh.base.loggers import escaping_logger
 from mesh.core.function_threads import call_as_simulated_process
+from mesh.extensions.agents.waiting import STEP_DEADLINE
 from mesh.extensions.tasks.execution.attempt import STEP, Attempt
 from mesh.extensions.tasks.execution.forgotten import is_unstarted
 from mesh.extensions.tasks.execution.replay import Operation, bounded_names
@@ -118,6 +119,7 @@ class Step:
         # What has begun as a ``once`` must not run again, even if a deploy has made it a step since.
         is_once = is_once or self._name in attempt.status.begun
         operation.passable_as = None if is_once else "step"
+        operation.result_type = self._wanted
         outcome = await attempt.outcome(operation, self._run_once if is_once else self._run)
         entry = outcome.entry
         if isinstance(entry, StepCompleted | StepFailed) and not operation.names:
@@ -196,12 +198,14 @@ class Step:
             failed += 1
             await self._record_failed_try(error, pause_s)
             await attempt.end_calls(operation, error)
+            attempt.replay_check.expect_again(operation.names)
             attempt.names.release(operation)
             await self._pause(pause_s)
 
     async def _record_failed_try(self, error: Exception, pause_s: float) -> None:
         """Record a try, so that a restart resets neither the count of tries nor the pause."""
         self._log(error, f", and is tried again in {pause_s:g} s")
+        self._attempt.own.flush_reports()
         entry = TryFailed(
             name=self._name,
             error=failures.describe(error).text,
@@ -248,6 +252,7 @@ class Step:
             attempt.journal.write(Cleared(self._name, "start"))
             raise
         operation.is_once = True
+        operation.has_run_once = True
         attempt.unsure.add(self._name)
         await self._try()
         return await self._record()
@@ -268,7 +273,7 @@ class Step:
             # An empty write detects it. The rounds are limited, so that a slow link cannot prevent the step.
             entry = None
         if attempt.status.request.do == "cancel" and not operation.is_cleanup:
-            await attempt.stop_here("canceled")
+            await attempt.stop_for_cancel(operation)
         await attempt.check(operation)
 
     async def _try(self) -> None:
@@ -282,9 +287,11 @@ class Step:
         self._error = None
         self._began_ms = attempt.own.wall_ms()
         operation.try_began = loop.time()
+        operation.try_position = attempt.status.count
         operation.inner_order = None
         operation.is_cut_short = False
         step_token = STEP.set(operation)
+        deadline_token = STEP_DEADLINE.set(self._deadline())
         scope = Scope(attempt.scheduler, self._name)
         operation.scope = scope
         scope_token = OBSERVER.set(scope)
@@ -312,11 +319,19 @@ class Step:
             # The garbage collector may close the coroutine, in a context to which the tokens do not belong.
             with suppress(ValueError):
                 STEP.reset(step_token)
+                STEP_DEADLINE.reset(deadline_token)
                 OBSERVER.reset(scope_token)
         self._duration_ms = round((loop.time() - operation.try_began) * 1000)
         if task.cancelling() > cancels_before and self._is_attempt_ending():
             # The function has caught the engine's cancel. Its fallback or partial result must not be replayed as done.
             raise asyncio.CancelledError("what a step makes of the end of its attempt is no outcome")
+
+    def _deadline(self) -> float:
+        """Return the loop time at which this try times out, or a step around it."""
+        deadline = self._operation.try_began + (self._policy.timeout_s or inf)
+        enclosing = STEP_DEADLINE.get()
+        # The timeout of an enclosing step waits for a ``once``.
+        return deadline if enclosing is None or self._operation.is_once else min(deadline, enclosing)
 
     def _is_attempt_ending(self) -> bool:
         return self._attempt.why is not None or self._attempt.is_closed
@@ -419,9 +434,6 @@ class Step:
         # From here on a cancel does no harm: the write is queued before the next wait, and then continues by itself.
         operation.is_once = False
         attempt.unsure.discard(self._name)
-        if attempt.status.request.is_resumable:
-            # The cancel has waited for this step, and must arrive before the function leaves its ``try`` block.
-            attempt.update()
         inner = bounded_names(operation.names)
         if operation.parent is not None:
             # The timeout or the next try of an enclosing step may be waiting for this ``once``.
@@ -734,6 +746,8 @@ async def checkpoint(attempt: Attempt, operation: Operation, raw: bytes) -> int:
         entry = Checkpoint(Raw(raw), attempt.reuse.take(), signals=signals)
     copies = await attempt.write(operation, entry, with_grace=True)
     await attempt.resume(operation)
-    if not is_replay:
+    if is_replay:
+        attempt.position.on_outcome(attempt.status.checkpoint_position)
+    else:
         attempt.on_checkpoint()
     return copies

@@ -5,6 +5,7 @@ The shell in ``attempt`` reports what the function does, and carries out what fo
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import deque
 from collections.abc import Collection, Coroutine, Iterable
 from dataclasses import dataclass, field
@@ -65,6 +66,7 @@ class Operation:
     parent: Operation | None
     is_cleanup: bool = False
     is_once: bool = False  # its function is running, and must not be cut short
+    has_run_once: bool = False  # it is a ``once`` whose function this attempt has called
     is_overdue: bool = False  # its timeout is over, and waits for a ``once`` below it
     is_open: bool = False
     was_paused: bool = False  # the engine has held it back, for a pause or a move
@@ -75,10 +77,12 @@ class Operation:
     inner_order: CallOrder | None = None  # of the calls of its current try
     call: CallDigested | None = None  # its arguments, if a replay compares them
     passable_as: Passable | None = None  # see ``detour``
+    result_type: Any = Any  # of a step
     is_detour: bool = False  # it is performed although the task is canceled
     awaits_branches: bool = False  # see ``new_calls``
     scope: Scope | None = None  # of its current try
     try_began: float = 0.0
+    try_position: int = 0  # see ``StepTry``
     number: int = 0  # operations are numbered from 1 as they begin
     waits: int = 0  # above 0 while it waits for something other than its own function
     children: int = 0  # its own calls that are open
@@ -200,6 +204,7 @@ class Names:
         self._wait_counts: dict[str, int] = {}  # by prefix
         self._recorded_samples: dict[str, RecordedSamples] = {}  # by prefix; read anew when its count begins
         self._recorded_sleeps: dict[SleepSite, deque[TimerStarted]] | None = None  # built when it is first needed
+        self._finished_sleeps: list[tuple[int, str]] | None = None  # the same; with the positions of their outcomes
 
     def __len__(self) -> int:
         return len(self._used)
@@ -272,10 +277,11 @@ class Names:
         step.names.clear()
         step.sleeps.clear()
 
-    def sleep(self, duration_ms: int, parent: Operation | None, place: str, status: Status) -> str:
+    def sleep(self, duration_ms: int, parent: Operation | None, place: str, status: Status, seen: int = 0) -> str:
         """Return a name for a sleep that has none, and is called at ``place`` in the code.
 
         It consists of the enclosing step, the duration, and the count among equal sleeps since the last checkpoint.
+        ``seen`` is the position of the outcome that the function has seen last.
         """
         self.slept += 1
         # A journal that was imported from format 2 knows a sleep only by its number.
@@ -286,7 +292,12 @@ class Names:
         operation = self._next_wait(f"{TIMER}{step}/{duration_ms}/")
         if operation not in status.timers and operation not in status.outcomes:
             # A duration with jitter differs in each run, and the sleep would begin anew in each replay.
-            operation = self._similar_sleep(SleepSite(step, place), duration_ms, status) or operation
+            site = SleepSite(step, place)
+            if similar := self._similar_sleep(site, duration_ms, status):
+                operation = similar
+            elif finished := self._finished_sleep(site, seen, status):
+                # It is not used up, since this sleep may have been added before it.
+                return finished
         self._open_waits.add(operation)
         self._used_waits.add(operation)
         while parent is not None:
@@ -360,6 +371,20 @@ class Names:
         is_similar = timer.duration_ms / JITTER_MAX <= duration_ms <= timer.duration_ms * JITTER_MAX
         return TIMER + timer.name if is_similar else None
 
+    def _finished_sleep(self, site: SleepSite, seen: int, status: Status) -> str | None:
+        """Return the next finished sleep that ran alone, if this one may be it with another duration."""
+        if self._finished_sleeps is None:
+            sleeps = (name for name in status.unnamed if name.startswith(f"{TIMER}in/") and name in status.outcomes)
+            self._finished_sleeps = sorted((status.outcomes[name].position, name) for name in sleeps)
+        overlapping = status.calls.get(site.step.removeprefix("in/"), {})
+        for _, name in self._finished_sleeps[bisect_left(self._finished_sleeps, (seen + 1, "")) :]:
+            is_in_step = name.rsplit("/", 2)[0] == TIMER + site.step
+            is_at_place = name in status.timers and status.timers[name].place == site.place
+            is_free = name not in overlapping and name not in self.repeated and not self._is_taken(name)
+            if is_in_step and is_free and (is_at_place or status.call_records.has_deploy):
+                return name
+        return None
+
     def wake(self, operation: str) -> None:
         """Note that a wait is over."""
         self._open_waits.discard(operation)
@@ -373,6 +398,7 @@ class Names:
         counts = self._wait_counts.items()
         self._wait_counts = {prefix: count for prefix, count in counts if prefix.startswith(LASTING_SAMPLE)}
         self._recorded_sleeps = None
+        self._finished_sleeps = None
 
 
 def _sleeps_by_site(status: Status) -> dict[SleepSite, deque[TimerStarted]]:
@@ -411,7 +437,11 @@ class Errors:
     would take the other path as well. It is *unused* if nothing recorded follows from it, and can then be cleared.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, status: Status) -> None:
+        # A replay that fails early does not see what has followed from an error. These positions are before that.
+        is_open = status.frontier and status.frontier not in status.outcomes and status.frontier not in status.cancelled
+        positions = (outcome.position for outcome in status.outcomes.values())
+        self._followed_before = status.count + 1 if is_open else max(positions, default=0)
         self.unseen: dict[str, None] = {}  # steps and waits for children whose failure is recorded, and not raised yet
         self.unused_cancels: set[str] = set()  # recorded in this attempt, and no new work has begun since
         self._newest_number = 0
@@ -545,7 +575,14 @@ class Errors:
         pause_s = pause_after(status.tries + 1, RETRY_S, RETRY_MAX_S, rng)
         # The timeout of a question stays. Otherwise each attempt would ask again, and accept a late answer.
         cleared = [cause.operation for cause in causes if cause.kind != "question" and self._is_unused(cause, chain)]
+        cleared = [operation for operation in cleared if not self._was_followed(operation, status)]
         return AttemptFailed(text, now_ms, now_ms + int(pause_s * 1000), bounded_names(cleared), step, trace)
+
+    def _was_followed(self, operation: str, status: Status) -> bool:
+        """Return whether an earlier run has recorded further calls behind the failure or cancel of ``operation``."""
+        outcome = status.outcomes.get(operation)
+        position = status.cancel_positions.get(operation) or (outcome and outcome.position)
+        return position is not None and position < self._followed_before
 
     def _involved_in(self, error: BaseException, chain: Collection[int]) -> list[Raised]:
         """Return the errors that led to ``error``, and the cancels that came with them, in their order."""

@@ -24,6 +24,7 @@ class CallRecord:
     code: bytes
     seen: dict[bytes, Digests]  # the last digests, by the fingerprint of the code
     varying: frozenset[str] = frozenset()  # the paths that have differed between two runs of the same code
+    last: CallDiffered | None = None
 
     def varying_with(self, code: bytes, digests: Digests) -> frozenset[str]:
         """Return what ``varying`` is after a run of ``code`` that has these digests."""
@@ -43,9 +44,21 @@ class CallRecords:
     compensations: list[str] = field(default_factory=list)  # see ``on_retry``
     last_waits: frozenset[str] = frozenset()  # in which an earlier owner has left the task, until it advances
     waiting_code: bytes = b""  # the fingerprint of that owner's code
+    _codes: dict[bytes, bytes] = field(default_factory=dict)  # see ``identify``
 
-    def start(self, code: bytes) -> None:
-        """Note that a new owner runs ``code``."""
+    @property
+    def has_deploy(self) -> bool:
+        """Whether the owners of the task have had different code."""
+        return len(set(self._codes.values())) > 1
+
+    def identify(self, text: bytes, tree: bytes = b"") -> bytes:
+        """Return the one name of all fingerprints that share ``text`` or ``tree``, which is called ``code`` here."""
+        return self._codes.get(text) or self._codes.get(tree) or text
+
+    def start(self, text: bytes, tree: bytes) -> None:
+        """Note that a new owner runs the code with this fingerprint."""
+        code = self.identify(text, tree)
+        self._codes.update({part: code for part in (text, tree) if part})
         if code != self.code:
             self.hold = ""
         self.code = code
@@ -61,6 +74,7 @@ class CallRecords:
             record = self.by_name[entry.name]
             record.varying = record.varying_with(self.code, entry.digests)
             record.seen[self.code] = entry.digests
+            record.last = entry
 
     def accept(self) -> None:
         """Let the calls of the next replay count as the recorded ones."""

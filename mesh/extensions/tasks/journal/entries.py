@@ -155,7 +155,8 @@ class Started(Entry, frozen=True, tag="began"):
     epoch: int = 0  # increases with each owner
     node: str = ""
     keep_ms: int = 0  # the ``keep`` option of that function
-    code: bytes = b""  # the fingerprint of its code
+    code: bytes = b""  # ``Fingerprint.text`` of its code
+    tree: bytes = b""  # and ``Fingerprint.tree``, which 0.4 lacks
 
 
 class StepCompleted(Entry, frozen=True, tag="step"):
@@ -210,6 +211,7 @@ class CallDigested(Entry, frozen=True, tag="digested"):
     target: str = ""  # the name of its function or task
     steps: tuple[str, ...] = ()  # that enclose it
     handles_error: bool = False  # it was called while an exception was being handled
+    bound: bytes = b""  # for a ``once`` without arguments, a digest of the scalars in the closure of its function
 
 
 class CallDiffered(Entry, frozen=True, tag="differed"):
@@ -217,6 +219,7 @@ class CallDiffered(Entry, frozen=True, tag="differed"):
 
     name: str
     digests: dict[str, bytes]
+    is_doubted: bool = False  # the replay ends, so that the next one shows whether they vary between runs
 
 
 class Sampled(Entry, frozen=True, tag="sampled"):
@@ -225,6 +228,13 @@ class Sampled(Entry, frozen=True, tag="sampled"):
     operation: str
     value: str
     site: tuple[bytes, ...] = ()  # see ``sample_sites``
+
+
+class Patched(Entry, frozen=True, tag="patched"):
+    """The result of ``ctx.patched``."""
+
+    name: str
+    is_patched: bool
 
 
 class StepFailed(Entry, frozen=True, tag="failed"):
@@ -506,6 +516,13 @@ class Paced(Entry, frozen=True, tag="pace"):
     cleared: list[int] = []  # the times of earlier timers that no longer count
 
 
+class TimersPassed(Entry, frozen=True, tag="timers passed"):
+    """Timers of asyncio with these delays have fired while no call was open, after the outcome of ``after``."""
+
+    after: str  # "" if there was none since the start or the last checkpoint
+    delays_ms: list[int]
+
+
 class Cleared(Entry, frozen=True, tag="cleared"):
     """An earlier entry no longer counts. ``what`` is one of these:
 
@@ -596,6 +613,13 @@ class Queued(Entry, frozen=True, tag="queued"):
     is_queued: bool
 
 
+class StepTry(NamedTuple):
+    """One try of ``step``. ``position`` is the length of the journal at its start, which no other of its tries has."""
+
+    step: str
+    position: int
+
+
 class Progress(Entry, frozen=True, tag="news"):
     """The function reports progress, or emits a value. None leaves ``progress`` or ``text`` as it was."""
 
@@ -603,6 +627,7 @@ class Progress(Entry, frozen=True, tag="news"):
     text: str | None = None
     stored: Raw = NOTHING
     is_parts: bool | None = None
+    step_try: StepTry | None = None  # that has emitted the value; None outside of steps, and in entries of 0.4
 
 
 class AttemptFailed(Entry, frozen=True, tag="attempt"):
@@ -635,7 +660,10 @@ class Released(Entry, frozen=True, tag="left"):
 
 
 class Ended(Entry, frozen=True, tag="ended"):
-    """The task has ended. After a failure, a second such entry means that the task can no longer be retried."""
+    """The task has ended. After a failure, a second such entry means that the task can no longer be retried.
+
+    With ``is_cleaning_up`` a canceled task has ended for its callers, and a second such entry ends its clean-up.
+    """
 
     state: Literal["completed", "failed", "canceled", "rejected"]
     at_ms: int
@@ -648,6 +676,7 @@ class Ended(Entry, frozen=True, tag="ended"):
     step: str = ""  # as in ``AttemptFailed``
     traceback: str = ""
     is_parts: bool | None = None
+    is_cleaning_up: bool = False
 
 
 class Requested(Entry, frozen=True, tag="requested"):
@@ -659,6 +688,7 @@ class Requested(Entry, frozen=True, tag="requested"):
     number: int = 0  # its position among the requests to an imported task
     is_resumable: bool = False  # the failure of its parent cancels the task, so a retry may let it continue
     from_step: str | None = None  # a retry runs this step again, and those that have ended after it
+    is_forced: bool = False  # a cancel skips the clean-up
 
 
 class Resolved(Entry, frozen=True, tag="resolved"):
@@ -695,6 +725,7 @@ AnyEntry: TypeAlias = (
     | CallDigested
     | CallDiffered
     | Sampled
+    | Patched
     | StepFailed
     | TryFailed
     | KeyAwaited
@@ -726,6 +757,7 @@ AnyEntry: TypeAlias = (
     | Checkpoint
     | StateChanged
     | Paced
+    | TimersPassed
     | Overdue
     | Busy
     | BackingOff

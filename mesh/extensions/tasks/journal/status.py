@@ -64,6 +64,7 @@ from mesh.extensions.tasks.journal.entries import (
     Overdue,
     Paced,
     Parked,
+    Patched,
     Progress,
     QuestionId,
     Queued,
@@ -79,9 +80,11 @@ from mesh.extensions.tasks.journal.entries import (
     StateChanged,
     StepCompleted,
     StepFailed,
+    StepTry,
     Submitted,
     TimedOut,
     TimerFired,
+    TimersPassed,
     TimerStarted,
     TryFailed,
     is_unnamed,
@@ -120,6 +123,8 @@ class TaskEvent:
     ``value`` is what the task emitted. ``text`` is the progress text, the name of a step or question, or the reason for
     a change of state. If the event asks a question, ``question`` is its text and ``value`` is its data.
     ``is_parts``: whether ``value`` was a ``Part`` or a list of them, or None if that is not recorded.
+
+    Internal: ``step_try``.
     """
 
     seq: int
@@ -131,6 +136,7 @@ class TaskEvent:
     value: Any = None
     question: str | None = None
     is_parts: bool | None = field(default=None, repr=False, compare=False)
+    step_try: StepTry | None = field(default=None, repr=False, compare=False)  # see ``Status.void_tries``
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,7 +175,7 @@ class FailedTries(NamedTuple):
 
 def was_computing(task: Head | Status) -> bool:
     """Return whether the task may have caused the death of its owner. A task that only waits cannot."""
-    is_waiting = task.state in WAITING or task.is_joining or task.is_backing_off
+    is_waiting = task.open_state in WAITING or task.is_joining or task.is_backing_off
     return task.is_busy or not is_waiting
 
 
@@ -189,7 +195,9 @@ class Status:
     ``asking``, ``first_question``, ``next_question``, ``find_question``, ``origin_of``, ``answer_to``,
     ``leases``, ``parked``, ``is_repeatable``, ``is_restored``,
     ``defaults``, ``call_records``, ``cancel_positions``, ``checkpoint_position``,
-    ``is_withheld``, ``onces``, ``results``, ``is_key_settled``, ``key_obstacle``, ``may_lose_key``.
+    ``is_withheld``, ``onces``, ``results``, ``is_key_settled``, ``key_obstacle``, ``may_lose_key``,
+    ``emitting``, ``void_tries``, ``open_state``, ``is_finished``, ``is_cleaning_up``, ``cleanup_calls``,
+    ``is_spared``, ``passed_timers``, ``patches``, ``reopened``.
     """
 
     id: str
@@ -215,6 +223,9 @@ class Status:
     cancel_positions: dict[str, int] = field(default_factory=dict)  # of those entries
     calls: dict[str, dict[str, Called]] = field(default_factory=dict)  # by step and operation, since the checkpoint
     paces: dict[str, Paced] = field(default_factory=dict)  # by step, with all its entries merged into one
+    passed_timers: dict[str, list[int]] = field(default_factory=dict)  # see ``TimersPassed``
+    patches: dict[str, bool] = field(default_factory=dict)  # see ``Patched``
+    reopened: set[str] = field(default_factory=set)  # the operations whose failure was cleared
     frontier: str = ""  # the last operation recorded since the checkpoint; a replay has caught up when it calls this
     begun: set[str] = field(default_factory=set)  # each ``once`` that may have run
     once_epochs: dict[str, int] = field(default_factory=dict)  # of the owner that began each of them
@@ -225,6 +236,8 @@ class Status:
     waits: dict[str, None] = field(default_factory=dict)  # an ordered set of what the current attempt waits for
     unnamed: dict[str, None] = field(default_factory=dict)  # an ordered set of the waits that ``is_unnamed`` accepts
     failed_tries: dict[str, FailedTries] = field(default_factory=dict)  # by the name of an open step
+    emitting: dict[str, StepTry] = field(default_factory=dict)  # the running tries that have emitted, by step
+    void_tries: set[StepTry] = field(default_factory=set)  # those that have emitted, and then failed or were cut short
     child_records: ChildRecords = field(default_factory=ChildRecords)
     child_questions: ChildQuestions = field(default_factory=ChildQuestions)
     refused_answers: dict[str, int] = field(default_factory=dict)  # how many the function has refused, by question
@@ -256,6 +269,7 @@ class Status:
     keep_ms: int = 0  # how long the task stays after its end; 0 for the default
     request: Requested = NO_REQUEST  # the last request that had an effect
     held_from: int = 0  # the position from which a pause or a cancel withholds outcomes from the function
+    cleanup_calls: set[str] = field(default_factory=set)  # each ``once`` and child that has begun after a cancel
     accepted: set[str] = field(default_factory=set)  # ids of the commands that had an effect
     is_busy: bool = False
     is_backing_off: bool = False
@@ -284,7 +298,12 @@ class Status:
     @property
     def state(self) -> State:
         """The state of the task, such as "pending", "processing", "waiting_input" or "completed"."""
-        if self.end is not None:
+        return self.open_state if self.end is None else self.end.state
+
+    @property
+    def open_state(self) -> State:
+        """``state``, or that of the clean-up while that continues after the end."""
+        if self.end is not None and self.is_finished:
             return self.end.state
         needs_owner = not self.starts or self.released is not None or self.is_retried
         # A held task is replayed now and then. That changes its state only if it gets further.
@@ -322,7 +341,7 @@ class Status:
     def may_lose_key(self) -> bool:
         """Whether this record can still be dropped for another one with its key."""
         # An owner of format 3 may have started a ``once`` or a child without settling the key.
-        return not (self.is_key_settled or self.is_over or self.onces or self.child_records)
+        return not (self.is_key_settled or self.is_finished or self.onces or self.child_records)
 
     @property
     def parent(self) -> str | None:
@@ -360,6 +379,16 @@ class Status:
         return self.end is not None
 
     @property
+    def is_finished(self) -> bool:
+        """Whether the task has ended, and so has its clean-up."""
+        return self.end is not None and not self.end.is_cleaning_up
+
+    @property
+    def is_cleaning_up(self) -> bool:
+        """Whether the task was canceled after its start, and has yet to finish."""
+        return self.request.do == "cancel" and self.starts > 0 and not self.is_finished
+
+    @property
     def is_resumable(self) -> bool:
         """Whether the failure of its parent has canceled the task. It can then be retried like a failed one."""
         return self.end is not None and self.end.state == "canceled" and self.request.is_resumable
@@ -389,6 +418,8 @@ class Status:
         return list(self._asking())
 
     def _asking(self) -> Iterator[Asked]:
+        if self.is_over:
+            return
         for operation in self.waits:
             if not operation.startswith(TIMER):
                 yield self.questions[operation]
@@ -424,7 +455,7 @@ class Status:
     @property
     def awaited_signals(self) -> list[Receiving]:
         """The calls of ``ctx.receive`` in which the function waits."""
-        return [wait for operation, wait in self.inbox.waits.items() if operation in self.waits]
+        return [wait for operation, wait in self.inbox.waits.items() if operation in self.waits and not self.is_over]
 
     @property
     def steps(self) -> dict[str, Any]:
@@ -448,7 +479,9 @@ class Status:
         delayed = self.released or self.backoff
         if delayed is not None:
             return delayed.next_ms
-        if not self.starts and self.end is None:
+        if self.is_over:
+            return None
+        if not self.starts:
             return self.task.start_ms
         wake_times = (self.timers[operation].until_ms for operation in self.waits if operation in self.timers)
         deadlines = (wait.until_ms for wait in self.awaited_signals if wait.until_ms is not None)
@@ -539,7 +572,10 @@ class Status:
             is_joining=self.is_joining,
             has_attached=bool(self.attached),
             is_backing_off=self.is_backing_off,
-            is_resumable=self.is_resumable,
+            # This also keeps a coordinator of 0.4 from sealing the record during the clean-up.
+            is_resumable=self.request.is_resumable or (self.is_over and self.is_cleaning_up),
+            cleanup_state=self.open_state if self.is_over and self.is_cleaning_up else None,
+            is_forced=self.request.is_forced,
             parked=self.parked,
             is_held=bool(self.call_records.hold),
             held_child=self.child_records.first_held,
@@ -568,7 +604,7 @@ class Status:
                 return self._answer_refusal(name)
             case Signaled():
                 # A failed task keeps its signals for a retry.
-                if self.is_final:
+                if self.is_over and not self._can_retry():
                     return TaskOver(self.id, self.state, "signal")
                 return None if self.inbox.has_space_for(command) else SignalsFull(self.id, len(self.inbox.queued))
             case Resolved(name=name):
@@ -581,6 +617,8 @@ class Status:
                 is_at_rest = self.is_over or (self.released is not None and self.request.do != "cancel")
                 obstacle = rewind.obstacle(self, step) if is_at_rest else "it is being replayed; try again in a moment"
                 return UsageError(f"the task {self.id} was not retried: {obstacle}") if obstacle else None
+            case Requested(is_forced=True) if self.is_cleaning_up:
+                return None
             case Requested(do=do):
                 is_allowed = self._can_retry() if do == "retry" else not self.is_over
                 return None if is_allowed else TaskOver(self.id, self.state, do)
@@ -608,7 +646,7 @@ class Status:
         return None
 
     def _can_retry(self) -> bool:
-        return self.is_over and not self.is_final
+        return self.is_finished and not self.is_final
 
     def has_failed(self, operation: str) -> bool:
         """Return whether ``operation`` has failed, timed out or was cancelled, or has no outcome at all."""
@@ -634,6 +672,11 @@ class Status:
         # The function has seen that outcome, even if a request was written first.
         was_seen = isinstance(outcome.entry, TimerFired) and not outcome.entry.at_ms
         return not was_seen
+
+    def is_spared(self, operation: str) -> bool:
+        """Return whether ``operation`` is a ``once`` that ran at a cancel or the pause before it, and returned."""
+        was_running = self.is_withheld(operation) and operation in self.begun and operation not in self.cleanup_calls
+        return was_running and self._has_result(operation)
 
     @property
     def has_running_once(self) -> bool:
@@ -669,7 +712,7 @@ class Status:
             self._on_late_result(entry)
         elif isinstance(entry, Migrated):
             self.is_migrated = True
-        elif self.end is None:
+        elif self.end is None or self.end.is_cleaning_up:
             self._apply(entry)
         elif not self.is_final:
             self._apply_after_failure(entry, self.end)
@@ -700,8 +743,10 @@ class Status:
         self.timed.append(entry)
 
     def _apply(self, entry: AnyEntry | None) -> None:
-        """Apply an entry other than a command to a task that has not ended."""
+        """Apply an entry other than a command to a task that has not finished."""
         self._add_to_timeline(entry)
+        if self.request.do == "cancel" and isinstance(entry, OnceStarted | ChildStarted):
+            self.cleanup_calls.add(entry.name)
         if self.call_records.last_waits and isinstance(entry, _Advance) and self.request.do != "cancel":
             self.call_records.last_waits = frozenset()
         if self.call_records.hold and isinstance(entry, _Advance):
@@ -718,6 +763,7 @@ class Status:
                 self._on_ended(entry)
             case StepCompleted(name=name):
                 self.results += 1
+                self.emitting.pop(name, None)
                 if self._settle(name, entry):
                     self._operation_event(name)
                 # A completed step never runs again, so no replay needs the order of its calls. Under "" are the calls
@@ -725,6 +771,7 @@ class Status:
                 if name:
                     self._forget_call_order(name)
             case StepFailed(name=name):
+                self._void_output(name)
                 if self._settle(name, entry):
                     self._operation_event(f"{name}: {entry.failure.text}")
             case TimedOut(name=name) if name in self.inbox.waits:
@@ -760,6 +807,8 @@ class Status:
                 self._add_call(entry)
             case Paced():
                 self._on_paced(entry)
+            case TimersPassed():
+                self.passed_timers.setdefault(entry.after, []).extend(entry.delays_ms)
             case Cleared():
                 self._on_cleared(entry)
             case Leased():
@@ -775,6 +824,8 @@ class Status:
                 self._on_progress(entry)
             case Filled():
                 self.filled[entry.name] = entry.stored
+            case Patched():
+                self.patches.setdefault(entry.name, entry.is_patched)
             case Defaulted():
                 self.defaults = entry.stored
             case CallDigested() | CallDiffered():
@@ -895,6 +946,8 @@ class Status:
                     self._rewind(command.from_step)
                 self._retry(command_text(command))
                 self.request = command
+            case Requested(is_forced=True) if self.request.do == "cancel":
+                self.request = replace(self.request, is_forced=True)
             # No later request replaces a cancel, since the function may have begun to clean up.
             case Requested() if self.request.do != "cancel":
                 # A cancel during a pause keeps the position of the pause: the function has seen no outcome since.
@@ -922,7 +975,7 @@ class Status:
             self.call_records.accept()
         self.call_records.was_accepted = True
         self._end_hold()
-        if self.is_over:
+        if self.is_finished:
             self._retry(command_text(command))
             self.was_resolved = True
 
@@ -989,6 +1042,7 @@ class Status:
         self.is_retried = True
         self.retry_text = text
         self.request = NO_REQUEST
+        self.cleanup_calls.clear()
         # The limits start anew. Otherwise the one that has ended the task would still be used up.
         self.failed_tries.clear()
         self.tries = 0
@@ -1016,10 +1070,11 @@ class Status:
             self.call_records.last_waits = frozenset(self.waits)
             self.call_records.waiting_code = self.call_records.code
         self._leave_attempt()
+        self._void_output(*self.emitting)
         text = self.retry_text if self.is_retried else start_text(entry.cause, self.released)
         self.epoch = (entry.epoch, entry.node)
         self.starts += 1
-        self.call_records.start(entry.code)
+        self.call_records.start(entry.code, entry.tree)
         self.key_obstacle = ""
         self.began_ms = self.began_ms or entry.at_ms
         self.version = entry.version or self.version or None
@@ -1048,7 +1103,15 @@ class Status:
             self.progress = entry.progress
         if entry.text is not None:
             self.text = entry.text
+        if entry.step_try is not None:
+            if self.emitting.get(entry.step_try.step) != entry.step_try:
+                self._void_output(entry.step_try.step)
+            self.emitting[entry.step_try.step] = entry.step_try
         self._event(self.text, entry)
+
+    def _void_output(self, *steps: str) -> None:
+        """Note that the running tries of ``steps`` will have no result."""
+        self.void_tries.update(self.emitting.pop(step) for step in steps if step in self.emitting)
 
     def _on_attempt_failed(self, entry: AttemptFailed) -> None:
         self._leave_attempt()
@@ -1061,13 +1124,26 @@ class Status:
         self._event(entry.error)
 
     def _on_ended(self, entry: Ended) -> None:
-        self._leave_attempt()
+        shown = self.end
+        if shown is not None and entry.state != "canceled":
+            # Callers have seen the task as canceled, whatever has become of its clean-up.
+            entry = replace(shown, error="; ".join(filter(None, (shown.error, entry.error))), is_cleaning_up=False)
+        elif self.request.is_resumable:
+            # After such an end, 0.4 would take the next start for a retry.
+            entry = replace(entry, is_cleaning_up=False)
         self.end = entry
         self.child_questions.open.clear()
+        self.keep_ms = entry.keep_ms or self.keep_ms
+        if not entry.is_cleaning_up:
+            self._finish(entry)
+        if shown is None:
+            self._event(entry.error, entry)
+
+    def _finish(self, entry: Ended) -> None:
+        self._leave_attempt()
         self.call_records.hold = ""
         # A sealed record takes no entries, so that of a failed task stays open for a retry.
         self.is_final = entry.state != "failed" and not self.is_resumable
-        self.keep_ms = entry.keep_ms or self.keep_ms
         self.released = None
         self.is_retried = False
         self.was_resolved = False
@@ -1075,7 +1151,6 @@ class Status:
             self.progress = 1.0
         elif entry.state == "failed":
             self.attempts.append(Attempt(entry.error, entry.at_ms, entry.step, entry.traceback))
-        self._event(entry.error, entry)
 
     def _leave_attempt(self) -> None:
         """Reset what describes the current attempt.
@@ -1156,6 +1231,7 @@ class Status:
             self._operation_event()
 
     def _on_try_failed(self, entry: TryFailed) -> None:
+        self._void_output(entry.name)
         earlier = self.failed_tries.get(entry.name)
         total = 1 if earlier is None else earlier.total + 1
         self.failed_tries[entry.name] = FailedTries(total, entry)
@@ -1234,6 +1310,7 @@ class Status:
         self._reset_lost_owners()
         # A replay continues from the checkpoint, so it would wait in vain for the calls before it.
         self.calls = {}
+        self.passed_timers.clear()
         self.frontier = ""
         # Unnamed waits are counted anew from here. A later sleep would find the outcome of an earlier one under its
         # name, and end at once. A wait that is still open keeps its name, unless that is a position (format 2).
@@ -1248,6 +1325,9 @@ class Status:
 
         With ``with_children``, the waits for children among them are repeated too.
         """
+        # A timeout may have led to the failure. If it fired at once, the work that it limits could never succeed.
+        self.passed_timers.clear()
+        self.reopened.update(operations)
         for operation in operations:
             if operation.startswith(LOST_LEASE):
                 self._forget_block(int(operation.removeprefix(LOST_LEASE)))
@@ -1322,6 +1402,9 @@ class Status:
         state: State | None = None,
         question: str | None = None,
     ) -> None:
+        if self.is_over and entry is not self.end:
+            # The end is the last event, also if the clean-up continues.
+            return
         # Events are counted even if they are not collected, so that ``seq`` means the same to every reader.
         self.seq += 1
         if self.events is None:
@@ -1337,6 +1420,7 @@ class Status:
             value=NOTHING if entry is None else entry.stored,
             question=question,
             is_parts=None if entry is None else entry.is_parts,
+            step_try=entry.step_try if isinstance(entry, Progress) else None,
         )
         self.events.append(event)
 
