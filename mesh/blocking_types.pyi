@@ -464,6 +464,7 @@ class BlockingNode:
         retries: int = 3,
         namespace: str = "default",
         progress: Callable[[int, int], object] | None = None,
+        return_exceptions: bool = False,
     ) -> builtins.list[Any]: ...
     def namespace(self, name: str = "default", *, private: bool = False) -> BlockingNamespace: ...
     def explain_call(

@@ -325,7 +325,7 @@ class Node(CoreNode, Work):
     def call_each(
         self, capability: str, items: Iterable[Any], *, batch: int | None = None,
         timeout: float | timedelta | None = CALL_S, retries: int = 3, namespace: str = "default",
-        progress: Callable[[int, int], object] | None = None,
+        progress: Callable[[int, int], object] | None = None, return_exceptions: bool = False,
     ) -> Coroutine[Any, Any, builtins.list[Any]]:  # fmt: skip
         """Call ``capability`` for each of ``items``, in parallel on all agents that offer it. Await the result: a list
         in the order of ``items``.
@@ -334,7 +334,8 @@ class Node(CoreNode, Work):
         many results. A lost call is repeated on another agent up to ``retries`` times, so the function may run twice
         for an item. ``timeout`` applies to each call. ``progress(done, total)`` is called as results arrive.
 
-        Raises the same errors as ``call``.
+        Raises the same errors as ``call``. The error's ``results`` is a dict with the finished results, by index. With
+        ``return_exceptions``, all items are tried, and the error of a call takes the place of its results in the list.
         """
         return self._agents("call_each").call_each(
             capability,
@@ -344,6 +345,7 @@ class Node(CoreNode, Work):
             retries=retries,
             namespace=namespace,
             progress=progress,
+            return_exceptions=return_exceptions,
         )
 
     def namespace(self, name: str = "default", *, private: bool = False) -> Namespace:

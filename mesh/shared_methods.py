@@ -99,6 +99,7 @@ class Work:
         """Call an agent that offers ``capability``, on any node. Await the result.
 
         A provider that is full, unreachable or not ready is skipped, as long as the function did not run there.
+        In a step of a task, the call waits while all providers are full. That counts for its ``timeout``.
 
         - ``arguments``: a dict by parameter name.
         - ``timeout``: the time limit in seconds, or None.

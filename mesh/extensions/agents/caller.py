@@ -7,6 +7,7 @@ from collections.abc import AsyncGenerator, Coroutine, Generator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from heapq import nlargest
+from math import inf
 from typing import Any
 
 import msgspec
@@ -24,6 +25,7 @@ from mesh.base.errors import (
     UnknownMember,
 )
 from mesh.core.extension import CATCH_UP_S, JOIN_S, Context, wait_while
+from mesh.extensions.agents.breakers import Breakers
 from mesh.extensions.agents.conversation import Conversation
 from mesh.extensions.agents.directory import Directory, Offer
 from mesh.extensions.agents.errors import NoProvider, ProvidersBusy
@@ -33,6 +35,7 @@ from mesh.extensions.agents.metrics import AgentMetrics
 from mesh.extensions.agents.provider_choice import LIMIT_USUAL, SECOND, Provider, Scheduler
 from mesh.extensions.agents.records import Entry, may_call
 from mesh.extensions.agents.results import Marked, as_type
+from mesh.extensions.agents.waiting import STEP_DEADLINE
 from mesh.extensions.agents.wire import FULL, INVALID, SENT, Answer, Ask, as_body, handler_name
 from mesh.messaging.content.part import is_parts
 from mesh.messaging.content.received import Encoded
@@ -44,6 +47,9 @@ ASKED_MAX = 8  # providers that one call asks, refusals included
 SUBSET_ABOVE = 64  # of more providers, a node prefers a subset of its own
 COMPARED_MAX = 16  # providers whose scores one call compares, so that it costs the same however many there are
 WAIT_S, WAIT_MAX_S = 0.05, 1.0  # before providers that were full are retried; doubled each time
+LAST_ROUND_S = 0.2  # a call stops waiting this long before its deadline, so that the last refusals arrive in time
+STEP_WAIT_MAX_S = 3600.0  # for a call without a timeout: the steps that wait may hold the very slots that they need
+PAUSE_UNIT_S = 0.5  # see ``Breakers``; the longest pause is then about half of a call's default timeout
 RETRIES = 2  # of a call whose answer was lost, when running it twice does no harm
 SAFE = (NotReached, Busy, NoHandler, UnknownMember)  # the function did not run
 
@@ -61,6 +67,7 @@ class Selector(msgspec.Struct, frozen=True, kw_only=True):
     conversation: Conversation | None = None
     is_external: bool = False  # for a client or a command, which may call all agents
     acting_for: str = ""  # see ``Ask``
+    is_repeated: bool = False  # the caller tries again after ``ProvidersBusy``
 
     def match(self, offer: Offer) -> float | None:
         """Return how well ``offer`` matches, from 0 to 1, or None if it is ruled out."""
@@ -81,6 +88,23 @@ class _Attempts:
     refusals: list[str] = field(default_factory=list)
     failed: MeshError | None = None
     repeated: int = 0
+    is_patient: bool = False  # it would rather wait than go to a provider that keeps failing
+    waits_until: float = -inf  # while providers are full
+    rounds: int = 0  # in which they were
+
+    def refused(self, key: Key, reason: str) -> None:
+        self.full.add(key)
+        self.refusals.append(reason)
+
+    def begin_round(self) -> None:
+        """Allow the providers to be asked again, except where the function may have run."""
+        if self.repeated:
+            self.asked -= self.full
+        else:
+            self.asked.clear()
+            self.failed = None
+        self.full.clear()
+        self.refusals.clear()
 
 
 class Caller:
@@ -91,6 +115,7 @@ class Caller:
         self._context, self._node, self._directory = context, context.node, directory
         self._rng, self._clock = context.rng("agents"), context.clock
         self.scheduler = Scheduler[Key](context.config.score_weights)
+        self._breakers = Breakers[Key](PAUSE_UNIT_S)
         self._transfers, self._spans = Transfers(context), context.spans
 
     def call(
@@ -122,23 +147,11 @@ class Caller:
         self, selector: Selector, arguments: Any, timeout: float | None, retries: int | None, key: str, returns: Any
     ) -> Any:
         deadline = None if timeout is None else self._clock() + timeout
-        tries = _Attempts()
-        failures = 0
+        tries = self._begin(selector, timeout)
         if self._is_new:
             await self._wait_for_directory(selector, timeout)
         while True:
-            try:
-                offer = self._next(selector, tries)
-            except MeshError:
-                failures += 1
-                wait = self.pause_after(failures)
-                is_late = deadline is not None and self._clock() + wait >= deadline
-                if is_late or not tries.repeated or not tries.full:
-                    raise
-                await asyncio.sleep(wait)  # its first provider failed, and the others will have free slots again
-                tries.asked -= tries.full
-                tries.full.clear()
-                continue
+            offer = self._choose(selector, tries) or await self._wait_for_slot(selector, tries)
             node, entry, capability = offer
             left = None if deadline is None else max(0.001, deadline - self._clock())
             started_ns, transfer = self._record_start(offer), self._transfers.open()
@@ -151,6 +164,9 @@ class Caller:
             except (MeshError, msgspec.ValidationError) as failed:
                 self._record_end(offer, started_ns, failed)
                 self._check_retry(offer, tries, failed, retries)
+                if tries.repeated and tries.waits_until == -inf:
+                    # Its first provider failed, and the others will have free slots again.
+                    tries.waits_until = inf if deadline is None else deadline
             except BaseException:
                 self._record_end(offer, started_ns, None)
                 if selector.conversation is not None:
@@ -159,12 +175,33 @@ class Caller:
             else:
                 self._record_end(offer, started_ns, answer)
                 if answer.code == FULL:
-                    tries.full.add(_key(offer))
-                    tries.refusals.append(str(answer.value))
+                    tries.refused(_key(offer), str(answer.value))
                     continue
                 return _result(self._value(offer, selector, answer), answer.is_parts, returns, selector)
             finally:
                 self._transfers.close(transfer)
+
+    def _begin(self, selector: Selector, timeout: float | None) -> _Attempts:
+        """A call in a step waits for a slot. Others fail at once, since programs shed load on that."""
+        step_deadline = STEP_DEADLINE.get()
+        if selector.is_repeated or step_deadline is None:
+            return _Attempts(is_patient=selector.is_repeated)
+        step_left_s = step_deadline - asyncio.get_running_loop().time()
+        wait_s = min(step_left_s, STEP_WAIT_MAX_S if timeout is None else timeout)
+        return _Attempts(is_patient=True, waits_until=self._clock() + wait_s)
+
+    async def _wait_for_slot(self, selector: Selector, tries: _Attempts) -> Offer:
+        """After a round without a taker, return the next provider to ask. Raises an error if the call may not wait."""
+        while tries.full and (left_s := tries.waits_until - LAST_ROUND_S - self._clock()) > 0:
+            tries.rounds += 1
+            pause_s = self.pause_after(tries.rounds)
+            if pause_s >= left_s:
+                tries.waits_until = -inf
+            await asyncio.sleep(min(pause_s, left_s))
+            tries.begin_round()
+            if offer := self._choose(selector, tries):
+                return offer
+        raise self._refusal(selector, tries)
 
     async def _wait_for_directory(self, selector: Selector, timeout: float | None) -> None:
         """A node that has just started may not have met the others, or not have their agents yet."""
@@ -178,10 +215,10 @@ class Caller:
     def _is_new(self) -> bool:
         return self._context.joining.may_appear(SPACE) or self._context.joining.insists()
 
-    def stream(self, selector: Selector, arguments: Any, returns: Any = None) -> Answers:
-        """Return the items that one provider yields."""
+    def stream(self, selector: Selector, arguments: Any, returns: Any = None, timeout: float | None = None) -> Answers:
+        """Return the items that one provider yields. ``timeout`` limits only the wait for a slot."""
         self._metrics.calls_made.add()
-        return Answers(self, self._attributed(selector), arguments, returns)
+        return Answers(self, self._attributed(selector), arguments, returns, timeout)
 
     def explain(self, selector: Selector) -> list[dict[str, Any]]:
         """List each provider with the parts of its score, the best one first."""
@@ -210,25 +247,19 @@ class Caller:
 
     # -- choosing ----------------------------------------------------------------------------------------------------
 
-    def _next(self, selector: Selector, tries: _Attempts) -> Offer:
-        """Choose the next provider. Raises an error if none is left."""
+    def _choose(self, selector: Selector, tries: _Attempts) -> Offer | None:
+        """Return the next provider to ask in this round, if there is one."""
         usable = (not tries.asked and self._subset(selector)) or self._usable(selector)
         left = {key: each for each in usable if (key := _key(each)) not in tries.asked}
         if len(left) > 1:
             left = {key: each for key, each in left.items() if not self._is_stopping(key[0])} or left
+        paused = self._paused(selector, usable)
+        if tries.is_patient:
+            left = self._worth_asking(left, paused, tries)
+        elif paused:
+            left = {key: offer for key, offer in left.items() if key not in paused} or left
         if not left or len(tries.asked) >= ASKED_MAX:
-            self._context.require(Need("capability", selector.capability, selector.namespace))
-            if tries.failed is not None:
-                raise tries.failed
-            offers = self._directory.offers(selector.namespace, selector.capability, selector.agent)
-            if not offers:
-                self._metrics.no_provider += 1
-                raise self._context.joining.explained(
-                    NoProvider(selector.capability, selector.namespace, selector.agent)
-                )
-            reasons = tries.refusals or [self._reason_unusable(selector, each) for each in offers]
-            self._metrics.providers_busy += 1
-            raise ProvidersBusy(selector.capability, reasons)
+            return None
         if selector.conversation is not None and selector.conversation.provider in left:
             key = selector.conversation.provider
         elif len(left) == 1:
@@ -240,6 +271,46 @@ class Caller:
             key = self.scheduler.order(providers, self._now(), self._rng)[0].provider.key
         tries.asked.add(key)
         return left[key]
+
+    def _paused(self, selector: Selector, usable: list[Offer]) -> set[Key]:
+        """Return the providers that keep failing, and are not due for a trial."""
+        work = selector.namespace, selector.capability
+        if not self._breakers.has_failures(work) or not self.scheduler.weights.performance:
+            return set()
+        failing = self._breakers.failing(work, [*map(_key, usable)])
+        if selector.conversation is not None:
+            failing -= {selector.conversation.provider}  # it stays with its agent
+        now = self._clock()
+        return {key for key in failing if self.scheduler.in_flight(key) or self._breakers.is_paused(work, key, now)}
+
+    def _worth_asking(self, offers: dict[Key, Offer], paused: set[Key], tries: _Attempts) -> dict[Key, Offer]:
+        """Leave out the paused providers, and those that this node's own calls fill. They count as full."""
+        found = {}
+        for key, offer in offers.items():
+            entry = offer[1]
+            if key in paused:
+                reason = f"the last calls of the agent {entry.name!r} have failed"
+            elif entry.limit and self.scheduler.in_flight(key) >= entry.limit:
+                reason = f"the agent {entry.name!r} has as many calls as it takes"
+            else:
+                found[key] = offer
+                continue
+            if key not in tries.full:
+                tries.refused(key, reason)
+        return found
+
+    def _refusal(self, selector: Selector, tries: _Attempts) -> MeshError:
+        """Return the error of a call that no provider is left for. Raises ``AccessDenied``."""
+        self._context.require(Need("capability", selector.capability, selector.namespace))
+        if tries.failed is not None:
+            return tries.failed
+        offers = self._directory.offers(selector.namespace, selector.capability, selector.agent)
+        if not offers:
+            self._metrics.no_provider += 1
+            return self._context.joining.explained(NoProvider(selector.capability, selector.namespace, selector.agent))
+        reasons = tries.refusals or [self._reason_unusable(selector, each) for each in offers]
+        self._metrics.providers_busy += 1
+        return ProvidersBusy(selector.capability, reasons)
 
     def _is_stopping(self, node: NodeId) -> bool:
         return (peer := self._context.peers.get(node)) is not None and peer.status == "stopping"
@@ -255,7 +326,7 @@ class Caller:
         peers, found = self._context.peers, list[Offer]()
         for each in offers:
             peer = peers.get(each[0])
-            if peer and peer.state == "alive" and not peer.status and not self.scheduler.is_in_use(_key(each)):
+            if peer and peer.state == "alive" and not peer.status and not self.scheduler.in_flight(_key(each)):
                 found += self._usable(selector, [each])
                 if len(found) == COMPARED_MAX:
                     return found
@@ -352,18 +423,20 @@ class Caller:
 
     def _record_start(self, offer: Offer) -> int:
         self.scheduler.began(_key(offer))
+        self._breakers.began(_work(offer), _key(offer), self._clock())
         return self._now()
 
     def _record_end(self, offer: Offer, started_ns: int, outcome: Answer | Exception | None) -> None:
         """Record the outcome for the provider: an ``Answer``, an error, or None if the caller gave up."""
         now, running = self._now(), outcome.running if isinstance(outcome, Answer) else None
-        has_run = isinstance(outcome, AnswerLost | RequestTimeout | HandlerFailed) or (
-            isinstance(outcome, Answer) and outcome.code != FULL
-        )
-        self.scheduler.ended(
-            _key(offer), now, took_ns=now - started_ns if has_run else None, succeeded=isinstance(outcome, Answer),
-            running=running,
-        )  # fmt: skip
+        has_failed = isinstance(outcome, AnswerLost | RequestTimeout | HandlerFailed)
+        has_succeeded = isinstance(outcome, Answer) and outcome.code not in (FULL, INVALID)
+        took_ns = now - started_ns if has_failed or has_succeeded else None
+        self.scheduler.ended(_key(offer), now, took_ns=took_ns, succeeded=has_succeeded, running=running)
+        if has_failed:
+            self._breakers.failed(_work(offer), _key(offer), self._clock())
+        elif has_succeeded:
+            self._breakers.succeeded(_work(offer), _key(offer))
 
     def pause_after(self, failures: int) -> float:
         """How long a call waits that has found all providers full that many times."""
@@ -380,10 +453,13 @@ class Answers:
     no item. Awaiting this object returns the object itself.
     """
 
-    def __init__(self, caller: Caller, selector: Selector, arguments: Any, returns: Any = None) -> None:
+    def __init__(
+        self, caller: Caller, selector: Selector, arguments: Any, returns: Any = None, timeout: float | None = None
+    ) -> None:
         self._returns = returns
+        self._timeout = timeout
         self._caller, self._selector, self._arguments = caller, selector, arguments
-        self._tries = _Attempts()
+        self._tries: _Attempts | None = None  # from the first read on
         self._items: AsyncGenerator[Any, None] | None = None  # of the current provider
         self._answer: Answer | None = None  # its first item, which confirms that it accepted the call
         self._transfer: Transfer | None = None
@@ -428,10 +504,12 @@ class Answers:
 
     async def _ask(self) -> None:
         """Wait until a provider accepts or refuses the call. Raises an error if no other one may be tried."""
-        caller, tries = self._caller, self._tries
+        caller, selector = self._caller, self._selector
+        tries = self._tries = self._tries or caller._begin(selector, self._timeout)
         if self._items is None:
             await caller._wait_for_directory(self._selector, JOIN_S + CATCH_UP_S)
-            self._offer = node, entry, capability = caller._next(self._selector, tries)
+            self._offer = caller._choose(selector, tries) or await caller._wait_for_slot(selector, tries)
+            node, entry, capability = self._offer
             name = handler_name(entry.namespace, entry.name, capability.name)
             self._transfer = caller._transfers.open()
             body = caller._body(self._selector, self._arguments, self._transfer)
@@ -445,7 +523,7 @@ class Answers:
             return
         if answer.code == FULL:
             self._release(answer)
-            tries.refusals.append(str(answer.value))
+            tries.refused(_key(self._offer), str(answer.value))
             return
         caller._value(self._offer, self._selector, answer)
         self._answer = answer
@@ -484,6 +562,11 @@ def _received(transfer: Transfer, offer: Offer) -> Any:
     if transfer.results.empty():
         raise HandlerFailed(offer[0], offer[2].name, "its answer refers to a result that it has not sent")
     return transfer.results.get_nowait()
+
+
+def _work(offer: Offer) -> tuple[str, str]:
+    """Return the name under which failures are counted: the namespace and the capability."""
+    return offer[1].namespace, offer[2].name
 
 
 def _key(offer: Offer) -> Key:

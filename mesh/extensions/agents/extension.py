@@ -122,7 +122,7 @@ class AgentsExtension(Extension):
         """``selected``: the fields of a ``Selector``."""
         caller, selector, timeout = self.host.caller, _selector(capability, **selected), to_seconds(timeout)
         if stream:
-            return caller.stream(selector, arguments, returns)
+            return caller.stream(selector, arguments, returns, timeout)
         return caller.call(selector, arguments, timeout=timeout, retries=retries, key=key, returns=returns)
 
     def call_each(
@@ -130,7 +130,8 @@ class AgentsExtension(Extension):
     ) -> Coroutine[Any, Any, builtins.list[Any]]:
         from mesh.extensions.agents.parallel_map import ParallelMap
 
-        return ParallelMap(self.host.caller, _selector(capability, namespace=namespace), [*items], **options).run()
+        selector = _selector(capability, namespace=namespace, is_repeated=True)
+        return ParallelMap(self.host.caller, selector, [*items], **options).run()
 
     def explain(self, capability: str, **selected: Any) -> builtins.list[dict[str, Any]]:
         self.context.within(selected.get("namespace", "default"))

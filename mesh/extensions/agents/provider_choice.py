@@ -50,7 +50,7 @@ class Score(Generic[K]):
 class _Stats:
     """This node's measurements of one provider."""
 
-    latency_ns: float = 0.0
+    latency_ns: float = 0.0  # of successful calls
     success: float = 1.0
     called_ns: int = 0  # when a call ended last
     running: int = 0  # from all callers, as the provider last reported
@@ -80,15 +80,17 @@ class Scheduler(Generic[K]):
         if took_ns is not None:
             fresh = self._freshness(seen.called_ns, now) if seen.called_ns else 0.0
             old = (1 - SMOOTHING) * fresh
-            seen.latency_ns = old * seen.latency_ns + (1 - old) * took_ns
+            if succeeded:  # a quick failure would set the best latency, and lower the scores of all others
+                seen.latency_ns = old * (seen.latency_ns or took_ns) + (1 - old) * took_ns
             seen.success = old * seen.success + (1 - old) * succeeded
             seen.called_ns = now
         if running is not None:
             seen.running, seen.reported_ns = running, now
 
-    def is_in_use(self, key: K) -> bool:
-        """Whether a call from this node to ``key`` is under way."""
-        return (seen := self._seen.get(key)) is not None and seen.in_flight > 0
+    def in_flight(self, key: K) -> int:
+        """Return how many calls from this node to ``key`` are under way."""
+        seen = self._seen.get(key)
+        return 0 if seen is None else seen.in_flight
 
     def scores(self, providers: Sequence[Provider[K]], now: int) -> list[Score[K]]:
         """Each provider's score, the best first; a fixed order decides ties."""
