@@ -99,9 +99,13 @@ class RecordStore:
 
     # -- reading -----------------------------------------------------------------------------------------------------
 
+    def in_memory(self, key: str) -> Row | None:
+        """Return the copy under ``key`` if it is open, or was sealed or read recently."""
+        return self.open.get(key) or self._recent.get(key)
+
     async def row(self, key: str) -> Row | None:
         """Return the copy under ``key``, if there is one that can be read."""
-        row = self.open.get(key) or self._recent.get(key)
+        row = self.in_memory(key)
         if row is None and self.index.may_have(id_of(key)):
             row = await self._read_sealed(key)
             if row is not None:

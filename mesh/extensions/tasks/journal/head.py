@@ -68,6 +68,7 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True, gc=False):
     is_busy: bool = False
     starts: int = 0
     attempts: int = 0  # the number of failed attempts
+    has_failed_try: bool = False  # of a step that is still open
     next_ms: int | None = None
     delay_ms: int = 0  # see ``Released``
     ended_ms: int | None = None

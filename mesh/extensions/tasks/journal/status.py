@@ -524,6 +524,7 @@ class Status:
             epoch=epoch,
             deaths=self.deaths,
             silent=self.silent,
+            has_failed_try=bool(self.failed_tries),
             is_busy=self.is_busy,
             starts=self.starts,
             attempts=len(self.attempts),

@@ -47,6 +47,7 @@ from mesh.extensions.tasks.journal.wire import (
 )
 from mesh.extensions.tasks.scheduling.candidates import Candidates
 from mesh.extensions.tasks.scheduling.decisions import Assign, Decision, Finish, Owner, Situation, Wait, decide
+from mesh.extensions.tasks.scheduling.failing_nodes import FailingNodes
 from mesh.extensions.tasks.scheduling.metrics import TaskMetrics
 from mesh.extensions.tasks.scheduling.queue import Kind, Queue
 from mesh.extensions.tasks.scheduling.slots import AT_ONCE
@@ -189,6 +190,7 @@ class Assigner:
         self._free: dict[Agent, int] = {}  # slots as last reported, less the offers since
         self._freed = Counter[Agent]()  # slots of tasks that have ended since; other coordinators may have taken them
         self._announced: dict[NodeId, dict[Kind, Order]] = {}  # the first waiting tasks, as each node knows them
+        self._failing = FailingNodes()
 
         self._incarnations: dict[NodeId, int] = {}  # of the members that are present
         self._have_members_changed = True
@@ -202,6 +204,7 @@ class Assigner:
         self._wake = asyncio.Event()
         self._wake.set()
         self._unsubscribes = [
+            self._records.on_change.add(self._note_outcome),
             self._records.on_change.add(self._on_copy),
             context.on_members(self._on_members),
             directory.watchers.add(self._on_agents),
@@ -256,6 +259,13 @@ class Assigner:
             self._send_offers()
 
     # -- changes of records, members and agents ----------------------------------------------------------------------
+
+    def _note_outcome(self, key: str) -> None:
+        row = self._records.keeper.store.in_memory(key)
+        head = decode_head(row.header.head) if row is not None and row.header.head else None
+        has_ended = self._failing.on_head(key, head, self._context.clock())
+        if has_ended and self.queue:
+            self._wake.set()  # that may have ended a node's pause
 
     def _on_copy(self, key: str) -> None:
         """Follow a change of this node's copy of a record."""
@@ -328,6 +338,7 @@ class Assigner:
         for node, incarnation in before.items():
             if self._incarnations.get(node) != incarnation:
                 self._forget_slots(node)
+                self._failing.breakers.forget(str(node))
         has_new_incarnation = not self._incarnations.items() <= before.items()
         if has_new_incarnation:
             # That member may have restarted. It is then alive, but no longer runs its tasks.
@@ -362,7 +373,7 @@ class Assigner:
 
     def _due_in(self) -> float:
         """Return the seconds until ``_check_timers`` may find a task whose time has come."""
-        left_s = [inf]
+        left_s = [next_of(end - self._context.clock() for end in self._failing.pause_ends())]
         for task in self._open.values():
             head = task.head
             if task.recheck_s is not None:
@@ -647,7 +658,7 @@ class Assigner:
         batches = self._fill_slots(agents)
         waiting: dict[NodeId, dict[Kind, Order]] = defaultdict(dict)
         for order, kind in self.queue.firsts():
-            for agent in agents.get(kind, ()):
+            for agent in self._takers(agents, kind):
                 waiting[agent.node][kind] = order
         for node, firsts in waiting.items():
             # A full node reports its next slot to the coordinator whose task is first in line. So it must learn of a
@@ -664,20 +675,30 @@ class Assigner:
         """Take tasks from the queue while there are slots for them, and return their offers by node."""
 
         def has_slot(kind: Kind) -> bool:
-            return any(self._slots(agent) > 0 for agent in agents.get(kind, ()))
+            return any(self._slots(agent) > 0 for agent in self._takers(agents, kind))
 
         # Other nodes may have run a task while this one was frozen. With a grant it would begin again, unchecked.
         may_grant = not self._records.repair.was_frozen
         batches: dict[NodeId, list[Offer]] = defaultdict(list)
         while first := self.queue.pop(has_slot):
             key = first.key
-            agent = self._choose(agents[first.kind], key)
+            agent = self._choose(self._takers(agents, first.kind), key)
+            self._failing.breakers.began(first.kind.work, str(agent.node), self._context.clock())
             if self._slots(agent) > 0:
                 self._free[agent] -= 1
             else:
                 self._freed[agent] -= 1
             batches[agent.node].append(self._assign(key, first.kind, agent, may_grant=may_grant))
         return batches
+
+    def _takers(self, agents: Candidates[Agent], kind: Kind) -> list[Agent]:
+        """Return the agents that may get a task of this kind now."""
+        candidates = agents.get(kind, [])
+        if not self._failing.has_failures(kind.work):
+            return candidates
+        nodes = {str(agent.node) for agent in candidates}
+        excluded = self._failing.excluded(kind.work, nodes, self._context.clock())
+        return [agent for agent in candidates if str(agent.node) not in excluded]
 
     def _assign(self, key: str, kind: Kind, agent: Agent, *, may_grant: bool) -> Offer:
         """Make the node of ``agent`` the assignee. If the offer has the record's lines, it grants the first ballot."""

@@ -23,6 +23,11 @@ class Kind(NamedTuple):
     preference: Preference | None = None
 
     @property
+    def work(self) -> tuple[str, str]:
+        """The name under which failures are counted."""
+        return self.namespace, self.name
+
+    @property
     def qualified_name(self) -> str:
         """The name as ``wire.Waiting`` has it."""
         return f"{self.agent}/{self.name}" if self.agent else self.name
