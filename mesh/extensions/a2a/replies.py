@@ -11,7 +11,7 @@ from a2a.types import Role, TaskState
 
 from mesh.base.loggers import escaping_logger
 from mesh.extensions.a2a.parts import doubtful_in, from_a2a
-from mesh.extensions.a2a.task_view import OMITTED, OUTPUT, RESULT, SHAPE
+from mesh.extensions.a2a.task_view import EMPTIED, OMITTED, OUTPUT, RESULT, SHAPE
 from mesh.extensions.gateway.backends.base import Reply, describe
 from mesh.messaging.content.part import Part
 
@@ -99,6 +99,8 @@ class ReplyBuilder:
         """The first new part continues the last piece. Each further one begins a piece, unless they ``are_chunks``."""
         pieces, new = self._artifacts.setdefault(key, [[]]), self._read(given)
         if not appends:
+            if self._shape == "value" and str(key).partition("-")[0] == OUTPUT and new == [*EMPTIED]:
+                new = []  # a task in a mesh has withdrawn this output
             if new[: len(known := _parts_of(pieces))] == known:  # a task repeats its artifacts
                 new = new[len(known) :]
             else:

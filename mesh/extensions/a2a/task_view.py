@@ -40,6 +40,7 @@ ENDED = frozenset({STATES[each] for each in ("completed", "failed", "canceled", 
 ASKING = frozenset({TaskState.TASK_STATE_INPUT_REQUIRED, TaskState.TASK_STATE_AUTH_REQUIRED})
 BETWEEN_RUNS = frozenset({"pending", "retrying", "recovering", "failed"})  # the function runs again after these
 OUTPUT, RESULT = "output", "result"  # artifacts: the text that it emitted, and its result
+EMPTIED = (Part(text=""),)  # what is left of output that was withdrawn
 SHAPE = "gossamer.shape"  # in the metadata of the task of a stream: see ``Reply.shape``
 OMITTED = "omitted"  # in the same place: why the task has no artifact
 
@@ -107,6 +108,7 @@ class View:
         """
         value, was_asking = self._fragments.join(event.value), self.is_asking
         raw = unpacked(value)
+        dropped = self._drop_failed_tries(event)
         self._follow_runs(event)
         if not may_end and isinstance(raw, Task | TaskStatusUpdateEvent) and raw.status.state in ENDED:
             self._held_end, updates = raw, []
@@ -123,6 +125,7 @@ class View:
             self.takes_answer = self.is_asking
             if self.is_asking and not was_asking:
                 self.question = event.text
+        updates = [*dropped, *updates]
         if self._control and not updates and not self._executor_ended:
             updates = [TaskStatusUpdateEvent(status=self._task.status, **self._ids)]
         self.seq, self._epoch = event.seq, event.epoch
@@ -131,18 +134,30 @@ class View:
                 each.metadata[CONTROL] = self._phase(event)
         return updates
 
+    def _drop_failed_tries(self, event: Any) -> list[Any]:
+        """Remove the output of the tries that have ended without a result."""
+        if not event.voided:
+            return []
+        updates = [self._replace(id, []) for id in self._output.drop_values(event.voided)]
+        if self._output.drop_texts(event.voided):
+            updates.append(self._replace(OUTPUT, self._output.texts))
+        return updates
+
+    def _replace(self, id: str, parts: list[Part]) -> Any:
+        """Replace an artifact. A2A cannot remove one, and requires a part, so no parts become an empty text."""
+        new = Artifact(artifact_id=id, name=id, parts=map(to_a2a, parts or EMPTIED))
+        next(artifact for artifact in self._task.artifacts if artifact.artifact_id == id).CopyFrom(new)
+        return TaskArtifactUpdateEvent(artifact=new, **self._ids)
+
     def _follow_runs(self, event: Any) -> None:
         """Note where the function begins again, and where it has recorded something."""
         last, self._last = self._last, event
         if last is None or event.state in BETWEEN_RUNS:
             return
-        is_report = event.progress != last.progress or (
-            event.value is not None and event.question is None and not is_answer(event)
-        )
         if event.epoch != self._epoch or last.state in BETWEEN_RUNS:
             self._output.restart()
             self._is_turn_stale, self._held_end = True, None
-        elif not is_report:
+        elif not event.is_report:
             self._output.settle()
 
     def _executor(self, event: Any, raw: Any) -> list[Any]:
@@ -223,8 +238,8 @@ class View:
             if event.text == self.question and history and history[-1].role == Role.ROLE_AGENT:
                 del history[-1]  # it had no answer, and is open again
             return self._message(Role.ROLE_AGENT, [Part(text=event.question or event.text), *to_parts(value_of(event))])
-        # A new owner starts with its own text.
-        is_new = event.text not in ("", self._last_text) and event.epoch == self._epoch
+        # The text of any other event is internal, such as the name of a step. Only the extension has that.
+        is_new = event.is_report and event.text not in ("", self._last_text)
         if event.state in ("failed", "rejected") or (is_new and event.state == "processing"):
             self._last_text = event.text
             return self._message(Role.ROLE_AGENT, [Part(text=event.text)])
@@ -246,10 +261,12 @@ class View:
             return []
         is_text = event.state != "completed" and all(each.text is not None and not each.filename for each in parts)
         id = OUTPUT if is_text else RESULT if event.state == "completed" else f"{OUTPUT}-{event.seq}"
-        if is_replaced := is_text and self._output.add_text(parts):
+        if is_replaced := is_text and self._output.add_text(parts, event.step_try):
             parts = self._output.texts
-        elif id not in (OUTPUT, RESULT) and not self._output.add_value(id, parts):
+        elif id not in (OUTPUT, RESULT) and not self._output.add_value(id, parts, event.step_try):
             return []
+        # Clients join all artifacts, so a result that was streamed would be their answer twice.
+        dropped = [self._replace(OUTPUT, [])] if id == RESULT and self._output.equals(parts) else []
         name = next((each.filename for each in parts if each.filename), "")
         new = Artifact(artifact_id=id, name=name or id, parts=map(to_a2a, parts))
         known = next((each for each in self._task.artifacts if each.artifact_id == id), None)
@@ -260,7 +277,7 @@ class View:
         else:
             known.parts.extend(new.parts)
         appends = known is not None and not is_replaced
-        return [TaskArtifactUpdateEvent(artifact=new, append=appends, last_chunk=not is_text, **self._ids)]
+        return [*dropped, TaskArtifactUpdateEvent(artifact=new, append=appends, last_chunk=not is_text, **self._ids)]
 
     def _phase(self, event: Any) -> dict[str, Any]:
         return {

@@ -105,7 +105,7 @@ class MeshBackend:
 
     async def _follow(self, task: TaskHandle, turn: Turn, key: tuple[str, str], *, after: int) -> Reply:
         """Forward what a task emits, until it has ended or asks a question."""
-        parts: list[Part] = []
+        emitted: list[tuple[TaskEvent, list[Part]]] = []
         was_asking = after > 0
         async with aclosing(task.events(after)) as events:
             async for event in events:
@@ -119,10 +119,11 @@ class MeshBackend:
                 elif was_asking and is_answer(event):
                     was_asking = False
                 elif event.value is not None and event.state != "completed":
-                    parts += _forward(value_of(event), turn.on_part)
+                    emitted.append((event, _forward(value_of(event), turn.on_part)))
         value, end = await task, task.known.end
         assert end is not None
         result = with_parts(value, end.is_parts, await self._access_to(key[0]).result_schema(task))
+        parts = [part for event, sent in emitted if event.step_try not in task.known.void_tries for part in sent]
         return Reply.of_task(parts, to_parts(result), task)
 
     async def health_check(self, name: str) -> bool:

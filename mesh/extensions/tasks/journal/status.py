@@ -122,7 +122,7 @@ class TaskEvent:
     a change of state. If the event asks a question, ``question`` is its text and ``value`` is its data.
     ``is_parts``: whether ``value`` was a ``Part`` or a list of them, or None if that is not recorded.
 
-    Internal: ``step_try``.
+    Internal: ``step_try``, ``voided``, ``is_report``.
     """
 
     seq: int
@@ -135,6 +135,8 @@ class TaskEvent:
     question: str | None = None
     is_parts: bool | None = field(default=None, repr=False, compare=False)
     step_try: StepTry | None = field(default=None, repr=False, compare=False)  # see ``Status.void_tries``
+    voided: tuple[StepTry, ...] = field(default=(), repr=False, compare=False)  # those added since the previous event
+    is_report: bool = field(default=False, repr=False, compare=False)  # it is from ``ctx.progress`` or ``ctx.emit``
 
 
 @dataclass(frozen=True, slots=True)
@@ -194,7 +196,7 @@ class Status:
     ``leases``, ``parked``, ``is_repeatable``, ``is_restored``,
     ``defaults``, ``call_records``, ``cancel_positions``, ``checkpoint_position``,
     ``is_withheld``, ``onces``, ``results``, ``is_key_settled``, ``key_obstacle``, ``may_lose_key``,
-    ``emitting``, ``void_tries``.
+    ``emitting``, ``void_tries``, ``voided``.
     """
 
     id: str
@@ -232,6 +234,7 @@ class Status:
     failed_tries: dict[str, FailedTries] = field(default_factory=dict)  # by the name of an open step
     emitting: dict[str, StepTry] = field(default_factory=dict)  # the running tries that have emitted, by step
     void_tries: set[StepTry] = field(default_factory=set)  # those that have emitted, and then failed or were cut short
+    voided: tuple[StepTry, ...] = ()  # see ``TaskEvent``
     child_records: ChildRecords = field(default_factory=ChildRecords)
     child_questions: ChildQuestions = field(default_factory=ChildQuestions)
     refused_answers: dict[str, int] = field(default_factory=dict)  # how many the function has refused, by question
@@ -1067,7 +1070,8 @@ class Status:
 
     def _void_output(self, *steps: str) -> None:
         """Note that the running tries of ``steps`` will have no result."""
-        self.void_tries.update(self.emitting.pop(step) for step in steps if step in self.emitting)
+        self.voided += tuple(self.emitting.pop(step) for step in steps if step in self.emitting)
+        self.void_tries.update(self.voided)
 
     def _on_attempt_failed(self, entry: AttemptFailed) -> None:
         self._leave_attempt()
@@ -1344,6 +1348,7 @@ class Status:
     ) -> None:
         # Events are counted even if they are not collected, so that ``seq`` means the same to every reader.
         self.seq += 1
+        voided, self.voided = self.voided, ()
         if self.events is None:
             return
         epoch, owner = self.epoch
@@ -1358,6 +1363,8 @@ class Status:
             question=question,
             is_parts=None if entry is None else entry.is_parts,
             step_try=entry.step_try if isinstance(entry, Progress) else None,
+            voided=voided,
+            is_report=isinstance(entry, Progress),
         )
         self.events.append(event)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 import pytest
@@ -11,13 +12,20 @@ pytest.importorskip("a2a", reason="needs gossamer[a2a]")
 from a2a.server.tasks.task_manager import append_artifact_to_task
 from a2a.types import Artifact, Task, TaskArtifactUpdateEvent, TaskState, TaskStatus, TaskStatusUpdateEvent
 from a2a.types import Part as OutsidePart
+from hypothesis import given
+from hypothesis import strategies as st
 from msgspec import Raw
 
+from mesh import Agent, TaskContext
+from mesh.extensions.a2a.backend import A2ABackend
+from mesh.extensions.a2a.gateway import A2AGateway
 from mesh.extensions.a2a.parts import from_a2a
 from mesh.extensions.a2a.raw import packed
 from mesh.extensions.a2a.task_view import View
+from mesh.extensions.gateway.backends.on_mesh import MeshBackend
 from mesh.extensions.tasks.journal import entries, values
 from mesh.extensions.tasks.journal.status import Status
+from tests.mesh.extensions.gateway.agents import two_nodes
 
 
 def viewed(story: str, stands_for: dict[str, Any]) -> tuple[Any, Any]:
@@ -39,17 +47,25 @@ def viewed(story: str, stands_for: dict[str, Any]) -> tuple[Any, Any]:
             ],
         }.get(word, [entries.Progress(stored=stored)]):
             status.apply(entry)
+    return viewed_events(status)[:2]
+
+
+def viewed_events(status: Status) -> tuple[Any, Any, list[str]]:
+    """Also returns the texts of the agent's messages."""
+    messages = []
     view, assembled = View("t", "c", [], {}), Task()
     for event in status.events or ():
         object.__setattr__(event, "value", values.decode(bytes(event.value)))
         for update in view.take(event):
             if isinstance(update, TaskArtifactUpdateEvent):
                 append_artifact_to_task(assembled, update)
-    return view.task(), assembled
+            else:
+                messages += [part.text for part in update.status.message.parts]
+    return view.task(), assembled, messages
 
 
 def content(task: Any) -> str:
-    return "".join(str(each.text or each.data) for one in task.artifacts for each in map(from_a2a, one.parts))
+    return "".join(str(each.text or each.data or "") for one in task.artifacts for each in map(from_a2a, one.parts))
 
 
 @pytest.mark.parametrize("again", ["crash", "move", "retry"])
@@ -74,6 +90,57 @@ def test_output_is_neither_doubled_nor_lost(story: str, wanted: str, again: str)
     assert content(stored) == content(assembled) == wanted
 
 
+def started() -> Status:
+    status = Status("t", events=[])
+    status.apply(entries.Submitted("f", "default", entries.NOTHING, 0, ""))
+    status.apply(entries.Started(0, epoch=1, node="n"))
+    return status
+
+
+@given(st.lists(st.tuples(st.sampled_from("ab"), st.sampled_from(["text", "value", "fail", "complete", "crash"]))))
+def test_only_the_output_of_tries_that_complete_remains(actions: list[tuple[str, str]]) -> None:
+    """Two branches run steps in parallel. Each emitted text or value is a number of its own."""
+    status, wanted = started(), list[int]()
+    steps = {"a": "a", "b": "b"}
+    tries: dict[str, tuple[entries.StepTry, list[int]]] = {}
+    for number, (branch, action) in enumerate([*actions, ("a", "complete"), ("b", "complete")], 1):
+        step = steps[branch]
+        step_try, emitted = tries.setdefault(branch, (entries.StepTry(step, status.count), []))
+        if action in ("text", "value"):
+            emitted.append(number)
+            stored = entries.encode(f"<{number}>" if action == "text" else [f"<{number}>"])
+            status.apply(entries.Progress(stored=Raw(stored), step_try=step_try))
+        elif action == "crash":
+            tries.clear()
+            status.apply(entries.Started(0, epoch=number + 1, node="n"))
+        elif action == "fail":
+            del tries[branch]
+            status.apply(entries.TryFailed(name=step, error="no", traceback="", at_ms=0, duration_ms=0, pause_ms=0))
+        else:
+            wanted += tries.pop(branch)[1]
+            steps[branch] = f"{branch}{number}"
+            status.apply(entries.StepCompleted(step, entries.NOTHING))
+    stored_task, assembled, messages = viewed_events(status)
+    assert stored_task.artifacts == assembled.artifacts
+    assert sorted(map(int, re.findall(r"<(\d+)>", content(assembled)))) == sorted(wanted)
+    assert messages == []
+
+
+@pytest.mark.parametrize(("result", "output"), [("one two", ""), ("three", "one two")])
+def test_a_result_that_was_streamed_is_there_once(result: str, output: str) -> None:
+    status = started()
+    status.apply(entries.Progress(0.1, "writing"))
+    for word in ("one ", "two"):
+        status.apply(entries.Progress(stored=Raw(entries.encode(word))))
+    status.apply(entries.StepCompleted("generate", entries.NOTHING))
+    status.apply(entries.Ended("completed", 0, stored=Raw(entries.encode(result))))
+    stored, assembled, messages = viewed_events(status)
+    for task in (stored, assembled):
+        texts = {artifact.artifact_id: "".join(part.text for part in artifact.parts) for artifact in task.artifacts}
+        assert texts == {"output": output, "result": result}
+    assert messages == ["writing"]
+
+
 def test_the_artifacts_of_an_interrupted_turn_are_removed() -> None:
     events = {
         each: packed(TaskArtifactUpdateEvent(artifact=Artifact(artifact_id=each, parts=[OutsidePart(text=each)])))
@@ -81,3 +148,26 @@ def test_the_artifacts_of_an_interrupted_turn_are_removed() -> None:
     }
     events["ask"] = packed(TaskStatusUpdateEvent(status=TaskStatus(state=TaskState.TASK_STATE_INPUT_REQUIRED)))
     assert content(viewed("x crash a checkpoint move ask y move b", events)[0]) == "ab"
+
+
+@pytest.mark.parametrize("returns", [False, True])
+@pytest.mark.parametrize("through_gateway", [False, True])
+async def test_a_remote_caller_gets_the_answer_of_a_retried_step_once(through_gateway: bool, returns: bool) -> None:
+    agent, words = Agent("writer"), ["one ", "one two"]
+
+    @agent.task("write")
+    async def write(ctx: TaskContext, text: str) -> str | None:
+        async def generate() -> None:
+            ctx.emit(words.pop(0))
+            if words:
+                raise ConnectionError
+
+        await ctx.options(backoff=0).step("generate", generate)
+        return "one two" if returns else None
+
+    async with two_nodes(agent) as (_, node), A2AGateway(node) as gateway:
+        backend = A2ABackend() if through_gateway else MeshBackend(node, "default")
+        await backend.register_endpoint("writer", gateway.url if through_gateway else "writer")
+        reply = await node.remote("writer", backend=backend).reply("count")
+        await backend.close()
+    assert (bool(reply.error), reply.text, reply.remark) == (False, "one two", "")
