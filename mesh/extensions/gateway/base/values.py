@@ -29,6 +29,7 @@ NOTHING = "gossamer.null"  # in the metadata of an empty text: it stands for dat
 TEXT, PARTS = "text", "parts"  # parameters of these names are meant for the content of a message
 SIMILAR = 0.8  # from this likeness on, a key counts as a misspelt name; "dryRun" and "dry_run" have 0.92
 KEYS_MAX = 100  # of a data part are compared in that way, which is slow
+YES_OR_NO = {"yes": True, "y": True, "true": True, "no": False, "n": False, "false": False}  # as people answer
 NONE = "gossamer.none"  # in the metadata of an empty text: it stands for None
 
 
@@ -186,6 +187,8 @@ def _as_value(parts: Sequence[Part], schema: Schema) -> Any:
     if not takes(schema, "string", schema):
         with suppress(ValueError):
             return json.loads(text)
+        if takes(schema, "boolean", schema):
+            return YES_OR_NO.get(text.strip().rstrip(".!").lower(), text)
     return text
 
 

@@ -108,6 +108,22 @@ async def test_a_stream_in_which_nothing_happens_is_not_silent() -> None:
     pytest.fail("the stream ended")
 
 
+@pytest.mark.parametrize(("answer", "wanted"), [("yes", "True"), (" No.", "False"), ("true", "True")])
+async def test_yes_and_no_answer_a_question_for_a_bool(answer: str, wanted: str) -> None:
+    agent = Agent("planner")
+
+    @agent.task("plan")
+    async def plan(text: str, ctx: TaskContext) -> str:
+        return str(await ctx.ask("When?", returns=bool))
+
+    async with two_nodes(agent) as (one, _), A2AGateway(one) as gateway, await create_client(gateway.url) as client:
+        task = await begun(client)
+        with pytest.raises(UnsupportedOperationError):
+            await answers(client, message("perhaps", id="m2", task_id=task.id))
+        await answers(client, message(answer, id="m3", task_id=task.id))
+        assert (await client.get_task(GetTaskRequest(id=task.id))).artifacts[0].parts[0].text == wanted
+
+
 async def test_a_message_that_comes_again_is_the_same_task(clients: Any) -> None:
     one, other = clients
     task = await begun(one)
