@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
-from contextlib import aclosing, suppress
+from collections.abc import AsyncIterator
+from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
@@ -35,6 +36,7 @@ from mesh.extensions.mcp.content import (
 from mesh.extensions.mcp.forms import FIELD, Form, form_for
 from mesh.extensions.mcp.names import ANSWER, ToolNames
 from mesh.extensions.mcp.tool_access import Question, ToolAccess
+from mesh.extensions.tasks.journal.entries import StepTry
 from mesh.extensions.tasks.journal.errors import UnknownTask
 from mesh.messaging.content.part import Part
 from mesh.transport.tasks import start_later
@@ -45,6 +47,7 @@ CANCELS_MAX = 1000  # that are repeated at a time; further ones are given up aft
 REFUSALS = frozenset({"TaskOver", "UnknownTask", "AccessDenied"})  # by name, as the control socket reports them
 ENDED = frozenset({"completed", "failed", "canceled", "rejected"})
 RISE = 1e-6  # progress has to rise with each report, also where only the text is new
+HEARTBEAT_S = 5.0  # progress is reported at least this often: clients give up on a silent call, many after 60 s
 ROUNDS_MAX = 8  # forms in one call of a client that repeats it for each; the official ones give up after 10
 
 Result: TypeAlias = types.CallToolResult | types.InputRequiredResult
@@ -90,15 +93,19 @@ def answer_tool(name: str) -> types.Tool:
 class _Files:
     """The files that a task has emitted, up to ``VALUE_BYTES_MAX`` in all. The others are only counted."""
 
-    kept: list[Part] = field(default_factory=list)
+    kept: list[tuple[Part, StepTry | None]] = field(default_factory=list)  # each with the try that emitted it
     size: int = 0
     omitted: int = 0
 
-    def add(self, emitted: Any) -> None:
+    def add(self, event: Event, emitted: Any) -> None:
+        # The events of the control socket name no tries.
+        if voided := getattr(event, "voided", ()):
+            self.size -= sum(len(msgspec.msgpack.encode(part)) for part, step_try in self.kept if step_try in voided)
+            self.kept = [(part, step_try) for part, step_try in self.kept if step_try not in voided]
         for part in filter(is_file, parts_in(emitted)):
             self.size += len(msgspec.msgpack.encode(part))
             if self.size <= VALUE_BYTES_MAX:
-                self.kept.append(part)
+                self.kept.append((part, getattr(event, "step_try", None)))
             else:
                 self.omitted += 1
 
@@ -107,7 +114,8 @@ class _Files:
             f"The emitted files are above the limit of {VALUE_BYTES_MAX >> 20} MiB, so {self.omitted} of them are "
             f"missing. `gossamer task watch {task}` shows them"
         )
-        return to_contents([*self.kept, Part(text=note)] if self.omitted else self.kept or None)
+        parts = [part for part, _ in self.kept]
+        return to_contents([*parts, Part(text=note)] if self.omitted else parts or None)
 
 
 @dataclass(slots=True)
@@ -122,6 +130,7 @@ class TaskCall:
     _after: int = 0
     _rounds: int = 0
     _progress: float = 0.0
+    _sending: asyncio.Lock = field(default_factory=asyncio.Lock)
 
     async def run(self, offer: Offer, arguments: Any) -> Result:
         """Submit a task, and wait for its result or its question."""
@@ -219,12 +228,13 @@ class TaskCall:
             return questions
         last: Event | None = None
         files = _Files()
-        async with aclosing(self.access.events(self._id)) as events:  # all of them, for the files of earlier calls
+        # All events are read, for the files of earlier calls.
+        async with self._heartbeat(), aclosing(self.access.events(self._id)) as events:
             async for event in events:
                 if last is not None and event.seq <= last.seq:  # a majority has replaced what came before
                     files, self._after = _Files(), 0
                 last = event
-                files.add(emitted := _emitted(last))
+                files.add(last, emitted := _emitted(last))
                 if last.seq <= self._after:
                     continue
                 # Earlier events may show a question that has its answer by now, or an end that was followed by a retry.
@@ -252,8 +262,28 @@ class TaskCall:
 
     async def _report(self, progress: float, text: str) -> None:
         if text or progress > self._progress:
+            await self._send_progress(progress, text)
+
+    async def _send_progress(self, progress: float, text: str) -> None:
+        async with self._sending:  # the heartbeat must not overtake a report
             self._progress = max(progress, self._progress + RISE)
             await self.ctx.session.report_progress(self._progress, 1.0, text[:MESSAGE_CHARS_MAX] or None)
+
+    @asynccontextmanager
+    async def _heartbeat(self) -> AsyncIterator[None]:
+        """Report progress during the block, also while a long step or a wait has no events."""
+
+        async def beat() -> None:
+            with suppress(anyio.ClosedResourceError, anyio.BrokenResourceError):  # the SDK then cancels the call
+                while True:
+                    await asyncio.sleep(HEARTBEAT_S)
+                    await self._send_progress(0.0, "")
+
+        beating = start_later(beat(), "progress of a task")
+        try:
+            yield
+        finally:
+            beating.cancel()
 
     async def _cancel(self) -> None:
         """Cancel the task. After ``CANCEL_S`` the request ends, and the attempts continue in the background."""

@@ -29,7 +29,7 @@ from mesh.extensions.mcp.server import MCPGateway
 from mesh.extensions.mcp.task_tools import ROUNDS_MAX
 from mesh.extensions.tasks.journal.values import answer_schema, check_answer
 from tests.mesh.cli.fake import eventually
-from tests.mesh.extensions.gateway.agents import ANY
+from tests.mesh.extensions.gateway.agents import ANY, two_nodes
 from tests.test_docs import environment
 
 
@@ -249,3 +249,38 @@ def test_a_form_shows_the_default_of_a_field_of_a_model(kind: Any, default: Any)
 @pytest.mark.parametrize("returns", [list[int], dict[str, str], bytes, int | str, Literal[1, 2], Part, list[Order]])
 def test_other_types_have_no_form(returns: Any) -> None:
     assert form_for(answer_schema(returns)) is None
+
+
+async def test_a_long_step_sends_rising_progress(monkeypatch) -> None:
+    monkeypatch.setattr("mesh.extensions.mcp.task_tools.HEARTBEAT_S", 0.01)
+    agent, reports = Agent("thinker"), list[float]()
+
+    @agent.task("think")
+    async def think(ctx: TaskContext) -> str:
+        await ctx.step("wait", eventually, lambda: len(reports) >= 10)
+        return "done"
+
+    async def on_progress(progress: float, total: float | None, message: str | None) -> None:
+        reports.append(progress)
+
+    async with two_nodes(agent) as (_, node), MCPGateway(node) as gateway, Client(gateway.url) as client:
+        assert text(await client.call_tool("think", progress_callback=on_progress)) == "done"
+    assert reports == sorted(set(reports))
+
+
+async def test_the_files_of_a_failed_try_are_not_in_the_result() -> None:
+    agent, names = Agent("painter"), ["draft.png", "final.png"]
+
+    @agent.task("paint")
+    async def paint(ctx: TaskContext) -> str:
+        async def draw() -> None:
+            ctx.emit(Part(url=f"https://example.org/{names.pop(0)}"))
+            if names:
+                raise ConnectionError
+
+        await ctx.options(backoff=0).step("draw", draw)
+        return "done"
+
+    async with two_nodes(agent) as (_, node), MCPGateway(node) as gateway, Client(gateway.url) as client:
+        content = str((await client.call_tool("paint")).content)
+    assert "final.png" in content and "draft.png" not in content
