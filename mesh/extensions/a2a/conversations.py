@@ -26,7 +26,7 @@ from mesh.extensions.gateway.base.mesh_access import CALL_S, NodeAccess, Offer
 
 KEY = "talk/"
 ARRIVES_S = 0.5
-CONVERSATIONS_MAX = 1000  # saved values, each of at most 64 KiB; see ``excess``
+CONVERSATIONS_MAX = 1000  # saved values, each of at most 256 KiB; see ``excess``
 PRUNE_EVERY = 50  # a gateway checks that limit after this many writes
 
 log = escaping_logger("gossamer.gateway")

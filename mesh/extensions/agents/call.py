@@ -40,7 +40,10 @@ class Call:
     caller: Principal | None = None
 
     def save(self, value: Any) -> None:
-        """Keep ``value`` (at most 64 KiB as MessagePack) for the next turn of this conversation."""
+        """Keep ``value`` for the next turn of this conversation. Outside of a conversation this has no effect.
+
+        It travels in one message of 256 KiB, and a larger one fails the call. So save only the end of a long history.
+        """
         self.saved, self.is_new = value, True
 
 

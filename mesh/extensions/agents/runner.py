@@ -33,6 +33,8 @@ from mesh.extensions.agents.wire import FULL, INVALID, OK, SENT, Answer, Ask, as
 from mesh.messaging.content.received import Declined, Encoded, Request
 from mesh.messaging.content.spans import ACTIVE
 from mesh.transport.backoff import Backoff
+from mesh.transport.codec import encode_value
+from mesh.transport.errors import ValueRefused
 from mesh.transport.identity import NodeId
 
 READY_EVERY_S = 5.0  # how often an agent is asked whether it is ready
@@ -176,7 +178,7 @@ class Runner:
             value, is_parts = marked(await threads.call(function.call, (), given, thread_ends.append))
             if self._guard is not None:
                 self._require_inside(self.agent.namespace, request.sender)
-            saved = [plain(call.saved)] if call.is_new else None
+            saved = [_saved_by(call)] if call.conversation and call.is_new else None
             answer = as_body(Answer(OK, value, self.running, saved, is_parts))
             # The answer under a key is stored for repeats, so it has to contain the result.
             if (message := as_message(answer)) is None and ask.transfer and not request.key:
@@ -237,7 +239,7 @@ class Runner:
                             await send_result(self._node, request.sender, ask.transfer, value)
                             yield [SENT, None, is_parts]
             if call.conversation and call.is_new:
-                yield [None, plain(call.saved)]
+                yield [None, _saved_by(call)]
         except SystemExit as raised:
             has_failed, error = True, raised
             raise threads.as_runtime_error(raised) from raised
@@ -371,6 +373,19 @@ class Runner:
         except Exception:
             log.exception("%s of the agent %r failed: it gets no calls", check.name, self.agent.name)
             return False
+
+
+def _saved_by(call: Call) -> Any:
+    """Return what the function has saved, as plain values. Raises ``ValueRefused`` if no message can carry it."""
+    saved = plain(call.saved)
+    try:
+        encode_value(saved)
+    except ValueRefused as refused:
+        raise ValueRefused(
+            f"the function has run, but the value of `call.save` cannot be sent ({refused}). The conversation keeps "
+            "its previous value. Save only the end of a long history, or the name of a blob"
+        ) from None
+    return saved
 
 
 def _is_external(request: Request[Any]) -> bool:

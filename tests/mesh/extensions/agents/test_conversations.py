@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from mesh import Agent, Call, Conversation
+from mesh import Agent, Call, Conversation, HandlerFailed
 from sim import World
 
 
@@ -98,3 +98,21 @@ def test_two_conversations_never_mix(world: World, caller) -> None:
         return await asyncio.gather(*(speak(talk, who) for talk, who in zip(talks, "ab", strict=True)))
 
     assert world.run(both()) == [[f"{who}{each}" for each in range(10)] for who in "ab"]
+
+
+def test_a_saved_value_that_is_too_large_is_named_and_fails_only_a_conversation(world: World, mesh) -> None:
+    agent = Agent("chat")
+
+    @agent.capability("remember")
+    async def remember(size: int, call: Call) -> int:
+        call.save("x" * size)
+        return size
+
+    mesh[0].node.add(agent)
+    world.run_for(0.5)
+    node, talk = mesh[1].node, Conversation()
+    assert world.run(node.call("remember", 200_000, conversation=talk)) == 200_000
+    with pytest.raises(HandlerFailed, match=r"call\.save.*Save only the end"):
+        world.run(node.call("remember", 300_000, conversation=talk))
+    assert len(talk.saved) == 200_000
+    assert world.run(node.call("remember", 300_000)) == 300_000
