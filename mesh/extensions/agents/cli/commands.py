@@ -53,7 +53,10 @@ def run(file: Path, is_reloaded: bool, **options: Any) -> int:
             options["name"] = None  # the crew's file names its nodes
         for only in ("a2a", "mcp"):
             if options.get(only) is not None:
-                raise click.UsageError(f"--{only} is for a single node, and a crew has several: leave it out")
+                raise click.UsageError(
+                    f"--{only} is for a single node, and a crew has several: leave it out, and run "
+                    f"`gossamer gateway --{only} {options[only]}` beside the crew"
+                )
         if options["invite"]:
             _check_crew_invitation(options["invite"])
     if is_reloaded:
