@@ -11,29 +11,59 @@ from collections.abc import AsyncIterator
 import aiohttp
 
 
+def base_url() -> str | None:
+    """The address of the service, or None for the stand-in."""
+    default = "https://api.openai.com/v1" if os.environ.get("OPENAI_API_KEY") else None
+    return os.environ.get("OPENAI_BASE_URL") or default
+
+
+def model_name() -> str:
+    return os.environ.get("OPENAI_MODEL", "gpt-4o-mini")
+
+
+def description() -> str:
+    if base_url() is None:
+        return "a stand-in, which is no language model. Set OPENAI_BASE_URL or OPENAI_API_KEY for real answers"
+    return f"{model_name()} at {base_url()}"
+
+
 async def tokens(question: str) -> AsyncIterator[str]:
     """The answer, piece by piece."""
-    key, base = os.environ.get("OPENAI_API_KEY"), os.environ.get("OPENAI_BASE_URL")
-    if not key and not base:
-        for word in f"A good question: {question.lower().rstrip('?')} has {len(question.split())} words.".split():
+    base, key = base_url(), os.environ.get("OPENAI_API_KEY")
+    if base is None:
+        text = f"(stand-in) A good question: {question.lower().rstrip('?')} has {len(question.split())} words."
+        for word in text.split():
             yield word + " "
         return
-    request = {
-        "model": os.environ.get("OPENAI_MODEL", "gpt-4o-mini"),
-        "messages": [{"role": "user", "content": question}],
-        "stream": True,
-    }
-    url = f"{(base or 'https://api.openai.com/v1').rstrip('/')}/chat/completions"
+    request = {"model": model_name(), "messages": [{"role": "user", "content": question}], "stream": True}
+    url = f"{base.rstrip('/')}/chat/completions"
     headers = {"Authorization": f"Bearer {key}"} if key else {}
     async with aiohttp.ClientSession() as session, session.post(url, json=request, headers=headers) as response:
         if response.status != 200:
             raise RuntimeError(f"{url} answered {response.status}: {(await response.text())[:200]}")
-        async for line in response.content:  # server-sent events: lines that begin with "data: "
-            text = line.decode().strip().removeprefix("data:").strip()
-            if text == "[DONE]":
+        if response.content_type == "application/json":  # the service does not stream
+            yield first_choice(await response.json(), url)["message"]["content"] or ""
+            return
+        is_complete = False
+        async for line in response.content:
+            # Of the lines of server-sent events, only "data" has content. Services also send comments while they work.
+            field, _, data = line.decode().strip().partition(":")
+            if field != "data" or not data:
+                continue
+            if data.strip() == "[DONE]":
                 return
-            if text and (choices := json.loads(text).get("choices")):
-                yield choices[0].get("delta", {}).get("content") or ""
+            choice = first_choice(json.loads(data), url)
+            is_complete = is_complete or bool(choice.get("finish_reason"))
+            yield choice.get("delta", {}).get("content") or ""
+        if not is_complete:
+            raise RuntimeError(f"{url} sent no complete answer")
+
+
+def first_choice(body: dict, url: str) -> dict:
+    """Raises an error that the service reports in the body. In a stream, it comes after the status 200."""
+    if body.get("error"):
+        raise RuntimeError(f"{url} reported an error: {body['error']!s:.200}")
+    return (body.get("choices") or [{}])[0]
 
 
 async def answer(question: str) -> str:

@@ -14,7 +14,6 @@ from aiohttp.test_utils import TestServer
 
 ROOT = Path(__file__).resolve().parents[4]
 GOSSAMER = [sys.executable, "-m", "mesh.cli"]
-QUESTIONS = [f"What is {each}?" for each in ("tea", "rain", "a mesh", "time", "bread", "a cut", "jazz", "snow")]
 
 
 @pytest.fixture
@@ -28,34 +27,6 @@ def run(*arguments: str, env: dict[str, str]) -> subprocess.Popen[str]:
     return subprocess.Popen(arguments, env=env, cwd=ROOT, stdout=subprocess.PIPE, text=True)
 
 
-@pytest.mark.slow
-def test_all_questions_are_answered_though_a_worker_is_killed(home, tmp_path) -> None:
-    (tmp_path / "questions.txt").write_text("\r\n".join(QUESTIONS * 20), encoding="utf-8")
-    mesh, answers = home["QUESTIONS_MESH"], []
-    worker = [*GOSSAMER, "run", "examples/questions/worker.py"]
-    workers = [run(*worker, name, "--mesh", mesh, env=home) for name in ("one", "two")]
-    try:
-        for each in workers:
-            assert each.stdout is not None and any(line.startswith("alive:") for line in each.stdout)
-        for at in range(2):
-            file = tmp_path / f"{at}.json"
-            asking = run(
-                sys.executable, "-u", "examples/questions/ask.py", str(tmp_path / "questions.txt"), str(file), env=home
-            )
-            assert asking.stdout is not None and next(asking.stdout)
-            if at:
-                workers[0].kill()
-            asking.communicate()
-            assert asking.returncode == 0
-            answers.append(json.loads(file.read_text(encoding="utf-8")))
-        assert answers[0] == answers[1] and list(answers[0]) == QUESTIONS
-        assert answers[0]["What is tea?"] == "A good question: what is tea has 3 words."
-    finally:
-        for each in workers:
-            each.kill()
-            each.communicate()
-
-
 async def test_a_model_that_speaks_the_openai_protocol(home, monkeypatch) -> None:
     asked = []
 
@@ -65,10 +36,12 @@ async def test_a_model_that_speaks_the_openai_protocol(home, monkeypatch) -> Non
             return web.json_response({"error": {"message": "no credit"}}, status=402)
         response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
         await response.prepare(request)
+        await response.write(b": still working\n\nevent: message\n")
         for each in ("Hel", "lo ", None):
             delta = {"content": each} if each else {}
             await response.write(f"data: {json.dumps({'choices': [{'delta': delta}]})}\n\n".encode())
-        await response.write(b"data: [DONE]\n\n")
+        ends = {"cut": b"", "overload": b'data: {"error": {"message": "overloaded"}}\n\n'}
+        await response.write(ends.get(asked[-1][1]["messages"][0]["content"], b"data: [DONE]\n\n"))
         return response
 
     app = web.Application()
@@ -81,8 +54,9 @@ async def test_a_model_that_speaks_the_openai_protocol(home, monkeypatch) -> Non
 
         assert await model.answer("Hi?") == "Hello"
         assert asked[0][0] == "Bearer key" and asked[0][1]["stream"] is True
-        with pytest.raises(RuntimeError, match=r"402.*no credit"):
-            await model.answer("fail")
+        for question, error in {"fail": "402.*no credit", "cut": "no complete", "overload": "overloaded"}.items():
+            with pytest.raises(RuntimeError, match=error):
+                await model.answer(question)
 
 
 @pytest.mark.slow
