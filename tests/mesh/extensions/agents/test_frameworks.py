@@ -12,12 +12,13 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from mesh import Agent, Conversation, Node
+from mesh import Agent, Conversation, Node, TaskFailed
 from mesh.extensions.agents.cli.program import agents_in
 from tests.test_docs import ROOT, blocks
 
 PAGES = {"pydantic-ai": "pydantic_ai", "openai-agents": "agents", "langgraph": "langgraph"}
 INSTALL = "pip install 'gossamer[frameworks]'"
+REQUESTS = web.AppKey("requests", list)
 
 
 def completion(request: dict[str, Any]) -> dict[str, Any]:
@@ -33,6 +34,7 @@ def completion(request: dict[str, Any]) -> dict[str, Any]:
 
 async def complete(request: web.Request) -> web.StreamResponse:
     asked = await request.json()
+    request.app[REQUESTS].append(asked)
     message = completion(asked)
     if not asked.get("stream"):
         choice = {"index": 0, "message": message, "finish_reason": "tool_calls" if "tool_calls" in message else "stop"}
@@ -50,6 +52,7 @@ async def complete(request: web.Request) -> web.StreamResponse:
 async def model(monkeypatch):
     """A server on this machine instead of a model, and nothing that is reported to others."""
     app = web.Application()
+    app[REQUESTS] = []
     app.router.add_post("/v1/chat/completions", complete)
     async with TestServer(app) as server:
         monkeypatch.setenv("OPENAI_BASE_URL", str(server.make_url("/v1")))
@@ -69,13 +72,18 @@ def translator() -> Agent:
     return agent
 
 
-@pytest.mark.parametrize("page", PAGES)
-async def test_the_code_of_the_page_runs(page: str, model, tmp_path: Path, monkeypatch) -> None:
+def program_of(page: str, folder: Path) -> Path:
     if importlib.util.find_spec(PAGES[page]) is None:
         pytest.skip(f"{page} is not installed: {INSTALL}")
     (code,) = (text for kind, text in blocks(f"docs/{page}.md") if kind == "python")
-    file = tmp_path / code.split("\n")[0].removeprefix("# ")
+    file = folder / code.split("\n")[0].removeprefix("# ")
     file.write_text(code, encoding="utf-8")
+    return file
+
+
+@pytest.mark.parametrize("page", PAGES)
+async def test_the_code_of_the_page_runs(page: str, model, tmp_path: Path, monkeypatch) -> None:
+    file = program_of(page, tmp_path)
     common: dict[str, Any] = {"secret": "s" * 32, "mesh": f"f-{page}", "listen": "127.0.0.1:0", "discovery": False}
     async with Node("one", **common) as one, Node("two", bootstrap=one.addresses, **common) as two:
         one.add(translator())
@@ -87,6 +95,27 @@ async def test_the_code_of_the_page_runs(page: str, model, tmp_path: Path, monke
         if page == "langgraph":
             assert await one.call("article", {"topic": "tea"}) == "What is tea?, turn 1 in fr"
             return
+        if page == "pydantic-ai":
+            task = await one.submit("assist", "What is hello in French?")
+            assert await task == "hello in fr, turn 1"
+            return
         talk = Conversation()
         assert await one.call("assist", "What is hello in French?", conversation=talk) == "hello in fr, turn 1"
         assert await one.call("assist", "Again?", conversation=talk) == "hello in fr, turn 2"
+
+
+async def test_pydantic_ai_continues_after_a_restart_without_asking_the_model_again(model, tmp_path: Path) -> None:
+    (assistant,) = agents_in(program_of("pydantic-ai", tmp_path))
+    options: dict[str, Any] = {"listen": "127.0.0.1:0", "discovery": False, "data": tmp_path / "data"}
+    async with Node("one", **options) as node:
+        node.add(assistant)  # the tool fails, since no agent translates yet
+        task = await node.submit("assist", "What is hello in French?")
+        with pytest.raises(TaskFailed, match="translate"):
+            await task
+    async with Node("one", **options) as node:
+        node.add(translator())
+        node.add(assistant)
+        task = node.task(task.id)
+        await task.retry()
+        assert await task == "hello in fr, turn 1"
+    assert [request["messages"][-1]["role"] for request in model.app[REQUESTS]] == ["user", "tool"]
