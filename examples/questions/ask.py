@@ -9,6 +9,7 @@ errors, run it again: it asks only what has no answer yet. `model.py` explains h
 import argparse
 import asyncio
 import hashlib
+import logging
 import shutil
 import sys
 from pathlib import Path
@@ -41,6 +42,8 @@ def main() -> None:
     if not answers.path.exists():
         shutil.rmtree(state, ignore_errors=True)  # the user starts over, perhaps with another model
 
+    logging.getLogger("gossamer").setLevel(logging.ERROR)  # a warning for each failed try would hide the progress
+    sys.stdout.reconfigure(errors="backslashreplace")  # an error may have characters that the terminal lacks
     print(f"Asking {model.description()}.")
     asyncio.run(run(questions, answers, state))
     shutil.rmtree(state, ignore_errors=True)

@@ -24,6 +24,8 @@ class Question(NamedTuple):
 
 def read_questions(path: Path) -> list[str]:
     """Return the lines that are not empty. The file may be UTF-8, UTF-16 or UTF-32, with any line ends."""
+    if not path.exists():
+        raise BadFile(f"{path} does not exist. Give a text file with one question on each line.")
     content = path.read_bytes()
     try:
         text = content.decode(json.detect_encoding(content))
