@@ -66,7 +66,7 @@ CORES = (
     "mesh/extensions/tasks/execution/signal_names.py", "mesh/extensions/tasks/execution/child_retry.py",
     "mesh/extensions/tasks/execution/detour.py", "mesh/extensions/tasks/journal/failed_blocks.py",
     "mesh/extensions/tasks/execution/sample_sites.py",
-    "mesh/extensions/tasks/scheduling/candidates.py", "mesh/extensions/tasks/scheduling/failing_nodes.py",
+    "mesh/extensions/tasks/scheduling/candidates.py", "mesh/extensions/tasks/scheduling/node_failures.py",
     "mesh/extensions/tasks/scheduling/decisions.py", "mesh/extensions/tasks/scheduling/queue.py",
     "mesh/extensions/tasks/execution/replay.py",
     "mesh/extensions/tasks/execution/pace.py",

@@ -47,8 +47,8 @@ from mesh.extensions.tasks.journal.wire import (
 )
 from mesh.extensions.tasks.scheduling.candidates import Candidates
 from mesh.extensions.tasks.scheduling.decisions import Assign, Decision, Finish, Owner, Situation, Wait, decide
-from mesh.extensions.tasks.scheduling.failing_nodes import FailingNodes
 from mesh.extensions.tasks.scheduling.metrics import TaskMetrics
+from mesh.extensions.tasks.scheduling.node_failures import NodeFailures
 from mesh.extensions.tasks.scheduling.queue import Kind, Queue
 from mesh.extensions.tasks.scheduling.slots import AT_ONCE
 from mesh.extensions.tasks.store.store import TaskStore
@@ -190,7 +190,7 @@ class Assigner:
         self._free: dict[Agent, int] = {}  # slots as last reported, less the offers since
         self._freed = Counter[Agent]()  # slots of tasks that have ended since; other coordinators may have taken them
         self._announced: dict[NodeId, dict[Kind, Order]] = {}  # the first waiting tasks, as each node knows them
-        self._failing = FailingNodes()
+        self._failing = NodeFailures()
 
         self._incarnations: dict[NodeId, int] = {}  # of the members that are present
         self._have_members_changed = True

@@ -13,7 +13,7 @@ RETRYING_S = 10.0  # longer than the default retries of a step take
 Work = tuple[str, str]  # the namespace and the name of a task
 
 
-class FailingNodes:
+class NodeFailures:
     """Follows all records that this node keeps. From only those that it coordinates, it would learn later."""
 
     def __init__(self) -> None:
