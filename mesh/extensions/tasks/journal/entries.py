@@ -610,7 +610,7 @@ class Progress(Entry, frozen=True, tag="news"):
     text: str | None = None
     stored: Raw = NOTHING
     is_parts: bool | None = None
-    step_try: StepTry | None = None  # that has emitted the value; None outside of steps, and in entries of 0.4
+    step_try: StepTry | None = None  # that has emitted the value; None outside of steps, and in older entries
 
 
 class AttemptFailed(Entry, frozen=True, tag="attempt"):

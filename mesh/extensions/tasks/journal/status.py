@@ -134,8 +134,8 @@ class TaskEvent:
     value: Any = None
     question: str | None = None
     is_parts: bool | None = field(default=None, repr=False, compare=False)
-    step_try: StepTry | None = field(default=None, repr=False, compare=False)  # see ``Status.void_tries``
-    voided: tuple[StepTry, ...] = field(default=(), repr=False, compare=False)  # those added since the previous event
+    step_try: tuple[str, int] | None = field(default=None, repr=False, compare=False)  # see ``Status.void_tries``
+    voided: tuple[tuple[str, int], ...] = field(default=(), repr=False, compare=False)  # added there since the last one
     is_report: bool = field(default=False, repr=False, compare=False)  # it is from ``ctx.progress`` or ``ctx.emit``
 
 
@@ -190,13 +190,13 @@ class Status:
     ``is_retried``, ``was_resolved``, ``backoff``, ``released``, ``end``, ``waiting_state``, ``left``, ``wishes``,
     ``sealed_keep_ms``, ``head``, ``show``, ``refusal``, ``has_failed``, ``apply``, ``child_records``, ``attached``,
     ``retries``, ``failed_tries``, ``timed``, ``omitted``, ``omitted_owner``, ``is_joining``, ``is_stale``,
-    ``digests``, ``is_backing_off``, ``is_queued``, ``retry_text``, ``overdue``, ``paces``, ``held_from``,
+    ``digests``, ``is_backing_off``, ``is_queued``, ``retry_text``, ``overdue``, ``paces``, ``held_from``, ``voided``,
     ``is_resumable``, ``inbox``, ``awaited_signals``, ``child_questions``, ``refused_answers``, ``read_questions``,
     ``asking``, ``first_question``, ``next_question``, ``find_question``, ``origin_of``, ``answer_to``,
     ``leases``, ``parked``, ``is_repeatable``, ``is_restored``,
     ``defaults``, ``call_records``, ``cancel_positions``, ``checkpoint_position``,
     ``is_withheld``, ``onces``, ``results``, ``is_key_settled``, ``key_obstacle``, ``may_lose_key``,
-    ``emitting``, ``void_tries``, ``voided``.
+    ``emitting``, ``void_tries``.
     """
 
     id: str
