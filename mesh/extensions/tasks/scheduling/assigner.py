@@ -262,8 +262,7 @@ class Assigner:
 
     def _note_outcome(self, key: str) -> None:
         row = self._records.keeper.store.in_memory(key)
-        head = decode_head(row.header.head) if row is not None and row.header.head else None
-        has_ended = self._failing.on_head(key, head, self._context.clock())
+        has_ended = self._failing.on_head(key, b"" if row is None else row.header.head, self._context.clock())
         if has_ended and self.queue:
             self._wake.set()  # that may have ended a node's pause
 

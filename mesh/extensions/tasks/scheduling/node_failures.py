@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from mesh.extensions.agents.breakers import FAILURES_MIN, Breakers
-from mesh.extensions.tasks.journal.head import ENDED, Head
+from mesh.extensions.tasks.journal.head import ENDED, Head, decode_head
 
 PAUSE_UNIT_S = 5.0  # so a pause lasts from 10 s to 160 s, unless other nodes complete tasks sooner (a guess)
 RETRYING_S = 10.0  # longer than the default retries of a step take
@@ -23,8 +23,9 @@ class NodeFailures:
         # A task holds no slot between its tries, so a broken node would take all tasks before the first has failed.
         self._retries: dict[tuple[Work, str], list[float]] = {}  # when the last tasks there began to retry
 
-    def on_head(self, key: str, head: Head | None, now: float) -> bool:
-        """Follow a change of a record, or with None its removal. Returns whether its task has just ended."""
+    def on_head(self, key: str, encoded: bytes, now: float) -> bool:
+        """Follow a change of a record, whose head is empty if it was removed. Returns whether its task has ended."""
+        head = decode_head(encoded) if encoded else None
         self._running.pop(key, None)
         if head is not None and head.state not in ENDED:
             self._on_unfinished(key, head, now)
