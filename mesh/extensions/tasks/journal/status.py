@@ -124,7 +124,7 @@ class TaskEvent:
     a change of state. If the event asks a question, ``question`` is its text and ``value`` is its data.
     ``is_parts``: whether ``value`` was a ``Part`` or a list of them, or None if that is not recorded.
 
-    Internal: ``step_try``.
+    Internal: ``step_try``, ``voided``, ``is_report``.
     """
 
     seq: int
@@ -136,7 +136,9 @@ class TaskEvent:
     value: Any = None
     question: str | None = None
     is_parts: bool | None = field(default=None, repr=False, compare=False)
-    step_try: StepTry | None = field(default=None, repr=False, compare=False)  # see ``Status.void_tries``
+    step_try: tuple[str, int] | None = field(default=None, repr=False, compare=False)  # see ``Status.void_tries``
+    voided: tuple[tuple[str, int], ...] = field(default=(), repr=False, compare=False)  # added there since the last one
+    is_report: bool = field(default=False, repr=False, compare=False)  # it is from ``ctx.progress`` or ``ctx.emit``
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,7 +192,7 @@ class Status:
     ``is_retried``, ``was_resolved``, ``backoff``, ``released``, ``end``, ``waiting_state``, ``left``, ``wishes``,
     ``sealed_keep_ms``, ``head``, ``show``, ``refusal``, ``has_failed``, ``apply``, ``child_records``, ``attached``,
     ``retries``, ``failed_tries``, ``timed``, ``omitted``, ``omitted_owner``, ``is_joining``, ``is_stale``,
-    ``digests``, ``is_backing_off``, ``is_queued``, ``retry_text``, ``overdue``, ``paces``, ``held_from``,
+    ``digests``, ``is_backing_off``, ``is_queued``, ``retry_text``, ``overdue``, ``paces``, ``held_from``, ``voided``,
     ``is_resumable``, ``inbox``, ``awaited_signals``, ``child_questions``, ``refused_answers``, ``read_questions``,
     ``asking``, ``first_question``, ``next_question``, ``find_question``, ``origin_of``, ``answer_to``,
     ``leases``, ``parked``, ``is_repeatable``, ``is_restored``,
@@ -238,6 +240,7 @@ class Status:
     failed_tries: dict[str, FailedTries] = field(default_factory=dict)  # by the name of an open step
     emitting: dict[str, StepTry] = field(default_factory=dict)  # the running tries that have emitted, by step
     void_tries: set[StepTry] = field(default_factory=set)  # those that have emitted, and then failed or were cut short
+    voided: tuple[StepTry, ...] = ()  # see ``TaskEvent``
     child_records: ChildRecords = field(default_factory=ChildRecords)
     child_questions: ChildQuestions = field(default_factory=ChildQuestions)
     refused_answers: dict[str, int] = field(default_factory=dict)  # how many the function has refused, by question
@@ -550,6 +553,7 @@ class Status:
             epoch=epoch,
             deaths=self.deaths,
             silent=self.silent,
+            has_failed_try=bool(self.failed_tries),
             is_busy=self.is_busy,
             starts=self.starts,
             attempts=len(self.attempts),
@@ -1111,7 +1115,8 @@ class Status:
 
     def _void_output(self, *steps: str) -> None:
         """Note that the running tries of ``steps`` will have no result."""
-        self.void_tries.update(self.emitting.pop(step) for step in steps if step in self.emitting)
+        self.voided += tuple(self.emitting.pop(step) for step in steps if step in self.emitting)
+        self.void_tries.update(self.voided)
 
     def _on_attempt_failed(self, entry: AttemptFailed) -> None:
         self._leave_attempt()
@@ -1407,6 +1412,7 @@ class Status:
             return
         # Events are counted even if they are not collected, so that ``seq`` means the same to every reader.
         self.seq += 1
+        voided, self.voided = self.voided, ()
         if self.events is None:
             return
         epoch, owner = self.epoch
@@ -1421,6 +1427,8 @@ class Status:
             question=question,
             is_parts=None if entry is None else entry.is_parts,
             step_try=entry.step_try if isinstance(entry, Progress) else None,
+            voided=voided,
+            is_report=isinstance(entry, Progress),
         )
         self.events.append(event)
 
