@@ -2,6 +2,7 @@
 
 A broken provider fails fast, so it always has a free slot, and no score keeps waiting work away from it. After three
 failures in a row it therefore gets only single trials, with growing pauses between them. One success ends that.
+So does a pause without a further failure, if no other provider has succeeded either: the work itself may have been bad.
 
 A pause is measured in the successes of other providers, so that it fits work of any duration. It also has a limit in
 seconds, since the others may be busy for long. If all providers fail, the cause is elsewhere, and none is paused.
@@ -25,6 +26,8 @@ class _Streak:
     """The failures of one provider since its last success."""
 
     failures: int = 0
+    failed_at: float = 0.0
+    is_confirmed: bool = False  # another provider has succeeded meanwhile
     paused_at: float = 0.0  # at its last failure or trial
     successes: int = 0  # of other providers since then
 
@@ -60,6 +63,7 @@ class Breakers(Generic[K]):
         streaks = self._streaks.setdefault(work, {})
         streak = streaks.setdefault(provider, _Streak())
         streak.failures += 1
+        streak.failed_at = now
         streak.begin_pause(now)
         _drop_oldest(streaks)
         _drop_oldest(self._streaks)
@@ -68,16 +72,17 @@ class Breakers(Generic[K]):
         self._reset(work, provider)
         for streak in self._streaks.get(work, {}).values():
             streak.successes += 1
+            streak.is_confirmed = True
 
     def forget(self, provider: K) -> None:
         """Drop all failures of a provider that may have been repaired."""
         for work in [*self._streaks]:
             self._reset(work, provider)
 
-    def failing(self, work: Hashable, providers: Collection[K]) -> set[K]:
+    def failing(self, work: Hashable, providers: Collection[K], now: float) -> set[K]:
         """Return those of ``providers`` that get only single trials."""
         streaks = self._streaks.get(work, {})
-        found = {provider for provider in providers if provider in streaks and streaks[provider].pause}
+        found = {provider for provider in providers if provider in streaks and self._is_failing(streaks[provider], now)}
         return set() if found.issuperset(providers) else found
 
     def is_paused(self, work: Hashable, provider: K, now: float) -> bool:
@@ -89,6 +94,13 @@ class Breakers(Generic[K]):
         """Yield the latest end of each pause."""
         for streaks in self._streaks.values():
             yield from map(self._end_of, streaks.values())
+            yield from map(self._end_of_doubt, streaks.values())
+
+    def _is_failing(self, streak: _Streak, now: float) -> bool:
+        return streak.pause > 0 and (streak.is_confirmed or now < self._end_of_doubt(streak))
+
+    def _end_of_doubt(self, streak: _Streak) -> float:
+        return streak.failed_at + streak.pause * self._unit_s
 
     def _end_of(self, streak: _Streak) -> float:
         return streak.paused_at + streak.pause * self._unit_s

@@ -277,7 +277,7 @@ class Caller:
         work = selector.namespace, selector.capability
         if not self._breakers.has_failures(work) or not self.scheduler.weights.performance:
             return set()
-        failing = self._breakers.failing(work, [*map(_key, usable)])
+        failing = self._breakers.failing(work, [*map(_key, usable)], self._clock())
         if selector.conversation is not None:
             failing -= {selector.conversation.provider}  # it stays with its agent
         now = self._clock()

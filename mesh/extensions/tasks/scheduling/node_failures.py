@@ -58,7 +58,7 @@ class NodeFailures:
     def excluded(self, work: Work, nodes: set[str], now: float) -> set[str]:
         """Return those of ``nodes`` that must not get such a task now. That is never all of them."""
         found = {node for node in nodes if now < self._retrying_until(self._retries.get((work, node), []))}
-        for node in self.breakers.failing(work, nodes):
+        for node in self.breakers.failing(work, nodes, now):
             if self.breakers.is_paused(work, node, now) or (work, node) in self._running.values():
                 found.add(node)
         return set() if found == nodes else found
