@@ -155,7 +155,7 @@ class Step:
             # Only entries of format 2 have no time, and their results may not fit the annotation.
             reading = "unchecked"
         # A field with a default factory may be missing: a person has left it out, or a deploy has added it.
-        if is_resolved or (self._raw is None and values.has_factories(self._wanted)):
+        if is_resolved or (self._raw is None and reading != "outcomes" and values.has_factories(self._wanted)):
             return await _read_value(attempt, self._operation, entry.stored, self._wanted, reading)
         raw = self._raw
         if raw is None:
@@ -340,8 +340,10 @@ class Step:
         """Encode what the function has returned. Raises ``UnfitValue``."""
         # Behind a `partial` or a callable object, programs expect plain values if the result misses its annotation.
         is_hint = inspect.isroutine(self._function) or inspect.isclass(self._function)
+        is_once = self._operation.is_once
+        encode = partial(values.encode_result, wanted=self._wanted, is_hint=is_hint, has_had_effect=is_once)
         try:
-            result = values.encode_result(value, self._wanted, is_hint=is_hint, has_had_effect=self._operation.is_once)
+            result = values.encode_outcomes(value, encode) if values.is_outcomes(value) else encode(value)
         except values.ValueUnfit as wrong:
             raise UnfitValue(f"the result of the step {self._name!r}", str(wrong)) from None
         self._raw = result.raw

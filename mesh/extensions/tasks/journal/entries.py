@@ -32,7 +32,8 @@ Priority: TypeAlias = Literal["high", "normal", "low"]
 # - "loose": it did not fit, so the annotation is only a hint.
 # - "plain": the annotation is ignored.
 # - "unchecked": it is read as "strict" if it fits, and otherwise as "loose".
-Reading: TypeAlias = Literal["strict", "loose", "plain", "unchecked"]
+# - "outcomes": it is a list with errors among its items.
+Reading: TypeAlias = Literal["strict", "loose", "plain", "unchecked", "outcomes"]
 CallKind: TypeAlias = Literal["once", "question", "child"]
 # The revision of a write and the number of keys that it has deleted, or else the arguments of its ``VersionMismatch``.
 WriteResult: TypeAlias = tuple[int, int, tuple[str, int, int] | None]

@@ -31,11 +31,13 @@ from crdt.typed.round_trip import changes, is_damage, refuse_losses
 from crdt.typed.schema_reader import kind_of, parts_of, takes
 from crdt.typed.validation import validate
 from mesh.extensions.agents.parameters import Parameters
+from mesh.extensions.tasks.journal import failures
 from mesh.extensions.tasks.journal.entries import Reading
 
 TEXT_CHARS_MAX = 1000  # of the reason in an error, which may quote a large value
 
 _pack = msgspec.msgpack.Encoder().encode
+_unpack_outcomes = msgspec.msgpack.Decoder(tuple[msgspec.Raw, Reading, list[tuple[int, failures.Failure]]]).decode
 # The keywords of a JSON schema that describe plain containers, without a class, a choice or a constraint.
 _PLAIN_KEYWORDS = frozenset({"type", "anyOf", "items", "propertyNames", "additionalProperties"})
 
@@ -121,10 +123,32 @@ def encode_result(value: Any, wanted: Any, *, is_hint: bool = True, has_had_effe
     raise unfit
 
 
+def is_outcomes(value: Any) -> bool:
+    """Whether it is a list of results and errors, as ``return_exceptions=True`` gives it."""
+    return type(value) is list and any(isinstance(item, Exception) for item in value)
+
+
+def encode_outcomes(outcomes: list[Any], encode_results: Callable[[list[Any]], Result]) -> Result:
+    """Record the errors as those of steps are, with their places, and the other items as a list of their own."""
+    results = encode_results([item for item in outcomes if not isinstance(item, Exception)])
+    errors = [(place, failures.describe(item)) for place, item in enumerate(outcomes) if isinstance(item, Exception)]
+    return Result(_pack((msgspec.Raw(results.raw), results.reading, errors)), "outcomes", results.complaint)
+
+
+def _decode_outcomes(raw: bytes, wanted: Any) -> list[Any]:
+    stored, reading, errors = _unpack_outcomes(raw)
+    outcomes = list(decode_result(bytes(stored), wanted, reading))
+    for place, failure in errors:
+        outcomes.insert(place, failures.rebuild(failure))
+    return outcomes
+
+
 def decode_result(raw: bytes, wanted: Any, reading: Reading) -> Any:
     """Decode a recorded result or answer. Only a strict reading raises ``ValueUnfit`` for one that does not fit."""
     if reading == "strict":
         return decode(raw, wanted)
+    if reading == "outcomes":
+        return _decode_outcomes(raw, wanted)
     if reading == "plain":
         return decode(raw)
     if reading == "unchecked":

@@ -187,6 +187,36 @@ def test_work_that_fails_everywhere_is_not_delayed(world: World, mesh, kind: str
     assert world.now - began < 9
 
 
+def test_failures_without_a_success_elsewhere_do_not_halve_the_capacity_for_good(world: World, mesh) -> None:
+    broken = {mesh[1].name}
+    workers(world, mesh[:2], broken, Counter())
+    assert failures_of(world, mesh[0].node, "tasks", 4) == 4
+    broken.clear()
+    workers(world, mesh[1:3], broken, Counter())
+    world.run_for(200)
+    began = world.now
+    assert failures_of(world, mesh[0].node, "tasks", 4) == 0
+    assert world.now - began < 15
+
+
+def test_a_step_keeps_the_results_and_errors_of_call_each_through_a_replay(world: World, mesh) -> None:
+    agent, seen = Agent("coordinator"), []
+
+    @agent.capability("invert")
+    async def invert(numbers: list[int]) -> list[float]:
+        return [1 / number for number in numbers]
+
+    @agent.task("job", retries=1)
+    async def job(ctx: TaskContext) -> None:
+        outcomes = await ctx.step("all", agent.node.call_each, "invert", [0, 2, 0, 4], batch=1, return_exceptions=True)
+        seen.append([type(each).__name__ if isinstance(each, Exception) else each for each in outcomes])
+        if len(seen) == 1:
+            raise ConnectionError
+
+    result_of(world, mesh[0], agent)
+    assert seen == 2 * [["HandlerFailed", 0.5, "HandlerFailed", 0.25]]
+
+
 def test_quick_failures_do_not_lower_the_score_of_others() -> None:
     scheduler = Scheduler[str]()
     scheduler.ended("broken", SECOND, took_ns=1000, succeeded=False)
@@ -206,6 +236,6 @@ def test_breakers_stop_only_providers_with_three_failures_never_all_and_not_for_
             breakers.failed("work", provider, now=0)
             streaks[provider] += 1
     failing = {provider for provider in "abc" if streaks[provider] >= 3}
-    assert breakers.failing("work", "abc") == (failing if len(failing) < 3 else set())
-    assert not breakers.failing("other work", "abc")
+    assert breakers.failing("work", "abc", now=0) == (failing if len(failing) < 3 else set())
+    assert not breakers.failing("other work", "abc", now=0)
     assert not any(breakers.is_paused("work", provider, now=32) for provider in failing)
