@@ -23,7 +23,7 @@ class Fingerprint(NamedTuple):
     """Two digests of the module of a function, and of the data that is bound to the function now.
 
     ``tree`` has the module's syntax tree, and leaves out bound texts and paths, which are often settings of a machine.
-    ``text`` has its source and all bound data. Records of 0.4 have only that one.
+    ``text`` has its source and all bound data. Records of format 4 have only that one.
     """
 
     text: bytes

@@ -157,7 +157,7 @@ class Started(Entry, frozen=True, tag="began"):
     node: str = ""
     keep_ms: int = 0  # the ``keep`` option of that function
     code: bytes = b""  # ``Fingerprint.text`` of its code
-    tree: bytes = b""  # and ``Fingerprint.tree``, which 0.4 lacks
+    tree: bytes = b""  # and ``Fingerprint.tree``, which format 4 lacks
 
 
 class StepCompleted(Entry, frozen=True, tag="step"):

@@ -576,7 +576,7 @@ class Status:
             is_joining=self.is_joining,
             has_attached=bool(self.attached),
             is_backing_off=self.is_backing_off,
-            # This also keeps a coordinator of 0.4 from sealing the record during the clean-up.
+            # This also keeps a coordinator of protocol 3 from sealing the record during the clean-up.
             is_resumable=self.request.is_resumable or (self.is_over and self.is_cleaning_up),
             cleanup_state=self.open_state if self.is_over and self.is_cleaning_up else None,
             is_forced=self.request.is_forced,
@@ -1134,7 +1134,7 @@ class Status:
             # Callers have seen the task as canceled, whatever has become of its clean-up.
             entry = replace(shown, error="; ".join(filter(None, (shown.error, entry.error))), is_cleaning_up=False)
         elif self.request.is_resumable:
-            # After such an end, 0.4 would take the next start for a retry.
+            # After such an end, a node of protocol 3 would take the next start for a retry.
             entry = replace(entry, is_cleaning_up=False)
         self.end = entry
         self.child_questions.open.clear()
