@@ -2,7 +2,8 @@
 
 Python unwinds a coroutine or a greenlet when it frees it. That would run the app's ``except`` and ``finally`` blocks
 without a world, where each wait fails at once, so a loop that catches errors would spin for ever. Such code is
-therefore never freed, and keeps its world in memory. Only the code of gossamer and asyncio is unwound.
+therefore never freed, and keeps its world in memory. The code of gossamer and asyncio is always unwound, and that of an
+app only if it was still running when the world was closed (``sim/process/unwinding.py``).
 """
 
 from __future__ import annotations

@@ -40,7 +40,10 @@ class FileSystem:
         self._used.update(reals, (str(Path(real).parent) for real in reals))
 
     def restamp(self) -> None:
-        """Replace that by the time of their use. It shows in two equal times, since ``utime`` cannot set the second."""
+        """Give the noted files that have a time of the real clock the time of their use instead.
+
+        Such a file has equal ``mtime`` and ``ctime``. After ``utime`` they differ, since that cannot set ``ctime``.
+        """
         with self._loop.outside():
             for real in filter(self.folder.owns, self._used):
                 if (status := status_of(real)) is not None and status.st_mtime_ns == status.st_ctime_ns:

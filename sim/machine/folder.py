@@ -63,7 +63,9 @@ class Folder:
         if is_of_library(path) and not is_of_library(self.project + os.sep):
             return path  # a virtual environment in the project is shared, like any other
         current, *names = PurePath(path).parts
-        real, is_translated, links = current, False, 0
+        real = current
+        is_translated = False
+        links = 0
         while names:
             name = names.pop(0)
             step = os.path.dirname(current) if name == ".." else os.path.join(current, name)

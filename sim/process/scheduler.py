@@ -435,8 +435,8 @@ class OsThread(SimThread):
     def _is_debugged(self) -> bool:
         """Whether a debugger may have stopped it. ``breakpoint()`` traces only the thread that calls it."""
         frame = self.blocked_at
-        calls = () if frame is None else traceback.walk_stack(frame)
-        return sys.gettrace() is not None or any(call.f_globals.get("__name__") == "bdb" for call, _ in calls)
+        calls = () if frame is None else _calls(frame)
+        return sys.gettrace() is not None or any(call.f_globals.get("__name__") == "bdb" for call in calls)
 
     def _place(self) -> str:
         """The line that it runs now."""

@@ -119,7 +119,9 @@ def wait_for_any(
     timeout: float | None = None,
 ) -> Any:
     """``select.select``."""
-    readers, writers, others = [*readers], [*writers], [*others]
+    readers = list(readers)
+    writers = list(writers)
+    others = list(others)
     descriptors = [*map(descriptor_of, (*readers, *writers, *others))]
     if _are_real(descriptors):
         return _real_select(readers, writers, others, timeout)
