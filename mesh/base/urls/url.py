@@ -261,6 +261,17 @@ def without_passwords(text: str, environment: MutableMapping[str, str]) -> str:
     return OTHER_URL.sub(move, text)
 
 
+def hide_passwords(text: str) -> str:
+    """``text`` with ``HIDDEN`` for the password and the secret options of a URL. The URL may be malformed."""
+    start, mark, query = text.partition("?")
+    start = re.sub(r"(://[^/:]*):.*@", rf"\1:{HIDDEN}@", start, count=1)
+    options = []
+    for option in query.split("&"):
+        name = option.partition("=")[0]
+        options.append(f"{name}={HIDDEN}" if _SECRET_OPTION.search(unquote(name)) else option)
+    return start + mark + "&".join(options)
+
+
 def is_socket(host: str) -> bool:
     """Whether this host of a URL is the path of a Unix socket."""
     return host.startswith("/")

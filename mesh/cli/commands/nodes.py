@@ -81,8 +81,14 @@ LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
 @log_format_option
 @click.option("--json", "as_json", is_flag=True, help="Print events as JSON, one per line. The first is ready.")
 @click.option("--chaos", is_flag=True, help="Let commands cut links on purpose, for demos and tests.")
+@click.option(
+    "--check",
+    "is_checked",
+    is_flag=True,
+    help="Start nothing: check the options and settings, and print them as TOML, without secrets.",
+)
 @options_of(installed_plugins())
-def up(**given: Any) -> None:
+def up(is_checked: bool, **given: Any) -> None:
     """Run a node here until Ctrl-C, SIGTERM or `gossamer leave`.
 
     Without --secret-file, --invite or --open it listens on this machine only. NAME defaults to the name in the
@@ -97,6 +103,11 @@ def up(**given: Any) -> None:
     dropped (count).
     """
     options = read_options(**given)
+    if is_checked:
+        from mesh.cli.process.check import check
+
+        check(options)
+        return
     from mesh.cli.process.up import main
 
     main(options)

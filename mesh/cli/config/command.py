@@ -23,6 +23,7 @@ With --config and without a terminal, SIGHUP applies the file's log_level, and n
 """
 
 _OWN_OPTIONS = ("config_file", "assignments")
+_FLAGS_ONLY = (*_OWN_OPTIONS, "is_checked")  # an app's own GOSSAMER_CHECK must not keep a node from starting
 _CONFIGURATION = "gossamer.configuration"
 
 
@@ -55,9 +56,7 @@ class MemberCommand(Command):
         """All that a configuration can set, apart from the settings."""
         from mesh.cli.config.keys import key_of
 
-        return {
-            key_of(option): option for option in self.params if not (option.required or option.name in _OWN_OPTIONS)
-        }
+        return {key_of(option): option for option in self.params if not (option.required or option.name in _FLAGS_ONLY)}
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         try:

@@ -28,8 +28,14 @@ class Plugin:
         """Read the values of its options from ``given``. Returns ``options`` with what they mean for the node."""
         return options
 
+    def check(self, options: UpOptions, name: str, data: Path) -> None:
+        """With ``--check``, in place of all that follows: refuse what a start would, but open and write nothing."""
+
     async def prepare(self, until_exit: AsyncExitStack) -> None:
         """The node is about to start. ``until_exit`` is closed when it has stopped."""
+
+    async def prepare_directory(self, options: UpOptions, name: str, data: Path) -> None:
+        """The node is about to open the directory ``data``, which may not exist yet."""
 
     async def serve(self, node: Node, until_stop: AsyncExitStack) -> dict[str, str]:
         """The node runs. Returns the URLs of its servers, by kind. ``until_stop`` is closed before the node stops."""

@@ -87,6 +87,7 @@ class UpOptions:
     agents: tuple[Agent, ...] = ()
     beside: str | None = None  # the node that this one serves: it is named after it, not after the host
     name_prefix: str = ""  # of its name in the mesh, and not of its data directory
+    is_named_by_key: bool = False  # an unnamed replica of an invitation
     invite: str | None = field(default=None, repr=False)
     profile: Profile = "default"
     alone: bool = True
@@ -152,38 +153,50 @@ def candidates(options: UpOptions) -> Iterator[tuple[str, Path]]:
         yield name, data_directories.data_directory(options.mesh, name)
 
 
+def with_invitation(options: UpOptions) -> UpOptions:
+    """``options`` with the text of their invitation, and with its mesh and name. Raises ``ControlError``."""
+    if options.invite is None:
+        return options
+    from mesh.cli.input.key_files import read_invite
+
+    invite = read_invite(options.invite, options.name)
+    mesh = invite.mesh if options.mesh == "default" else options.mesh
+    options = replace(options, invite=invite.text, mesh=mesh)
+    if invite.is_for_replicas and options.name is None:
+        # Several may run on this machine, so each takes the first free directory.
+        return replace(options, is_named_by_key=True, beside=invite.invitation.name.replace(".", "-"))
+    return replace(options, name=options.name or invite.invitation.name)
+
+
+def build_node(options: UpOptions, secret: str | None, name: str, data: Path) -> Node:
+    """The node with its agents, not yet started. This writes nothing."""
+    node = Node(
+        None if options.is_named_by_key else options.name_prefix + name,
+        mesh=options.mesh, secret=secret, open=options.open, listen=options.listen,
+        advertise=options.advertise, bootstrap=options.join, discovery=options.discovery, data=str(data),
+        config=options.node_config, profile=options.profile, alone=options.alone, invite=options.invite,
+        **options.node_arguments,
+    )  # fmt: skip
+    for agent in options.agents:
+        node.add(agent)
+    return node
+
+
 async def start_node(options: UpOptions) -> tuple[Node, Path]:
     """A started node, and its data directory. Raises ``ControlError`` when all its possible directories are taken."""
     secret = read_secret(options.secret_file)
-    is_named_by_key = False
-    if options.invite is not None:
-        from mesh.cli.input.key_files import read_invite
-
-        invite = read_invite(options.invite, options.name)
-        mesh = invite.mesh if options.mesh == "default" else options.mesh
-        options = replace(options, invite=invite.text, mesh=mesh)
-        is_named_by_key = invite.is_for_replicas and options.name is None
-        if is_named_by_key:  # several may run on this machine, so each takes the first free directory
-            options = replace(options, beside=invite.invitation.name.replace(".", "-"))
-        else:
-            options = replace(options, name=options.name or invite.invitation.name)
+    options = with_invitation(options)
     taken = None
     for name, data in candidates(options):
         taken = data
         if is_running(data):
             continue
-        is_new = not (options.name or options.data or options.beside) and not (data / KEY_FILE).exists()
         try:
+            for plugin in options.plugins:
+                await plugin.prepare_directory(options, name, data)
+            is_new = not (options.name or options.data or options.beside) and not (data / KEY_FILE).exists()
             make_private_folder(data)
-            node = Node(
-                None if is_named_by_key else options.name_prefix + name,
-                mesh=options.mesh, secret=secret, open=options.open, listen=options.listen,
-                advertise=options.advertise, bootstrap=options.join, discovery=options.discovery, data=str(data),
-                config=options.node_config, profile=options.profile, alone=options.alone, invite=options.invite,
-                **options.node_arguments,
-            )  # fmt: skip
-            for agent in options.agents:
-                node.add(agent)
+            node = build_node(options, secret, name, data)
             await node.start()
         except StorageInUse:
             continue

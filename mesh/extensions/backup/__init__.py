@@ -8,6 +8,7 @@ MANIFEST = Manifest(
         CommandEntry("backup", "cli.commands:backup", "Maintenance", before="drain"),
         CommandEntry("restore", "cli.commands:restore", "Maintenance", before="drain"),
     ),
+    entry_points={"up": "cli.plugin:RestorePlugin"},
     # Its answer has the key of a node, so the role writer is not enough.
     admin_requests={"mesh/backup": "back up other members"},
 )

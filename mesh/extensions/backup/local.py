@@ -104,18 +104,24 @@ def restore_backup(
     with explained(f"restore {file} to {data}"), Path(file).expanduser().open("rb") as source:
         require_empty(directory)
         reader = BackupReader(source, progress)
-        chosen = _choose(reader.backup, member)
-        stage = Stage(progress, "restoring", chosen.size)
+        chosen = choose_member(reader.backup, member)
         with restoring(directory, as_copy=as_copy) as draft:
-            for name in chosen.files:
-                with create_private(draft / name) as target:
-                    for block in reader.blocks(chosen, name):
-                        target.write(block)
-                        stage.advance(len(block))
+            unpack(reader, chosen, draft, progress)
     return chosen
 
 
-def _choose(backup: Backup, wanted: str | None) -> BackupMember:
+def unpack(reader: BackupReader, member: BackupMember, folder: Path, progress: Progress | None) -> None:
+    """Write the files of ``member`` into ``folder``."""
+    stage = Stage(progress, "restoring", member.size)
+    for name in member.files:
+        with create_private(folder / name) as target:
+            for block in reader.blocks(member, name):
+                target.write(block)
+                stage.advance(len(block))
+
+
+def choose_member(backup: Backup, wanted: str | None) -> BackupMember:
+    """The member with that name or id, or the only one. Raises ``BackupError``."""
     found = [member for member in backup.members if wanted in (None, member.name, member.id, member.id[:8])]
     if len(found) == 1:
         return found[0]

@@ -27,7 +27,7 @@ _reload_option = click.Option(
 
 
 @command(cls=MemberCommand, params=[click.Argument(["file"], type=PathName()), *up.params, _reload_option])
-def run(file: Path, is_reloaded: bool, **options: Any) -> int:
+def run(file: Path, is_reloaded: bool, is_checked: bool, **options: Any) -> int:
     """Run a node with the agents that FILE defines, or all agents of a crew (CREW.toml), until Ctrl-C.
 
     FILE is a Python file (shop/worker.py) or a module (shop.worker). It takes the options of `gossamer up`. Run the
@@ -59,6 +59,13 @@ def run(file: Path, is_reloaded: bool, **options: Any) -> int:
                 )
         if options["invite"]:
             _check_crew_invitation(options["invite"])
+        if options.get("member") is not None:
+            raise click.UsageError("--member is for a single node. Each node of a crew restores the member of its name")
+        if is_checked:
+            raise click.UsageError("--check is for a single node. Check the crew's options with `gossamer up --check`")
+    if is_checked:
+        _check_node(file, options)
+        return 0
     if is_reloaded:
         from mesh.extensions.agents.cli.reload import run as run_again
 
@@ -76,6 +83,16 @@ def run(file: Path, is_reloaded: bool, **options: Any) -> int:
         return 0
     _run_node(file, options)
     return 0
+
+
+def _check_node(file: Path, given: dict[str, Any]) -> None:
+    from dataclasses import replace
+
+    from mesh.cli.process.check import check
+    from mesh.extensions.agents.cli.program import agents_in
+
+    agents = agents_in(file)
+    check(replace(read_options(**given), agents=agents))
 
 
 def _run_node(file: Path, given: dict[str, Any]) -> None:

@@ -14,6 +14,8 @@ from mesh.cli.input.options import PathName, ServerOption
 from mesh.cli.process.plugin import Plugin
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from mesh import Node
     from mesh.cli.process.up import UpOptions
 
@@ -73,6 +75,11 @@ class GatewayPlugin(Plugin):
         self._gateways = Gateways.read(given)
         self._limits = options.settings["gateway"]
         return options
+
+    def check(self, options: UpOptions, name: str, data: Path) -> None:
+        from mesh.extensions.gateway.cli.endpoints import prepare
+
+        prepare(self._gateways, self._limits)
 
     async def prepare(self, until_exit: AsyncExitStack) -> None:
         from mesh.extensions.gateway.cli.endpoints import prepare

@@ -62,6 +62,13 @@ class WebPlugin(Plugin):
         self._own = OwnNode()
         return options
 
+    def check(self, options: UpOptions, name: str, data: Path) -> None:
+        if self._page.address is not None:
+            from mesh.extensions.http.access import LIMITS
+            from mesh.extensions.http.cli.options import read_access
+
+            read_access(self._page, self._page.address, LIMITS)
+
     async def prepare(self, until_exit: AsyncExitStack) -> None:
         from mesh.extensions.observe.cli.page import open_page
 

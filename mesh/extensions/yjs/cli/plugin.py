@@ -12,6 +12,8 @@ from mesh.cli.input.options import PathName, ServerOption
 from mesh.cli.process.plugin import Plugin
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from mesh import Node
     from mesh.cli.process.up import UpOptions
 
@@ -44,6 +46,11 @@ class YjsPlugin(Plugin):
         self._rooms = YjsOptions.read(given)
         self._limits = options.settings["yjs"]
         return options
+
+    def check(self, options: UpOptions, name: str, data: Path) -> None:
+        from mesh.extensions.yjs.cli.rooms import prepare_rooms
+
+        prepare_rooms(self._rooms, self._limits)
 
     async def prepare(self, until_exit: AsyncExitStack) -> None:
         from mesh.extensions.yjs.cli.rooms import prepare_rooms

@@ -1,0 +1,62 @@
+"""The options ``--restore`` and ``--member`` of ``gossamer up``."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+import click
+
+from mesh.cli.input.options import PathName, ServerOption
+from mesh.cli.process.plugin import Plugin
+from mesh.control.errors import Misused
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from mesh.cli.process.up import UpOptions
+
+
+class RestorePlugin(Plugin):
+    """A service keeps its options, so the backup is read only if the data directory has no node yet."""
+
+    options = (
+        click.option(
+            "--restore",
+            type=PathName(dir_okay=False, readable=False),
+            metavar="FILE",
+            help="Fill the data directory from this backup, if it is empty.",
+        ),
+        click.option(
+            "--member",
+            cls=ServerOption,
+            servers=("restore",),
+            metavar="NAME",
+            help="Name or id of the member to restore. Default: this node's name.",
+        ),
+    )
+
+    def configure(self, options: UpOptions, given: Mapping[str, Any]) -> UpOptions:
+        self._file: Path | None = given["restore"]
+        self._member: str | None = given["member"]
+        if self._member is not None and self._file is None:
+            raise Misused("--member needs --restore", "to name the node, write gossamer up NAME")
+        return options
+
+    def check(self, options: UpOptions, name: str, data: Path) -> None:
+        if self._file is not None:
+            from mesh.extensions.backup.cli.own_directory import check_restore
+
+            check_restore(self._file, self._member, options, name, data)
+
+    async def prepare_directory(self, options: UpOptions, name: str, data: Path) -> None:
+        if self._file is None:
+            return
+        from mesh.extensions.backup.cli.own_directory import restore_if_empty
+        from mesh.extensions.connections.worker import Worker
+
+        worker = Worker("restore")  # so that /healthz answers meanwhile
+        try:
+            await worker.run(restore_if_empty, self._file, self._member, options, name, data)
+        finally:
+            await worker.close()
