@@ -16,7 +16,7 @@ from types import MappingProxyType
 from typing import Any, Final, Literal
 
 from .address import host_of
-from .base import SECOND, Conduit, DialFault, Env, Hint
+from .base import MILLISECOND, SECOND, Conduit, DialFault, Env, Hint
 from .candidates import Candidate, CandidateTable
 from .config import DialerConfig
 from .dial_attempts import Attempt, Round, Rounds
@@ -53,6 +53,7 @@ class Dialer:
     ``is_served(member)``: whoever decides on links knows this one and asks for a link when there should be one, so that
     a mere hint dials it no more. Else every node of a large mesh would dial each newcomer, to be let go of again.
     If it ``is_isolated``, it dials no node and accepts only clients.
+    ``is_clone``: it has no link, and was refused because another process had its key first. The next link ends that.
     """
 
     def __init__(
@@ -65,6 +66,9 @@ class Dialer:
         self._is_served = is_served
         self._is_isolated = is_isolated
         self.check_key: KeyCheck = assume_unused
+        self._started_ns = env.mono()
+        self.is_clone = False
+        self.on_clone: Callable[[], None] = ignore  # ``is_clone`` has changed
         self.on_client: Callable[[EstablishedLink], None] | None = None
         self.on_admitted: Callable[[EstablishedLink], None] = ignore  # each link, before its owner gets it
         self.clients: dict[EstablishedLink, None] = {}
@@ -75,7 +79,7 @@ class Dialer:
         self._open = partial(  # a handshake, on either side
             Opening, env, identity=identity, mesh=mesh, boot=boot or env.entropy(BOOT_BYTES), on_end=self._ended,
             timeout_ns=_ns(self._config.handshake_timeout_s), lanes=self._config.lanes, gate=gate,
-            check_key=lambda proven, done: self.check_key(proven, done),
+            check_key=lambda proven, done: self.check_key(proven, done), running_ms=self._running_ms,
         )  # fmt: skip
         self._links: dict[NodeId, EstablishedLink] = {}
         self.links: Final[Mapping[NodeId, EstablishedLink]] = MappingProxyType(self._links)  # the present one of each
@@ -98,6 +102,10 @@ class Dialer:
         self.on_seed: Callable[[NodeId], None] = ignore  # it has answered at an address that was given
         self._audit = Audit(self._config.reports_max, _ns(self._config.report_again_s))
         self._is_closed = False
+
+    def _running_ms(self) -> int:
+        """A node that was refused as a clone has no claim to be the first with its key."""
+        return 0 if self.is_clone else (self._env.mono() - self._started_ns) // MILLISECOND
 
     def _is_denied(self, node: NodeId | None) -> bool:
         return node in self._denied
@@ -327,6 +335,8 @@ class Dialer:
         if record is not None and isinstance(refusal.error, _HOPELESS) and not may_be_upgraded:
             record.barred_until_ns = now + _ns(self._config.barred_s)
         self._report(refusal)
+        if refusal.is_clone and not self._links:
+            self._set_clone(True)
         if refusal.reason == "declined" and refusal.detail == "crossed" and not attempt.round.is_over:
             # Not a failure: a link to this peer is there or on its way. See to it that it comes.
             candidate.note(attempt.address, "crossed", "", now)
@@ -432,6 +442,7 @@ class Dialer:
         if old is not None:
             old.end("replaced")
         self._links[peer], self._since[peer] = link, now
+        self._set_clone(False)
         if attempt is not None:
             via = attempt.round.candidate
             via.failures, via.insist, via.is_proven = 0, False, True
@@ -477,6 +488,11 @@ class Dialer:
         self._schedule.start_at(candidate, now if lived else now + self._schedule.pause_ns(candidate))
 
     # -- telling -----------------------------------------------------------------------------------------------------
+
+    def _set_clone(self, is_clone: bool) -> None:
+        if is_clone != self.is_clone:
+            self.is_clone = is_clone
+            self.on_clone()
 
     def _report(self, refusal: Refusal) -> None:
         if self._audit.is_news(refusal, self._env.mono()) and not self._is_closed:

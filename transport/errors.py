@@ -10,6 +10,11 @@ from .compat import UPGRADE_FOR_REPLICAS, UPGRADE_PATH
 from .identity import NodeId
 
 NO_NODE = "who listens there is no node"  # the detail of a dial that a web server has answered
+CLONE_REMEDY = (
+    "stop the copy, and remove node.key and state.db* from its data directory. That deletes the writes, tasks and "
+    "blobs that only it has, so save its spaces first with `gossamer export`. "
+    "Also remove them before you make an image"
+)
 PROXY_REMEDY = "a proxy in front of a node must pass TCP through, and must not end TLS"
 
 
@@ -138,14 +143,14 @@ class KeyCopied(HandshakeError):
     """Another process has the same key as this node: one data directory is a copy of the other."""
 
     reason = "copied-key"
-    remedy = "give one of the two a data directory of its own"
+    remedy = CLONE_REMEDY
 
 
 class KeyInUse(HandshakeError):
     """Another process with the same key is a member, and answers. Retrying succeeds once that one has ended."""
 
     reason = "key-in-use"
-    remedy = "stop one of the two. To look into a backup, use `gossamer restore --as-copy`"
+    remedy = f"{CLONE_REMEDY}. To look into a backup: gossamer restore FILE --data DIR --as-copy"
 
 
 class Malformed(HandshakeError):

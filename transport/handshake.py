@@ -93,13 +93,14 @@ class Hello(_Message, frozen=True, tag=1):
 
 
 class Core(_Message, frozen=True, tag=5):
-    """What the acceptor opens with, under its proof."""
+    """What the acceptor opens with, under its proof. ``running_ms`` is sent only to a dialler with the same key."""
 
     version: int
     versions: _VERSIONS
     key: _KEY
     nonce: _NONCE
     boot: _BOOT
+    running_ms: int = 0
 
 
 class Answer(_Message, frozen=True, tag=2):
@@ -185,6 +186,9 @@ class Handshake:
 
     ``nonce`` must be fresh and unguessable, ``binding`` what both ends of the conduit compute alike. ``expected`` pins
     the key of whoever answers our dial. Bounded: five messages of at most 1 KiB, two signatures, two checks.
+
+    ``running_ms`` is for how long this node has been running. After an error, ``is_clone`` says whether the peer has
+    proven that another process had this node's key first: it is that process, or a member that is linked to it.
     """
 
     __slots__ = (
@@ -200,18 +204,22 @@ class Handshake:
         "_mesh",
         "_nonce",
         "_pending",
+        "_running_ms",
         "_state",
         "_versions",
         "claimed",
         "insist",
+        "is_clone",
         "proven",
     )  # fmt: skip
 
     def __init__(
         self, identity: Identity, mesh: Mesh, *, dialed: bool, binding: bytes, nonce: bytes, boot: bytes,
         expected: NodeId | None = None, insist: bool = False, versions: Sequence[int] = VERSIONS,
-        gate: Gate | None = None,
+        gate: Gate | None = None, running_ms: int = 0,
     ) -> None:  # fmt: skip
+        self._running_ms = running_ms
+        self.is_clone = False
         self._gate, self._is_invited = gate, False
         self._identity, self._mesh, self._dialed = identity, mesh, dialed
         self._binding, self._nonce, self._boot = binding, nonce, boot
@@ -246,6 +254,8 @@ class Handshake:
         except HandshakeError as error:
             if self._gate and self._is_invited and self._state is _State.WELCOME and isinstance(error, AdmissionError):
                 self._gate.on_refused(error)
+            if isinstance(error, KeyInUse) and self.proven is not None:
+                self.is_clone = True
             self._state = _State.ENDED
             raise
 
@@ -287,6 +297,8 @@ class Handshake:
             case _State.ANSWER, Answer():
                 self._on_answer(message)
             case _State.PROOF, Proof():
+                if self.claimed == self._identity.id:
+                    raise KeyCopied(self.claimed)
                 self._check(b"dialler", message)
                 self._state = _State.COMMIT
             case _State.WELCOME, Welcome():
@@ -313,9 +325,13 @@ class Handshake:
             raise WrongSecret(
                 self.claimed, "it has a secret, this node is open" if hello.has_secret else "it has no secret"
             )
-        self._check_key(hello.key, hello.boot)
+        has_own_key = hello.key == self._identity.id
+        if has_own_key and hello.boot == self._boot:
+            raise Selfie(self.claimed)
+        # A copy of the key is answered too, and then refuses: only a signed answer can show it which one came first.
+        running_ms = self._running_ms if has_own_key else 0
         self.insist, version = hello.insist, max(common)
-        self._core = _encode(Core(version, self._versions, self._identity.id, self._nonce, self._boot))
+        self._core = _encode(Core(version, self._versions, self._identity.id, self._nonce, self._boot, running_ms))
         self._state = _State.PROOF
         self._pending = Proven(self.claimed, hello.boot, hello.insist, version)
         return _encode(Answer(self._core, *self._prove(b"acceptor")))
@@ -326,7 +342,8 @@ class Handshake:
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, ValueError):
             raise Malformed(self.claimed, "not an answer") from None
         self._core, self.claimed = answer.core, NodeId(core.key)
-        self._check_key(core.key, core.boot)
+        if core.key == self._identity.id:
+            raise self._refuse_own_key(core, answer)
         self._choose_mode(is_peer_invited=bool(answer.credential))
         self._pending = Proven(self.claimed, core.boot, False, core.version)
         self._check(b"acceptor", answer)
@@ -343,10 +360,14 @@ class Handshake:
             if not is_peer_invited and not (self._mesh.proof_key and self._gate.admits_secret):
                 raise NotInvited(self.claimed)
 
-    def _check_key(self, key: bytes, boot: bytes) -> None:
-        """Nobody links to its own key, be it this very process or one that has a copy of it."""
-        if key == self._identity.id:
-            raise (Selfie if boot == self._boot else KeyCopied)(self.claimed)
+    def _refuse_own_key(self, core: Core, answer: Answer) -> HandshakeError:
+        """No node links to its own key, be it this very process or one that has a copy of it."""
+        if core.boot == self._boot:
+            return Selfie(self.claimed)
+        said = self._transcript(b"acceptor") + answer.credential
+        is_genuine = verify(self._identity.suite, self._identity.id, PURPOSE, self._mesh.tag, said, answer.signature)
+        self.is_clone = is_genuine and core.running_ms > self._running_ms
+        return KeyCopied(self.claimed)
 
     def _transcript(self, role: bytes) -> bytes:
         digest = hashlib.blake2b(digest_size=64, person=b"gossamer-link")
@@ -383,9 +404,9 @@ class Handshake:
 
 
 def _encode(message: _Message) -> bytes:
-    """Without an invitation, the field for it is left out."""
+    """A last field that is optional is left out while it is empty."""
     fields = msgspec.structs.astuple(message)
-    if isinstance(message, Hello | Answer | Proof) and not fields[-1]:
+    if isinstance(message, Hello | Core | Answer | Proof) and not fields[-1]:
         return _pack((message.__struct_config__.tag, *fields[:-1]))
     return _pack(message)
 

@@ -34,6 +34,7 @@ class Refusal:
     peer: NodeId | None  # who it is or claims to be, if that much was said
     detail: str
     error: HandshakeError
+    is_clone: bool = False  # see ``Handshake``
 
 
 KeyCheck = Callable[[Proven, Callable[[bool], None]], None]
@@ -61,7 +62,7 @@ class Opening:
         on_end: Callable[[EstablishedLink, str], None] = ignore, admit: Callable[[Proven], str | None] = ignore,
         expected: NodeId | None = None, boot: bytes = bytes(BOOT_BYTES), insist: bool = False,
         timeout_ns: int = HANDSHAKE_TIMEOUT_NS, lanes: LanesConfig = DEFAULT, as_client: bool = False,
-        gate: Gate | None = None, check_key: KeyCheck = assume_unused,
+        gate: Gate | None = None, check_key: KeyCheck = assume_unused, running_ms: Callable[[], int] = lambda: 0,
     ) -> None:  # fmt: skip
         self._env, self._conduit, self.dialed, self._lanes = env, conduit, dialed, lanes
         self._on_link, self._on_refused, self._on_end, self._admit = on_link, on_refused, on_end, admit
@@ -70,6 +71,7 @@ class Opening:
         self._handshake = Handshake(
             identity, mesh, dialed=dialed, binding=conduit.binding, nonce=env.entropy(NONCE_BYTES), boot=boot,
             expected=expected, insist=insist, versions=(CLIENT_VERSION,) if as_client else versions, gate=gate,
+            running_ms=running_ms(),
         )  # fmt: skip
         self._asked_ns, self._rtt_ns = env.mono(), 0
         self.is_committed = False  # our last word is sent: to the other end this is a link, as soon as it arrives
@@ -161,4 +163,5 @@ class Opening:
         if told is not None and not self.is_committed:  # on a link a word of the handshake would be a broken rule
             self._conduit.send(told)
         self._conduit.close(error.reason)
-        self._on_refused(Refusal(self._conduit.remote, error.reason, error.peer, error.detail, error))
+        is_clone = self._handshake.is_clone
+        self._on_refused(Refusal(self._conduit.remote, error.reason, error.peer, error.detail, error, is_clone))

@@ -9,6 +9,7 @@ from collections.abc import Callable, Sequence
 
 from crdt.core.root_errors import MayHaveHappened, MeshError, NotPermitted, TryAgain, UsageError, ValueRefused
 from mesh.transport.base import StorageFault, StorageInUse
+from mesh.transport.errors import CLONE_REMEDY
 from mesh.transport.identity import NodeId
 
 ON_MESSAGE = "on_message"  # the name of message handlers in errors, where a request has a name of its own
@@ -26,10 +27,14 @@ def names_of(nodes: Sequence[NodeId], name_of: NameOf | None = None) -> str:
 # -- state -----------------------------------------------------------------------------------------------------------
 
 
+IS_CLONE = "another process had this node's key first, so no member accepts its writes"
+
+
 class SpaceReadOnly(MeshError):
     """Writing ``space`` to disk failed. Operations ``first`` to ``last`` (0: none) of this node were undone.
 
     Writes of other members are still received and can be read. Once the disk works again, so does writing.
+    A node whose data directory is a copy raises it too, while it is refused.
     """
 
     def __init__(self, space: str, reason: str, first: int = 0, last: int = 0) -> None:
@@ -39,6 +44,12 @@ class SpaceReadOnly(MeshError):
             "Free disk space or repair the directory; the space then becomes writable again"
         )
         self.space, self.reason, self.first, self.last = space, reason, first, last
+
+
+def read_only_clone(space: str) -> SpaceReadOnly:
+    error = SpaceReadOnly(space, IS_CLONE)
+    error.args = (f"space {space!r} is read-only because {IS_CLONE}: {CLONE_REMEDY}",)
+    return error
 
 
 class SpaceRestoring(SpaceReadOnly, TryAgain):

@@ -2,8 +2,8 @@
 
 ``diagnose`` takes what the control socket answers to ``status``, ``members``, ``explain`` and
 ``voters.status``. The rows of ``explain`` are those of ``node.explain()`` (kind "source", "candidate", "disk", "older",
-"full", "cleanup", "trust" or "adapter"), and what the process has noticed (kind "refused", "clock", "clock-unset",
-"misbehaved").
+"full", "clone", "cleanup", "trust" or "adapter"), and what the process has noticed (kind "refused", "clock",
+"clock-unset", "misbehaved").
 """
 
 from __future__ import annotations
@@ -12,8 +12,18 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from mesh.base.errors import IS_CLONE
 from mesh.base.sizes import show_size
-from mesh.transport.errors import NO_NODE, PROXY_REMEDY, BadProof, InvitationFull, NeedsUpgrade, WrongVersion
+from mesh.transport.errors import (
+    NO_NODE,
+    PROXY_REMEDY,
+    BadProof,
+    InvitationFull,
+    KeyCopied,
+    KeyInUse,
+    NeedsUpgrade,
+    WrongVersion,
+)
 
 Row = Mapping[str, Any]
 
@@ -53,11 +63,11 @@ OUTCOMES = {
     "selfie": ("it is this node itself", ""),
     "copied-key": (
         "it has a copy of this node's key, and only one can be a member: each needs its own data directory",
-        "start it with another --data, or remove node.key and state.db from one of the two",
+        KeyCopied.remedy,
     ),
     "key-in-use": (
         "the link is refused, since one of the two has the key of a member that runs elsewhere",
-        "stop one of the processes with that key. To look into a backup: gossamer restore FILE --data DIR --as-copy",
+        KeyInUse.remedy,
     ),
     "malformed": ("it does not use this protocol", "check that the port is a node's"),
     "handshake-timeout": ("it accepted the connection, but did not answer", "check whether it hangs or is overloaded"),
@@ -324,6 +334,8 @@ def _noticed(explained: Sequence[Row]) -> Iterator[Finding]:
         if row["kind"] == "disk":
             text = f"this node is read-only because writing to disk failed: {row['refused']}"
             yield Finding("bad", text, "free disk space or repair the directory; the node then accepts writes again")
+        elif row["kind"] == "clone":
+            yield Finding("bad", f"this node is read-only because {IS_CLONE}", KeyCopied.remedy)
         elif row["kind"] == "low-disk":
             free, total, state = (show_size(row[key]) for key in ("free", "total", "state"))
             text = f"this node's disk is almost full: {free} of {total} are free, and its state takes {state}"

@@ -238,6 +238,8 @@ class Membership:
         copies = [
             {"kind": "refused", "address": each, "reason": KeyCopied.reason, "peer": me} for each in runtime.copies
         ]
+        if runtime.dialer.is_clone:
+            copies.append({"kind": "clone"})
         fault = runtime.spaces.journal.fault
         disk: list[dict[str, Any]] = [{"kind": "disk", "refused": str(fault)}] if fault else []
         if (space := disk_space(runtime.storage)) is not None and space.is_low:

@@ -17,6 +17,7 @@ from typing import assert_never
 
 from mesh.base.callbacks import Callbacks, write
 from mesh.base.dispatch import Handled, check_complete, join
+from mesh.base.errors import IS_CLONE
 from mesh.base.messages import (
     BlocksWant,
     Digest,
@@ -88,6 +89,7 @@ TUNNELLED = (Want, SnapshotPart, SnapshotPull, BlocksWant, Evidence)  # may come
 PERIODIC = (("swim", "watch"), DUTY, SHUFFLE, ROUND)  # timers of the stack that wait for no deadline
 COMPARE_NS = 2 * SECOND  # after its first neighbour has listed its logs, a new node waits so long for the others
 
+log = logging.getLogger("gossamer.node")
 events = logging.getLogger("gossamer.facts")  # its own, so that a program that shows events can turn it off
 LEVELS = {"debug": logging.DEBUG, "info": logging.INFO, "warning": logging.WARNING, "error": logging.ERROR}
 
@@ -209,7 +211,7 @@ class Runtime:
             services := Services(
                 env=env, identity=identity, mesh=mesh, storage=storage, config=config.state, tell=self.tell,
                 feed=self._on_space_event, send=self._ask, reach=self._report, on_fault=self._on_fault, trust=trust,
-                has_disk=durable, restore=restore,
+                has_disk=durable, restore=restore, is_clone=lambda: self.dialer.is_clone,
             )
         )  # fmt: skip
         if services.rights is not None and (guard := self.guard) is not None:
@@ -227,6 +229,7 @@ class Runtime:
         self.dialer.check_key = self._second_processes.check
         self.delivery.listeners.update(self._second_processes.listeners)
         self.on_members.add(self._second_processes.review)
+        self.dialer.on_clone = self._on_clone
         self.dialer.on_seed = lambda member: self.feed(do.SeedFound(member))
         self.dialer.on_outdated = lambda peer: self.stack.swim.outdated.on_handshake(peer, env.mono())
         self._on_demand = self.delivery.out.link_soon
@@ -533,6 +536,12 @@ class Runtime:
         if refusal.reason == KeyCopied.reason:
             self.copies = (*self.copies, refusal.address)[-COPIES_MAX:]
         self.tell(PeerRefused(refusal.address, refusal.reason, refusal.peer))
+
+    def _on_clone(self) -> None:
+        if self.dialer.is_clone:
+            log.warning("this node is read-only because %s: %s", IS_CLONE, KeyCopied.remedy)
+        else:
+            log.warning("a member has admitted this node, so it accepts writes again")
 
     def _on_unreached(self, member: NodeId, refused: bool) -> None:
         self._on_demand.unreached(member)

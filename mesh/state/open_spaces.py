@@ -7,7 +7,15 @@ from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 
 from mesh.base.callbacks import log as logger
 from mesh.base.dangers import Danger
-from mesh.base.errors import Closed, MeshError, NotConfirmed, NotHandedOver, SpaceNotReady, TooManySpaces
+from mesh.base.errors import (
+    Closed,
+    MeshError,
+    NotConfirmed,
+    NotHandedOver,
+    SpaceNotReady,
+    TooManySpaces,
+    read_only_clone,
+)
 from mesh.base.messages import REPLICAS_MAX
 from mesh.protocol.effects import TRANSIENT
 from mesh.protocol.generations import read_stream
@@ -238,6 +246,8 @@ class OpenSpaces:
                 await ask_members()
         except NotConfirmed as error:
             raise joining.explained(error) from None
+        if self._services.is_clone():  # one that knows no member has taken itself for the mesh
+            raise read_only_clone(replica.title)
 
     def _is_stranded(self, replica: Replica, logs: list[Log]) -> bool:
         """Whether this node would take itself or mere memory for the whole mesh, and may not."""

@@ -14,6 +14,8 @@ from mesh.transport.errors import (
     BadProof,
     Declined,
     HandshakeError,
+    KeyCopied,
+    KeyInUse,
     Malformed,
     Selfie,
     UnexpectedPeer,
@@ -395,3 +397,31 @@ def test_bytes_that_are_no_text_are_a_secret_as_they_are() -> None:
 def test_any_suite_will_do(suite: Suite) -> None:
     a, b = Identity(bytes(32), suite), Identity(bytes([1]) * 32, suite)
     talk(side(a, dialed=True), side(b, dialed=False))
+
+
+def copy_of_bob(*, dialed: bool, running_ms: int, binding: bytes = b"b" * 32) -> Handshake:
+    drawn = bytes([dialed]) * 32
+    return Handshake(BOB, SECRET, dialed=dialed, binding=binding, nonce=drawn, boot=drawn[:16], running_ms=running_ms)
+
+
+@pytest.mark.parametrize(
+    ("running_ms", "binding", "is_clone"), [(9, b"b" * 32, True), (1, b"b" * 32, False), (9, b"x" * 32, False)]
+)
+def test_only_a_genuine_answer_of_an_older_process_makes_a_clone(running_ms: int, binding: bytes, is_clone: bool):
+    dialler = copy_of_bob(dialed=True, running_ms=5)
+    acceptor = copy_of_bob(dialed=False, running_ms=running_ms, binding=binding)
+    with pytest.raises(KeyCopied):
+        dialler.receive(acceptor.receive(dialler.open() or b"") or b"")
+    assert (dialler.is_clone, acceptor.is_clone) == (is_clone, False)
+
+
+@pytest.mark.parametrize("is_proven", [True, False])
+def test_key_in_use_counts_only_from_a_proven_member(is_proven: bool) -> None:
+    dialler, acceptor = side(ALICE, dialed=True), side(BOB, dialed=False)
+    answer = acceptor.receive(dialler.open() or b"")
+    if is_proven:
+        dialler.receive(answer or b"")
+        dialler.commit()
+    with pytest.raises(KeyInUse):
+        dialler.receive(refusal(KeyInUse()) or b"")
+    assert dialler.is_clone == is_proven

@@ -64,6 +64,7 @@ class Services:
     on_fault: Callable[[NodeId, str], None]
     trust: Trust | None = None  # in a mesh by invitation
     is_shut_out: Callable[[], bool] = lambda: False  # members refuse this node as revoked, which is no proof
+    is_clone: Callable[[], bool] = lambda: False  # it is refused, since another process had its key first
     has_disk: bool = True
     dangers: Dangers = field(default_factory=Dangers)
     restore: RestoreMark | None = None

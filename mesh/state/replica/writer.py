@@ -19,6 +19,7 @@ from mesh.base.errors import (
     SpaceDropped,
     SpaceReadOnly,
     TransactionSpansAwait,
+    read_only_clone,
 )
 from mesh.base.own_loop import check_home, running_task
 from mesh.protocol.effects import Head, Held
@@ -31,6 +32,7 @@ from mesh.state.replica.signer import Sealer
 from mesh.state.replica.undone import Undone
 from mesh.transport.base import MILLISECOND, Put, StorageFault, Timer
 from mesh.transport.frame import SignedFrame, seal
+from mesh.trust.statements import is_own_space
 
 if TYPE_CHECKING:
     from mesh.state.replica.replica import Replica
@@ -122,6 +124,8 @@ class Writer:
             raise closed(self._replica.title)
         if self.is_stopping and not self._state.is_tended:
             raise Closed(f"space {self._replica.title!r}", "its node is stopping, and hands it over")
+        if self._services.is_clone() and not is_own_space(self._replica.title):
+            raise read_only_clone(self._replica.title)
         if journal.fault is None and self._state.fault is None and journal.has_room and not self.is_closed:
             return
         self.check_open()
