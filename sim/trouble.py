@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from sim.base import shapes
 from sim.base.errors import SimError
-from sim.base.faults import Bandwidth, Clog, Cut, Duplicates, Fault, Flapping, Latency, Loss, OneWay, Rule
+from sim.base.faults import Bandwidth, Clog, Cut, Duplicates, Fault, Firewall, Flapping, Latency, Loss, OneWay, Rule
 from sim.base.plan import Plan, Planned
 from sim.base.seed import Seed, Source, chance
 from sim.machine.network import Network
@@ -226,6 +226,13 @@ class Trouble:
             fault.undo_with(undo)
             self.note(f"begin {fault.key} {discovery}")
         return fault
+
+    def firewall(self, nodes: Any) -> Rule:
+        """Put one node or several behind a firewall like ufw's, which drops incoming connections and the scout.
+
+        It admits mDNS and open connections. A name may be that of a node that starts later.
+        """
+        return self._rule(Firewall(names_of(nodes)))
 
     def loss(self, probability: float, *, burst: float = 0.0, between: tuple[Any, Any] | None = None) -> Rule:
         """Drop packets with the given probability, between two nodes or groups, or everywhere.

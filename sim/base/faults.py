@@ -7,7 +7,7 @@ fault counts when it really bit; the world fails if one that was asked for never
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from random import Random
 from types import TracebackType
 from typing import Any, NamedTuple
@@ -163,6 +163,19 @@ class Flapping(Cut):
 
     def judge(self, size: int, rng: Random) -> Verdict:
         return DROP if (self._clock() - self.began) % self._period < self._down else PASS
+
+
+class Firewall(Rule):
+    """The firewall of a desktop on some machines. It judges by the kind of a packet: see ``Network.is_firewalled``."""
+
+    kind = "firewall"
+
+    def __init__(self, machines: Sequence[str]) -> None:
+        super().__init__(",".join(machines), None)
+        self._machines = frozenset(machines)
+
+    def covers(self, sender: str, receiver: str) -> bool:
+        return receiver in self._machines and sender != receiver
 
 
 class Clog(Rule):

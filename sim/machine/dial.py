@@ -122,6 +122,8 @@ class Dial:
         if self._on_done is None or self._is_accepted or self._there.severed():
             return
         network, loop = self._network, self._network.loop
+        if network.is_firewalled(self._there.sender, self._there.receiver):
+            return
         delay = self._back.judge(60, network.frames)
         if delay < 0 or self._back.severed():
             return  # the answer is lost; the next attempt may do better

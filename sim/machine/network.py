@@ -13,7 +13,7 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from sim.base.faults import Bandwidth, Cut, Duplicates, Fault, Rule
+from sim.base.faults import Bandwidth, Cut, Duplicates, Fault, Firewall, Rule
 from sim.base.seed import Seed, Source, chance, exponentials
 from sim.base.trace import Trace, mark
 from sim.loop.loop import SimLoop
@@ -138,7 +138,8 @@ class Network:
     """The simulated network between all machines. ``frames`` and ``datagrams`` count packets by their outcome.
 
     Internal: ``delays``, ``machines``, ``rules``, ``version``, ``holding``, ``segment``, ``responders``, ``blocked``,
-    ``overhear``, ``path``, ``add``, ``drop``, ``datagram``, ``multicast``, ``process_ended``, ``on_process_end``.
+    ``overhear``, ``path``, ``add``, ``drop``, ``datagram``, ``multicast``, ``is_firewalled``, ``process_ended``,
+    ``on_process_end``.
     """
 
     def __init__(self, loop: SimLoop, seed: Seed, trace: Trace, least_ns: int, mean_ns: int) -> None:
@@ -183,6 +184,14 @@ class Network:
         for send in held:
             send()
 
+    def is_firewalled(self, sender: Machine, receiver: Machine) -> bool:
+        """Whether ``receiver`` drops a packet that is not mDNS, and belongs to no open connection."""
+        for rule in self.rules:
+            if isinstance(rule, Firewall) and rule.covers(sender.name, receiver.name):
+                rule.fire()
+                return True
+        return False
+
     def datagram(
         self, sender: Machine, receiver: Machine, raw: bytes, deliver: Callable[[], None], name: str = ""
     ) -> None:
@@ -205,6 +214,8 @@ class Network:
         for receiver, deliver in listeners:
             if (fault := self.blocked.get(kind)) is not None and sender is not receiver:
                 fault.fire()
+                self.datagrams["cut"] += 1
+            elif kind != "mdns" and self.is_firewalled(sender, receiver):
                 self.datagrams["cut"] += 1
             else:
                 self.datagram(sender, receiver, raw, deliver)

@@ -36,6 +36,20 @@ def scout_alone(world: World) -> None:
 
 
 @scenario(seeds=range(10))
+def behind_firewalls(world: World) -> None:
+    """Two desktops whose firewalls admit only mDNS cannot connect to each other, and meet through an open machine."""
+    with world.firewall(["left", "right"]):
+        left, right = world.spawn(names=["left", "right"])
+        left.node.counter("n").increment()
+        world.run_for(10.0)
+        assert len(right.node.members()) == 1
+        world.spawn(1)
+        world.run_until(everybody_sees_everybody, within=MDNS_WITHIN_S)
+        world.run_until(converged)
+        assert right.node.counter("n").value == 1
+
+
+@scenario(seeds=range(10))
 def nobody_meets(world: World) -> None:
     """With neither nobody is found, and each is a mesh of its own; once the scout is let through they are one."""
     with world.block("mdns"), world.block("scout"):
