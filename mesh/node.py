@@ -248,7 +248,8 @@ class Node(CoreNode, Work):
         ``file`` holds private keys, so only its owner can read it. It is replaced only by a complete backup.
         ``progress(stage, done, total)`` receives numbers of bytes. See also ``verify_backup`` and ``restore_backup``.
 
-        Raises ``BackupError``, also if a member is offline or refuses, unless ``skip`` has its name or id. With
+        Raises ``BackupError``, also if a member is offline or refuses, unless ``skip`` has its name or id. The other
+        members are then in FILE.partial. One that has left after handing over all its data is not needed. With
         invitations, ``all`` raises ``AccessDenied`` unless this node has the role admin.
         """
         require("backup", "node.backup()")

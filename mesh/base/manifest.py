@@ -35,10 +35,11 @@ class Manifest(NamedTuple):
     needs: tuple[str, ...] = ()
     commands: tuple[CommandEntry, ...] = ()
 
-    # Targets by group. The core reads three groups, and an extension may read others:
+    # Targets by group. The core reads four groups, and an extension may read others:
     #   "up"        a ``Plugin``: its options of ``gossamer up``
     #   "settings"  a dataclass with defaults, whose keys in a configuration begin with the extension's name
     #   "remote"    a ``Remote``: the requests of its commands that take another way with ``--join``
+    #   "close"     a function that gets the connection of ``gossamer admin close``, and prints what is left to do
     entry_points: Mapping[str, str] = {}
 
     # The modules with the errors that a member may send to a client.

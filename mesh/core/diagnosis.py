@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from datetime import UTC, datetime
 from typing import Any
 
 from mesh.base.errors import IS_CLONE
@@ -348,6 +349,12 @@ def _noticed(explained: Sequence[Row]) -> Iterator[Finding]:
                 "The keys of removed tasks can run again"
             )
             yield Finding("note", f"finished tasks take {show_size(row['bytes'])} of this node's state", remedy)
+        elif row["kind"] == "key-copied":
+            last = f"{datetime.fromtimestamp(row['last_ms'] // 1000, UTC):%Y-%m-%d %H:%M} UTC"
+            backups = counted(row["count"], "backup", "backups")
+            text = f"{row['by']} has copied this node's private key in {backups}, last at {last}"
+            remedy = "if that was not you, change the secret or revoke this node, and give it a new data directory"
+            yield Finding("note", text, remedy)
         elif row["kind"] == "clock-unset":
             yield Finding("note", "this machine's clock has shown a year before 2020", "set it at each boot (NTP)")
         elif row["kind"] == "clock":

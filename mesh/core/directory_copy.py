@@ -61,6 +61,7 @@ class DirectoryCopy:
         self._snapshots: dict[str, sqlite3.Connection] = {}
         self._plain_files = [KEY_FILE, data_format.FILE]
         self.size = 0  # of what ``take`` copies
+        self.damaged_records = 0  # that ``take`` has found
 
     def begin(self) -> None:
         data_format.read_format(self._directory)
@@ -133,6 +134,7 @@ class DirectoryCopy:
         intact = Counter(check_records(connection))
         if not intact[True]:
             raise self._damaged(STATE)
+        self.damaged_records = intact[False]
         if intact[False]:
             log.warning("%s has %d damaged records, so keep an earlier backup too", self._directory, intact[False])
 

@@ -40,6 +40,7 @@ from mesh.protocol.joining import UNKNOWN_MEMBERS as UNKNOWN_MEMBERS
 from mesh.protocol.joining import UNREACHED as UNREACHED
 from mesh.protocol.members import MemberState
 from mesh.protocol.record import Status
+from mesh.state.base import records
 from mesh.state.disk.volume import disk_space
 from mesh.state.space import Space
 from mesh.state.store import Store
@@ -49,6 +50,7 @@ from mesh.transport.offload import offloaded
 from mesh.transport.upkeep import skipped_ns
 from mesh.trust import privacy
 from mesh.trust.policy import Need
+from mesh.trust.statements import is_own_space
 
 if TYPE_CHECKING:
     from mesh.core.admission import Admission
@@ -189,7 +191,7 @@ class Context:
     ``is_partial``, ``is_private``, ``is_retired``, ``is_revoked``, ``joining``, ``joins``, ``left_behind``, ``listen``,
     ``may_be_alone``, ``may_keep``, ``may_see``, ``may_write``, ``member``, ``mesh``, ``name_of``, ``namespace``,
     ``on_rights``, ``principal``, ``private``, ``query``, ``reach_mesh``, ``renew_space``, ``reports``,
-    ``require``,
+    ``has_private_records``, ``require``,
     ``require_clearance``, ``require_open``, ``require_still_inside``, ``restore``, ``rights_changed``, ``root``,
     ``save_restore``, ``search``, ``sees_less_than_caller``, ``send``, ``skipped_s``, ``spans``, ``stopped_disks``,
     ``table``, ``title``, ``trust``, ``unheard``, ``uptime_ms``, ``voters``, ``wait_for_mesh``, ``within``.
@@ -306,6 +308,10 @@ class Context:
     def store(self, name: str) -> Store:
         """A key-value store on this node's disk. Its name begins with "mesh."."""
         return self.node.store(self.title(_own(name, OWN_SPACES)))
+
+    def has_private_records(self) -> bool:
+        """Whether the program has a record in a ``node.store``. Raises ``StorageFault``."""
+        return not all(map(is_own_space, records.streams(self._runtime.storage, (records.STORE,))))
 
     def table(self, name: str) -> Table:
         """Raw records on this node's disk, for a log that is written too often for a ``store``."""

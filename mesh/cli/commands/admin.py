@@ -158,7 +158,11 @@ def replace(key_file: Path, spare: Path, force: bool, data: Path | None, mesh: s
 @click.option("--force", is_flag=True, help="Also if that excludes members, or some are unreachable.")
 @node_options
 def close(key_file: Path, force: bool, data: Path | None, mesh: str | None, as_json: bool) -> None:
-    """End the change from a secret to invitations. The secret admits no node or client any more."""
+    """End the change from a secret to invitations. The secret admits no node or client any more.
+
+    It names the members whose private keys other members have copied in backups.
+    """
+    from mesh.base.extensions import entry_points, load
     from mesh.cli.input.key_files import read_key
     from mesh.trust.statements import Closure
 
@@ -171,6 +175,8 @@ def close(key_file: Path, force: bool, data: Path | None, mesh: str | None, as_j
                 raise ControlError(why, "start each with --invite and --secret-file, or add --force")
             ending = Ending(client, key, trust, force)
             ending.publish(key.sign(Closure(ending.cut())))
+        for extension, target in entry_points("close").items():
+            load(extension, target)(client)
     Output(json=as_json).value(True, "only invited nodes and clients are admitted")
 
 

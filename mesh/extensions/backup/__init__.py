@@ -8,7 +8,8 @@ MANIFEST = Manifest(
         CommandEntry("backup", "cli.commands:backup", "Maintenance", before="drain"),
         CommandEntry("restore", "cli.commands:restore", "Maintenance", before="drain"),
     ),
-    entry_points={"up": "cli.plugin:RestorePlugin"},
+    entry_points={"up": "cli.plugin:RestorePlugin", "close": "cli.copied_keys:warn_of_copied_keys"},
+    reader_requests=("mesh/backup/departure",),  # a member speaks only for itself
     # Its answer has the key of a node, so the role writer is not enough.
     admin_requests={"mesh/backup": "back up other members"},
 )

@@ -1,4 +1,4 @@
-"""Collects the data of members through a running node. A member that is missing fails the backup."""
+"""Collects the data of members through a running node. Those that are missing make the backup partial."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import asyncio
 import os
 from collections.abc import AsyncGenerator, Collection
 from contextlib import AsyncExitStack, aclosing
+from dataclasses import dataclass, field
 from typing import Any
 
 import msgspec
@@ -13,8 +14,18 @@ import msgspec
 from crdt.core.root_errors import TryAgain
 from mesh.base.errors import AnswerLost, BackupError, MeshError, NoHandler
 from mesh.core.extension import UNREACHED, Context
-from mesh.extensions.backup.extension import ABSENT_REQUEST, BackupExtension
-from mesh.extensions.backup.file import Backup, BackupMember, BackupWriter, Progress, Stage, explained, is_valid, now
+from mesh.extensions.backup.extension import ABSENT_REQUEST, REPORT_REQUEST, BackupExtension, Report
+from mesh.extensions.backup.file import (
+    Backup,
+    BackupMember,
+    BackupWriter,
+    Progress,
+    Stage,
+    explained,
+    incomplete,
+    is_valid,
+    now,
+)
 from mesh.extensions.backup.rights import BACK_UP, BACKUP_REQUEST
 from mesh.extensions.connections.worker import Worker
 from mesh.transport.identity import NodeId
@@ -26,6 +37,17 @@ TRIES = 3
 RETRY_S = 2.0  # for a link to open again
 OUTDATED = "it is refused as outdated, so upgrade it or back it up on its own machine"
 NO_BACKUPS = "it does not serve backups, so back it up on its own machine"
+
+
+@dataclass(slots=True)
+class _Plan:
+    """The ``ids`` of the members to ask. The other fields are those of ``Backup``."""
+
+    ids: list[NodeId] = field(default_factory=list)
+    skipped: list[str] = field(default_factory=list)
+    diskless: list[str] = field(default_factory=list)
+    left: list[str] = field(default_factory=list)
+    missing: list[str] = field(default_factory=list)
 
 
 async def write_backup(
@@ -53,11 +75,11 @@ async def write_backup(
 
 async def collect(context: Context, is_all: bool, skip: Collection[str]) -> AsyncGenerator[Any, None]:
     """The manifest, and then the blocks of its files. Raises ``BackupError`` and ``AccessDenied``."""
-    ids, skipped, diskless = await _choose(context, skip) if is_all else ([context.id], [], [])
+    plan = await _plan(context, skip) if is_all else _Plan([context.id])
     created = now()
     async with AsyncExitStack() as opened:
         for tries_left in reversed(range(TRIES)):
-            streams = [await opened.enter_async_context(aclosing(_read(context, id))) for id in ids]
+            streams = [await opened.enter_async_context(aclosing(_read(context, id))) for id in plan.ids]
             # All take their snapshots at once, so that a task or a blob has no time to move from one to another.
             outcomes = await asyncio.gather(*map(anext, streams), return_exceptions=True)
             failures = [outcome for outcome in outcomes if isinstance(outcome, BaseException)]
@@ -68,57 +90,65 @@ async def collect(context: Context, is_all: bool, skip: Collection[str]) -> Asyn
         for failure in failures:
             if not (is_all and isinstance(failure, BackupError)):
                 raise failure
-        if failures:
-            raise _incomplete([str(failure) for failure in failures])
-        members = [outcome for outcome in outcomes if isinstance(outcome, BackupMember)]
-        yield Backup(created, tuple(members), tuple(skipped), tuple(diskless))
-        for stream in streams:
+        missing = (*plan.missing, *map(str, failures))
+        members = tuple(outcome for outcome in outcomes if isinstance(outcome, BackupMember))
+        if not members:
+            raise incomplete(missing) if missing else BackupError("there is no member with a data directory to back up")
+        skipped, diskless, left = tuple(plan.skipped), tuple(plan.diskless), tuple(plan.left)
+        yield Backup(created, members, skipped, diskless, left=left, missing=missing)
+        for stream in streams:  # those that have failed are at their end
             async for block in stream:
                 yield block
 
 
-async def _choose(context: Context, skip: Collection[str]) -> tuple[list[NodeId], list[str], list[str]]:
-    """The members to ask, the names of the skipped ones, and the names of those without a disk."""
+async def _plan(context: Context, skip: Collection[str]) -> _Plan:
     context.require(BACK_UP)
     is_reached = await context.reach_mesh()
     await context.catch_up()
     peers = context.peers.values()
     present = {peer.id: peer.name for peer in peers if peer.has_disk and peer.is_present}
+    plan = _Plan(diskless=[peer.name for peer in peers if peer.is_present and not peer.has_disk])
 
     def is_skipped(id: NodeId, name: str) -> bool:
         return any(label in skip for label in (name, str(id), id.short))
 
-    skipped, problems = [], []
     # This node may have joined after a member stopped, so the others are asked too.
     asked = dict.fromkeys([context.id, *(id for id, name in present.items() if not is_skipped(id, name))])
-    answers = await asyncio.gather(*(_absent_disks(context, member) for member in asked))
+    answers, emptied = await asyncio.gather(
+        asyncio.gather(*(_absent_disks(context, member) for member in asked), return_exceptions=True),
+        _emptied(context, asked),
+    )
     seen = set(present)
     for member, absent in zip(asked, answers, strict=True):
+        if isinstance(absent, BackupError):
+            plan.missing.append(str(absent))
+            present.pop(member)
+            continue
+        if isinstance(absent, BaseException):
+            raise absent
         for id, name in absent.items():
             if id in seen or context.is_retired(id):
                 continue
             seen.add(id)
             if is_skipped(id, name):
-                skipped.append(name)
+                plan.skipped.append(name)
+            elif str(id) in emptied:
+                plan.left.append(name)
             else:
                 retire = f"run `gossamer retire {id.short}` on {context.name_of(member)}"
-                problems.append(f"{name} ({id.short}) is offline, so start it, or {retire} if it will not return")
+                plan.missing.append(f"{name} ({id.short}) is offline, so start it, or {retire} if it will not return")
     # A name that an offline member shares with its replacement means the offline one.
-    skip = set(skip) - set(skipped)
-    ids = [id for id, name in present.items() if not is_skipped(id, name)]
-    skipped += [name for id, name in present.items() if is_skipped(id, name)]
+    skip = set(skip) - set(plan.skipped)
+    plan.ids = [id for id, name in present.items() if not is_skipped(id, name)]
+    plan.skipped += [name for id, name in present.items() if is_skipped(id, name)]
     for name in context.outdated_nodes():
         if name in skip:
-            skipped.append(name)
-        elif name not in skipped:
-            problems.append(f"{name}: {OUTDATED}")
-    if problems:
-        raise _incomplete(problems)
-    if not is_reached and not skipped:
-        raise BackupError(f"no backup was written, since {UNREACHED}. Run `gossamer doctor`")
-    if not ids:
-        raise BackupError("there is no member with a data directory to back up")
-    return ids, skipped, [peer.name for peer in peers if peer.is_present and not peer.has_disk]
+            plan.skipped.append(name)
+        elif name not in plan.skipped:
+            plan.missing.append(f"{name}: {OUTDATED}")
+    if not is_reached and not (plan.skipped or plan.missing or plan.left):
+        plan.missing.append(f"{UNREACHED}, so run `gossamer doctor`")
+    return plan
 
 
 async def _absent_disks(context: Context, member: NodeId) -> dict[NodeId, str]:
@@ -130,17 +160,28 @@ async def _absent_disks(context: Context, member: NodeId) -> dict[NodeId, str]:
     except NoHandler:
         return {}  # it lacks this extension, which the request for its data reports
     except (MeshError, ValueError, msgspec.ValidationError) as failed:
-        raise _incomplete([f"{context.name_of(member)} cannot be backed up: {failed}"]) from failed
+        raise BackupError(f"{context.name_of(member)} cannot be backed up: {failed}") from failed
+
+
+async def _emptied(context: Context, asked: Collection[NodeId]) -> set[str]:
+    """The ids of the members that have left with nothing of their own: one member says so, and none denies it."""
+    reports = await asyncio.gather(*(report_of(context, member) for member in asked))
+    verdicts = [pair for report in reports if report is not None for pair in report.departures.items()]
+    return {id for id, is_empty in verdicts if is_empty} - {id for id, is_empty in verdicts if not is_empty}
+
+
+async def report_of(context: Context, member: NodeId) -> Report | None:
+    """None if the member does not answer, or does not know the request."""
+    if member == context.id:
+        return BackupExtension.of(context.node).report()
+    try:
+        return msgspec.convert(await context.query(member, REPORT_REQUEST, timeout=ASK_S), Report)
+    except (MeshError, msgspec.ValidationError):
+        return None
 
 
 def _is_transient(failure: BaseException) -> bool:
     return isinstance(failure.__cause__, AnswerLost | TryAgain)
-
-
-def _incomplete(problems: list[str]) -> BackupError:
-    return BackupError(
-        f"no backup was written: {'; '.join(problems)}. To leave a member out, use --skip NAME (in Python, skip=)"
-    )
 
 
 async def _read(context: Context, id: NodeId) -> AsyncGenerator[Any, None]:
@@ -151,7 +192,8 @@ async def _read(context: Context, id: NodeId) -> AsyncGenerator[Any, None]:
         items = own.own_data(name) if id == context.id else context.stream(id, BACKUP_REQUEST, None)
         async with aclosing(items):
             files = msgspec.convert(await _next(items, COPY_S), list[tuple[str, int]])
-            member = BackupMember(name, str(id), dict(files))
+            report = await report_of(context, id) or Report()
+            member = BackupMember(name, str(id), dict(files), report.damaged_records)
             if not is_valid(member):
                 raise BackupError("this version does not know its files, so use a node of its version")
             yield member

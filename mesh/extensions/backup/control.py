@@ -1,27 +1,56 @@
-"""The request of ``gossamer backup --all``. The command writes the file itself."""
+"""The requests of commands. ``gossamer backup --all`` writes the file itself."""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import Any
 
 import msgspec
 
-from mesh.core.control_request import ControlStream, Name
+from mesh.core.control_request import ControlRequest, ControlStream, Name
 from mesh.core.node import CoreNode
 from mesh.extensions.backup.extension import BackupExtension
 
 
 class BackUpAll(ControlStream, frozen=True, tag="backup"):
-    """The manifest, and then the blocks of its files."""
+    """The manifest, and then the blocks of its files.
+
+    A command that does not set ``accepts_partial`` would take a partial backup for a complete one.
+    """
 
     skip: tuple[Name, ...] = ()
+    accepts_partial: bool = False
 
     async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
         from mesh.extensions.backup.collect import collect
+        from mesh.extensions.backup.file import incomplete
 
         async with aclosing(collect(BackupExtension.of(node).context, True, self.skip)) as items:
-            yield msgspec.to_builtins(await anext(items))
+            backup = await anext(items)
+            if backup.missing and not self.accepts_partial:
+                raise incomplete(backup.missing)
+            yield msgspec.to_builtins(backup)
             async for block in items:
                 yield block
+
+
+class ListKeyCopies(ControlRequest, frozen=True, tag="backup.key-copies"):
+    """The members whose keys were ``copied``, and the names of those for which that is ``unknown``."""
+
+    async def answer(self, node: CoreNode) -> Any:
+        from mesh.extensions.backup.collect import report_of
+
+        extension = BackupExtension.of(node)
+        context = extension.context
+        members = [peer for peer in context.peers.values() if peer.has_disk and peer.is_present]
+        reports = await asyncio.gather(*(report_of(context, member.id) for member in members))
+        copied, unknown = [], [*extension.absent_disks().values()]
+        for member, report in zip(members, reports, strict=True):
+            if report is None:
+                unknown.append(member.name)
+            elif report.key_copies:
+                takers = [copy.by for copy in report.key_copies]
+                copied.append({"name": member.name, "id": str(member.id), "by": takers})
+        return {"copied": copied, "unknown": sorted(unknown)}

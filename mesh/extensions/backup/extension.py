@@ -9,20 +9,34 @@ from contextlib import aclosing, suppress
 from pathlib import Path
 from typing import Any
 
+import msgspec
+
 from mesh.base.errors import BackupError, StorageFault
 from mesh.base.loggers import escaping_logger
 from mesh.core.extension import Context, Extension
 from mesh.extensions.audit.extension import AuditExtension
+from mesh.extensions.backup.departures import Departures
+from mesh.extensions.backup.key_copies import KeyCopies, KeyCopy
 from mesh.extensions.backup.rights import BACKUP_REQUEST
 from mesh.messaging.content.received import Request
 from mesh.transport.identity import NodeId
 
 ABSENT_REQUEST = "mesh/backup/absent"
+REPORT_REQUEST = "mesh/backup/report"
 SCRATCH = "backup.tmp"  # in the data directory
 TURN_S = 10.0  # enough for a backup that was just cancelled to clean up
 SERVE_S = 86_400.0  # a reader that hangs does not keep the copy on this disk for longer
 
 log = escaping_logger("gossamer.backup")
+
+
+class Report(msgspec.Struct, frozen=True):
+    """What a member knows beside its data. ``departures``: by id, whether a backup may omit that absent member.
+    ``damaged_records``: in its latest copy."""
+
+    departures: dict[str, bool] = {}
+    key_copies: list[KeyCopy] = []
+    damaged_records: int = 0
 
 
 class BackupExtension(Extension):
@@ -36,14 +50,38 @@ class BackupExtension(Extension):
         self._turn = asyncio.Lock()  # one copy at a time bounds the use of the disk
         data = context.node._data
         self._directory = None if data is None or context.is_simulated else Path(data).absolute()
+        self._departures: Departures | None = None
+        self._key_copies: KeyCopies | None = None
+        self._damaged_records = 0
+        self._has_handed_over = False
         if self._directory is not None:
             shutil.rmtree(self._directory / SCRATCH, ignore_errors=True)  # left by a crash
+            self._departures = Departures(context)
+            self._key_copies = KeyCopies(context)
         context.serve(BACKUP_REQUEST, self._serve, timeout=SERVE_S)
         context.serve(ABSENT_REQUEST, self._serve_absent)
+        context.serve(REPORT_REQUEST, self._serve_report)
 
     @property
     def is_idle(self) -> bool:
-        return True
+        return self._directory is None
+
+    async def hand_over(self, deadline: float) -> None:
+        self._has_handed_over = True
+
+    def close(self) -> None:
+        # Only now have all extensions reported what they leave behind.
+        if self._has_handed_over and self._departures is not None:
+            self._departures.announce()
+        super().close()
+
+    def report(self) -> Report:
+        verdicts = {} if self._departures is None else self._departures.verdicts()
+        key_copies = [] if self._key_copies is None else self._key_copies.all()
+        return Report({str(id): verdict for id, verdict in verdicts.items()}, key_copies, self._damaged_records)
+
+    async def _serve_report(self, request: Request[None]) -> Any:
+        return msgspec.to_builtins(self.report())
 
     def absent_disks(self) -> dict[NodeId, str]:
         """The names of the members with a disk that this node has known, and that are neither online nor retired."""
@@ -74,17 +112,23 @@ class BackupExtension(Extension):
                 await audit.log.flush()
             with suppress(StorageFault):  # a full disk must not prevent a backup of what it has
                 await self.context.flush()
-            async with aclosing(read_directory(self._directory, self._directory / SCRATCH)) as items:
+            items = read_directory(self._directory, self._directory / SCRATCH, self._on_checked)
+            async with aclosing(items):
                 async for item in items:
                     yield item
         finally:
             turn.release()
+
+    def _on_checked(self, damaged_records: int) -> None:
+        self._damaged_records = damaged_records
 
     async def _serve(self, request: Request[None]) -> AsyncGenerator[Any, None]:
         """A text is the reason for a failure."""
         try:
             self._require_consent()
             receiver = request.caller.name if request.caller else self.context.name_of(request.sender)
+            if self._key_copies is not None:
+                self._key_copies.record(receiver)
             async with aclosing(self.own_data(receiver)) as items:
                 async for item in items:
                     yield item

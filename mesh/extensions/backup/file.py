@@ -14,7 +14,7 @@ import os
 import shutil
 import tempfile
 import zipfile
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from datetime import UTC, datetime
 from functools import partial
@@ -36,6 +36,7 @@ MANIFEST_BYTES_MAX = 16 << 20
 TRAILER = b"\ngossamer backup sha256 "
 TRAILER_BYTES = len(TRAILER) + 64 + 1
 BLOCK_BYTES = 1 << 20
+PARTIAL = ".partial"
 SCRATCH_PREFIX = ".gossamer-backup-"
 
 log = escaping_logger("gossamer.backup")
@@ -47,12 +48,15 @@ Progress: TypeAlias = Callable[[str, int, int], object]
 class BackupMember(msgspec.Struct, frozen=True):
     """One node in a backup. ``files`` has the size of each file in bytes.
 
+    ``damaged_records`` were already damaged on the node's disk. A restore has all others.
+
     Before format 4, a data directory does not record the name of its node, so ``name`` may be that of the directory.
     """
 
     name: str
     id: str
     files: dict[str, int]
+    damaged_records: int = 0
 
     @property
     def size(self) -> int:
@@ -63,7 +67,9 @@ class BackupMember(msgspec.Struct, frozen=True):
 class Backup(msgspec.Struct, frozen=True):
     """The manifest of a backup. ``version`` is that of the gossamer that wrote it, and ``format`` that of the file.
 
-    A backup of all members lacks those that the caller has ``skipped``, and those that are ``diskless``.
+    A backup of all members lacks those that the caller has ``skipped``, those that are ``diskless``, and those that
+    have ``left`` after handing over all their data. ``missing`` is empty unless the backup is partial. It then has
+    a sentence for each member that could not be copied.
     """
 
     created: datetime
@@ -72,6 +78,8 @@ class Backup(msgspec.Struct, frozen=True):
     diskless: tuple[str, ...] = ()
     version: str = msgspec.field(default_factory=own_version)
     format: int = FORMAT
+    left: tuple[str, ...] = ()
+    missing: tuple[str, ...] = ()
 
     @property
     def size(self) -> int:
@@ -105,6 +113,14 @@ def now() -> datetime:
     return datetime.now(UTC).replace(microsecond=0)
 
 
+def incomplete(missing: Iterable[str], saved: str = "") -> BackupError:
+    """The error of a backup that lacks members. ``saved`` says where the others are."""
+    return BackupError(
+        f"no complete backup was written: {'; '.join(missing)}. {saved}"
+        "To leave a member out, use --skip NAME (in Python, skip=)"
+    )
+
+
 @contextmanager
 def explained(action: str) -> Iterator[None]:
     """Turn the errors of the disk into ``BackupError``."""
@@ -130,7 +146,8 @@ class _HashedOutput:
 class BackupWriter:
     """Call ``begin``, ``write`` the files in the order of the manifest, ``finish``, and always ``close``.
 
-    ``path`` changes only in ``finish``. Until then the data is in ``scratch``, a private folder beside it.
+    ``path`` changes only in ``finish``. Until then the data is in ``scratch``, a private folder beside it. If members
+    are missing, ``path`` stays as it is: ``finish`` writes PATH.partial, and raises ``BackupError``.
     """
 
     def __init__(self, path: str | os.PathLike[str]) -> None:
@@ -150,6 +167,7 @@ class BackupWriter:
         self._left = 0  # bytes of the current entry
 
     def begin(self, backup: Backup) -> None:
+        self._backup = backup
         self._file = self._opened.enter_context(create_private(self._draft))
         self._output = _HashedOutput(self._file)
         self._zip = self._opened.enter_context(zipfile.ZipFile(cast(IO[bytes], self._output), "w"))
@@ -175,8 +193,13 @@ class BackupWriter:
         self._file.flush()
         os.fsync(self._file.fileno())
         self._file.close()
-        replace(self._draft, self._path)
-        sync_folder(self._path.parent)
+        missing = self._backup.missing
+        target = self._path.with_name(self._path.name + PARTIAL) if missing else self._path
+        replace(self._draft, target)
+        sync_folder(target.parent)
+        if missing:
+            saved = ", ".join(member.name for member in self._backup.members)
+            raise incomplete(missing, f"{target} has the other members: {saved}. ")
 
     def close(self) -> None:
         with suppress(OSError):  # a full disk fails again, and the draft is discarded anyway

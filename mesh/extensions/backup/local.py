@@ -62,7 +62,7 @@ def back_up_directories(
         members = []
         for name, copy in copies.items():
             files = copy.take(writer.scratch, Stage(progress, f"copying {name}", copy.size).advance)
-            members.append(BackupMember(copy.node_name() or name, copy.node_id(), files))
+            members.append(BackupMember(copy.node_name() or name, copy.node_id(), files, copy.damaged_records))
         if len({member.id for member in members}) < len(members):
             raise BackupError(f"some of {', '.join(copies)} are copies of one node. Give one data directory")
         backup = Backup(created, tuple(members))
@@ -77,7 +77,10 @@ def back_up_directories(
 
 
 def verify_backup(file: str | os.PathLike[str], *, progress: Progress | None = None) -> Backup:
-    """Check every byte of a backup, and return its manifest. Raises ``BackupError`` if it is damaged or incomplete."""
+    """Check every byte of a backup, and return its manifest. Raises ``BackupError`` if it is damaged or incomplete.
+
+    Records that were already damaged on a node's disk are no error: see ``BackupMember.damaged_records``.
+    """
     with explained(f"read {file}"), Path(file).expanduser().open("rb") as source:
         return BackupReader(source, progress).backup
 

@@ -3,4 +3,5 @@
 from mesh.trust.policy import request_need
 
 BACKUP_REQUEST = "mesh/backup"
+DEPARTURE_NOTE = "mesh/backup/departure"
 BACK_UP = request_need(BACKUP_REQUEST)

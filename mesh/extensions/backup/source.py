@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 import tempfile
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -19,8 +19,10 @@ ITEM_BYTES = 64 << 10  # several fit into the window of a stream
 SPARE_BYTES = 128 << 20  # a copy leaves this much of a volume, so that the node can still write
 
 
-async def read_directory(directory: Path, scratch: Path) -> AsyncGenerator[Any, None]:
-    """The name and size of each file, and then their blocks.
+async def read_directory(
+    directory: Path, scratch: Path, on_checked: Callable[[int], object]
+) -> AsyncGenerator[Any, None]:
+    """The name and size of each file, and then their blocks. ``on_checked`` first gets the number of damaged records.
 
     It makes a copy first, because SQLite's log grows while a snapshot is open, and the reader may be slow.
     """
@@ -43,7 +45,9 @@ async def read_directory(directory: Path, scratch: Path) -> AsyncGenerator[Any, 
 
     try:
         with explained(f"copy {directory}"):
-            yield await worker.run(take)
+            files = await worker.run(take)
+            on_checked(copy.damaged_records)
+            yield files
             blocks = copy.blocks(BLOCK_BYTES)
             while block := await worker.run(lambda: next(blocks, b"")):
                 for start in range(0, len(block), ITEM_BYTES):

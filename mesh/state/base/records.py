@@ -57,10 +57,10 @@ def read_stream(key: bytes) -> str:
     return str(key[1 : 1 + key[0]], "utf-8")
 
 
-def streams(there: Records) -> list[str]:
-    """The streams of all spaces on disk; one seek a table and space."""
+def streams(there: Records, tables: tuple[str, ...] = (OWN, BASE, FRAMES, FORKS)) -> list[str]:
+    """The streams of all spaces on disk, or the names in other ``tables``; one seek a table and name."""
     names: set[str] = set()
-    for table in (OWN, BASE, FRAMES, FORKS):
+    for table in tables:
         first = b""
         while (found := next(iter(there.scan(table, first)), None)) is not None:
             name = read_stream(found[0])

@@ -13,7 +13,7 @@ import click
 from mesh.base.escaping import escape
 from mesh.base.sizes import show_size
 from mesh.cli.input.options import PathName, client_of, command, node_options
-from mesh.cli.output.printer import Output
+from mesh.cli.output.printer import Output, complain
 from mesh.cli.output.progress import ProgressLine
 from mesh.control.errors import ControlError, NoNode, OutdatedNode, Unanswered
 
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from mesh.extensions.backup.file import Backup
 
 STATUS_WAIT_S = 5.0
+DAMAGED_REMEDY = "the other records can be restored. Keep an earlier backup too, and check that disk"
 
 
 @command()
@@ -37,10 +38,12 @@ def backup(
     FILE has private keys, so only its owner can read it. It is replaced only by a complete backup. With the folder of
     a crew, --data means all its nodes. A temporary copy of the data is beside FILE or, with --all, on each member.
 
-    --all fails if a member with a disk is offline or refuses. Retire one that will not return. With invitations,
-    use a node with the role admin.
+    If a member with a disk is offline or refuses, --all writes the others to FILE.partial, and fails. A member that
+    has left after handing over all its data is not needed. With invitations, use a node with the role admin.
 
-    The JSON has the keys created, members, skipped, diskless, version and format.
+    --verify also fails if records were already damaged on a node's disk. The others can still be restored.
+
+    The JSON has the keys created, members, skipped, diskless, left, missing, version and format.
     """
     from mesh.extensions.backup.local import back_up_directories, verify_backup
 
@@ -57,7 +60,14 @@ def backup(
             manifest = _back_up_all(file, skip, data, mesh, progress)
         else:
             manifest = back_up_directories(file, _directories(data, mesh), progress)
-    _show(manifest, f"{file} is intact" if verify else f"wrote {file}", Output(json=as_json))
+    damaged = [f"{member.name} ({member.damaged_records})" for member in manifest.members if member.damaged_records]
+    verdict = "matches its checksum" if damaged or manifest.missing else "is intact"
+    _show(manifest, f"{file} {verdict}" if verify else f"wrote {file}", Output(json=as_json))
+    if damaged:
+        text = f"{file} has records that were already damaged on the disk of: {', '.join(damaged)}"
+        if verify:
+            raise ControlError(text, DAMAGED_REMEDY)
+        complain(text, DAMAGED_REMEDY)
 
 
 @command()
@@ -76,22 +86,34 @@ def backup(
 def restore(file: Path, data: Path, member: str | None, as_copy: bool, as_json: bool) -> None:
     """Make a data directory from the backup in FILE.
 
-    A damaged or incomplete file is refused before anything is written. Run this as the user of the node.
+    A damaged or incomplete file is refused before anything is written. If root restores into a folder that is private
+    to the user of a service, that user gets the directory.
+
+    DIR is always a path. To restore the default directory of a node, use `gossamer up NAME --restore FILE`.
 
     The JSON has the keys name, id, data and copy.
     """
     from mesh.compat.cli.restores import warn_if_older
+    from mesh.extensions.backup.file import explained
     from mesh.extensions.backup.local import restore_backup
+    from mesh.transport.system.owners import give_to, other_owner
 
     with _working() as progress:
+        owner = other_owner(data)
         restored = restore_backup(file, data, member=member, as_copy=as_copy, progress=progress)
+        if owner is not None and owner.is_service:
+            with explained(f"give {data} to the user {owner.user}"):
+                give_to(owner)
+        elif owner is not None:
+            text = f"the restored files belong to root, but {owner.folder} belongs to the user {owner.user}"
+            complain(text, f"if the node runs as that user: chown -R {owner.user} {data}")
     out = Output(json=as_json)
     report = {"name": restored.name, "id": restored.id, "data": str(data), "copy": as_copy}
     out.value(report, escape(f"restored {'a copy of ' if as_copy else ''}{restored.name} to {data}"))
     if as_copy:
         out.note("A node that starts there cannot meet the original mesh.")
     else:
-        out.note("Start the node there with its former options, and never start the original again.")
+        out.note(escape(f"Start the node with its former options and --data {data}. Never start the original again."))
         out.note("To continue the tasks that this version then holds: gossamer task resolve --accept --all")
         warn_if_older(data.expanduser())
 
@@ -144,7 +166,7 @@ def _back_up_all(
     client = client_of(data, mesh, is_any=True)
     with client, explained(f"make the backup {file}"), closing(BackupWriter(file)) as writer:
         progress("the members copy their data", 0, 0)
-        items = client.stream("backup", skip=skip)
+        items = client.stream("backup", skip=skip, accepts_partial=True)
         manifest = msgspec.convert(next(items), Backup)
         writer.begin(manifest)
         stage = Stage(progress, "writing", manifest.size)
@@ -161,6 +183,12 @@ def _show(manifest: Backup, outcome: str, out: Output) -> None:
     out.note(escape(f"{outcome}: {show_size(manifest.size)}, as of {manifest.created:%Y-%m-%d %H:%M:%S} UTC"))
     rows = [{"name": member.name, "id": member.id[:8], "size": show_size(member.size)} for member in manifest.members]
     out.table(rows, ("name", "id", "size"), msgspec.json.decode(msgspec.json.encode(manifest)))
-    for why, names in (("skipped", manifest.skipped), ("no disk", manifest.diskless)):
+    omitted = {
+        "skipped": manifest.skipped,
+        "no disk": manifest.diskless,
+        "left, and handed over its data": manifest.left,
+        "missing, so this backup is partial": manifest.missing,
+    }
+    for why, names in omitted.items():
         if names:
             out.note(escape(f"not included ({why}): {', '.join(names)}"))

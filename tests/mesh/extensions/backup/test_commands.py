@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from pathlib import Path
 
 import pytest
@@ -75,3 +76,59 @@ def test_a_backup_has_the_name_of_the_node_and_the_notes_of_its_directory(tmp_pa
         restored = tmp_path / f"from-{file}"
         restore_backup(tmp_path / file, restored, member="ann")
         assert {path.name for path in restored.glob("ignores-*")} == notes
+
+
+async def test_a_copied_key_is_logged_and_named_by_doctor_and_by_the_change_to_invitations(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def run(*words: str) -> str:
+        done = await asyncio.to_thread(Nodes(tmp_path).run, *words)
+        assert done.returncode == 0, done.stderr
+        return done.stdout + done.stderr
+
+    options = {"secret": "a secret for this test", "extensions": [ControlSocket]}
+    async with node_in(tmp_path / "a", **options) as a, node_in(tmp_path / "b", bootstrap=a.addresses, **options):
+        await a.wait_for_members(2)
+        for _ in range(2):
+            await a.backup(tmp_path / "file", all=True)
+    assert caplog.text.count("a takes a backup of this node, with its private key") == 2
+
+    key = str(tmp_path / "admin.key")
+    await run("admin", "create", "--key", key)
+    invites = {name: (await run("invite", name, "--key", key, "--role", "admin")).split()[0] for name in "ab"}
+    async with (
+        node_in(tmp_path / "a", invite=invites["a"], **options) as a,
+        node_in(tmp_path / "b", invite=invites["b"], bootstrap=a.addresses, **options) as b,
+    ):
+        await asyncio.gather(a.wait_for_members(2), b.wait_for_members(2))
+        findings = await run("doctor", "--data", str(tmp_path / "b"))
+        assert "a has copied this node's private key in 2 backups" in findings
+        closing = await run("admin", "close", "--key", key, "--data", str(tmp_path / "a"))
+        assert f"keys of: b ({b.id.short}) by a — " in closing and "gossamer revoke" in closing
+
+
+async def test_records_that_were_damaged_on_a_member_are_reported_to_the_caller(tmp_path: Path) -> None:
+    async with node_in(tmp_path / "b") as b:
+        await b.store("own").put("key", "precious")
+    database = tmp_path / "b/state.db"
+    database.write_bytes(database.read_bytes().replace(b"precious", b"previous"))
+    create_backup(tmp_path / "stopped", tmp_path / "b")
+    async with node_in(tmp_path / "a") as a, node_in(tmp_path / "b", bootstrap=a.addresses):
+        await a.wait_for_members(2)
+        await a.backup(tmp_path / "running", all=True)
+    for file in ("stopped", "running"):
+        done = Nodes(tmp_path).run("backup", "--verify", str(tmp_path / file))
+        assert done.returncode == 1 and "intact" not in done.stdout and "disk of: b (1)" in done.stderr
+
+
+@pytest.mark.posix
+@pytest.mark.skipif(os.name == "nt" or os.geteuid() != 0, reason="it needs root")
+@pytest.mark.parametrize(("mode", "owner"), [(0o700, 4321), (0o755, 0)])
+def test_root_restores_for_the_user_of_a_service(tmp_path: Path, mode: int, owner: int) -> None:
+    with node_in(tmp_path / "a"):
+        create_backup(tmp_path / "file", tmp_path / "a")
+    (service := tmp_path / "service").mkdir(mode)
+    os.chown(service, 4321, 4321)
+    done = Nodes(tmp_path).run("restore", str(tmp_path / "file"), "--data", str(service / "nodes/a"))
+    assert done.returncode == 0 and {path.stat().st_uid for path in service.rglob("*")} == {owner}
+    assert ("chown -R 4321" in done.stderr) == (owner == 0)

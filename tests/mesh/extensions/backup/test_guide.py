@@ -1,4 +1,4 @@
-"""The commands of ``docs/backup.md``, on five real nodes."""
+"""The commands of ``docs/backup.md``, on real nodes."""
 
 from __future__ import annotations
 
@@ -8,15 +8,18 @@ import re
 import shlex
 import shutil
 import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.mesh.cli.nodes import Nodes, until
+from tests.mesh.cli.nodes import Nodes, read_until, until
 from tests.test_docs import ROOT, blocks
 
 NAMES = ("office", "hall", "cellar", "attic", "porch")
+ON_LOOPBACK = {"GOSSAMER_NO_DISCOVERY": "1", "GOSSAMER_LISTEN": "127.0.0.1:0"}
 GUIDE = re.findall(r"^gossamer (.*)", (ROOT / "docs/backup.md").read_text(encoding="utf-8"), re.M)
 
 
@@ -38,7 +41,7 @@ def test_a_mesh_is_backed_up_destroyed_and_restored_at_new_addresses(tmp_path: P
         return done.stdout
 
     monkeypatch.chdir(tmp_path)
-    back_up_one, back_up_all, verify, restore, list_held, accept_all, restore_copy = GUIDE
+    back_up_one, back_up_all, verify, _, restore, list_held, accept_all, restore_copy = GUIDE
     with Nodes(tmp_path) as nodes:
         output("admin create --key admin.key")
         for name in (*NAMES, "late"):
@@ -97,6 +100,44 @@ def test_a_mesh_is_backed_up_destroyed_and_restored_at_new_addresses(tmp_path: P
         nodes.start("office", "--data", "trial", program=None)
         assert run("get price --data trial") == 10
         assert run("status --data trial")["members"]["alive"] == 1
+
+
+@pytest.mark.slow
+def test_the_guide_word_for_word_with_default_directories(tmp_path: Path, monkeypatch) -> None:
+    def run(command: str) -> str:
+        done = nodes.run(*shlex.split(command, comments=True))
+        assert done.returncode == 0, done.stderr
+        return done.stdout.strip()
+
+    @contextmanager
+    def running(command: str) -> Iterator[None]:
+        process = nodes.spawn(*shlex.split(command, comments=True), **ON_LOOPBACK)
+        read_until(process, "ready:")
+        yield
+        run("leave")
+        process.wait()
+
+    monkeypatch.chdir(tmp_path)
+    *backups, start_restored, restore, list_held, accept_all, restore_copy = GUIDE
+    with Nodes(tmp_path) as nodes:
+        with running("up office"):
+            run("put price 10")
+            id = run("id")
+            for command in backups:
+                run(command)
+        shutil.rmtree("state")  # a new machine
+        with running(start_restored):
+            assert (run("id"), run("get price")) == (id, "10")
+            run(list_held)
+            run(accept_all)
+            run("put price 11")
+        for command in (start_restored, "up office"):
+            with running(command):
+                assert (run("id"), run("get price")) == (id, "11")
+        for command, folder in ((restore, "office"), (restore_copy, "trial")):
+            run(command)
+            with running(f"up office --data {folder}"):
+                assert run("get price") == "10"
 
 
 def test_the_program_of_the_guide(tmp_path: Path, monkeypatch, capsys) -> None:

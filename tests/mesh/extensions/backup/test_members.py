@@ -13,6 +13,7 @@ import pytest
 from gossamer import AccessDenied, BackupError, Node, NodeConfig, restore_backup, verify_backup
 from mesh.core.stopped_node import read_space
 from mesh.extensions.audit.extension import AuditExtension
+from mesh.extensions.backup.control import BackUpAll
 from mesh.extensions.backup.extension import BackupExtension
 from mesh.extensions.backup.rights import BACKUP_REQUEST
 from mesh.trust.admin_key import AdminKey
@@ -36,6 +37,8 @@ async def test_it_has_each_member_with_a_disk_and_names_the_others(tmp_path: Pat
         with pytest.raises(BackupError, match=r"written: b .*--skip"):
             await a.backup(file, all=True)
         assert verify_backup(file) == backup
+        partial = verify_backup(f"{file}.partial")
+        assert [member.name for member in partial.members] == ["a"] and partial.missing[0].startswith("b ")
         a.counter("unflushed").increment()
         assert (await a.backup(file, all=True, skip="b")).skipped == ("b",)
     restore_backup(file, tmp_path / "new")
@@ -59,7 +62,10 @@ async def test_a_member_that_does_not_give_its_data_fails_it(tmp_path: Path, rea
             monkeypatch.setattr(BackupExtension.of(b), "own_data", ends_early)
         with pytest.raises(BackupError, match=f"b cannot be backed up: .*{reason}"):
             await a.backup(tmp_path / "file", all=True)
-        assert names(tmp_path) == ["a", "b"]
+        if reason == "announced":  # it fails after the manifest was written
+            assert names(tmp_path) == ["a", "b"]
+        else:
+            assert names(tmp_path) == ["a", "b", "file.partial"]
 
 
 @pytest.mark.slow
@@ -114,6 +120,7 @@ async def test_a_member_that_has_stopped_is_missed_after_restarts_until_it_is_re
     async with node_in(tmp_path / "a") as a:
         async with node_in(tmp_path / "b", bootstrap=a.addresses) as b:
             await asyncio.gather(a.wait_for_members(2), b.wait_for_members(2))
+            await b.store("own").put("position", 7)
             events, short = a.events(), b.id.short
         await anext(event async for event in events if event.name == "member.down")
     async with node_in(tmp_path / "a") as a, node_in(tmp_path / "new", bootstrap=a.addresses) as new:
@@ -127,3 +134,36 @@ async def test_a_member_that_has_stopped_is_missed_after_restarts_until_it_is_re
             assert len((await new.backup(file, all=True, skip="b")).members) == 3
             a.retire(short)
             assert len((await new.backup(file, all=True)).members) == 3
+
+
+@pytest.mark.parametrize("keeps", ["nothing", "record", "letter", "vote"])
+async def test_a_member_that_has_left_is_needed_only_for_what_it_keeps(tmp_path: Path, keeps: str) -> None:
+    async def leave(keeps: str) -> None:
+        async with node_in(tmp_path / "b", bootstrap=a.addresses) as b:
+            await asyncio.gather(a.wait_for_members(2), b.wait_for_members(2))
+            events = a.events()
+            if keeps == "record":
+                await b.store("own").put("position", 7)
+            elif keeps == "letter":
+                await b.send("a", "never handled", durable=True)
+            elif keeps == "vote":
+                await b.voters.found("b")
+        await anext(event async for event in events if event.name == "member.down")
+
+    async with node_in(tmp_path / "a") as a:
+        await leave("nothing")
+        await leave(keeps)  # what it said at its first stop no longer holds
+    async with node_in(tmp_path / "a") as a:
+        if keeps == "nothing":
+            assert (await a.backup(tmp_path / "file", all=True)).left == ("b",)
+        else:
+            with pytest.raises(BackupError, match=r"b .* is offline"):
+                await a.backup(tmp_path / "file", all=True)
+
+
+async def test_a_command_that_knows_no_partial_backups_gets_none(tmp_path: Path) -> None:
+    config = NodeConfig(serve_backups=False)
+    async with node_in(tmp_path / "a") as a, node_in(tmp_path / "b", bootstrap=a.addresses, config=config):
+        await a.wait_for_members(2)
+        with pytest.raises(BackupError, match="b cannot be backed up"):
+            await anext(BackUpAll().items(a))

@@ -1,0 +1,88 @@
+"""Which of the members that have left a backup may omit.
+
+Only the member that leaves knows whether its disk keeps something of its own, so it sends a note to the others. A note
+can be lost. The member then counts as missing, which is the safe side.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import msgspec
+
+from mesh.base.errors import StorageFault
+from mesh.core.extension import Context, Peer
+from mesh.extensions.backup.rights import DEPARTURE_NOTE
+from mesh.transport.identity import NodeId
+
+TABLE = "departures"
+DEPARTURES_MAX = 4096  # as many as a node remembers former members
+IS_EMPTY, KEEPS_DATA = b"\1", b"\0"
+
+
+class Departure(NamedTuple):
+    """``is_empty``: the member has handed over all that it had. ``incarnation``: of the run that said so."""
+
+    is_empty: bool
+    incarnation: int
+
+
+class Departures:
+    """The notes that this node has received. They stay on its disk until their member returns or is retired."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._table = context.table(TABLE)
+        self._known = {
+            NodeId(key): msgspec.msgpack.decode(raw, type=Departure) for key, raw in self._table.scan(b"", b"\xff" * 33)
+        }
+        context.listen(DEPARTURE_NOTE, self._on_note)
+        context.on_members(self._forget_outdated)
+
+    def verdicts(self) -> dict[NodeId, bool]:
+        """Whether a backup may omit a member, for those of which this node knows that."""
+        verdicts = {member: departure.is_empty for member, departure in self._known.items()}
+        # Another node may have a note of an earlier run of a member that this one saw fail.
+        return verdicts | dict.fromkeys(self._context.absences(), False)
+
+    def announce(self) -> None:
+        """Call this after the hand-over."""
+        context = self._context
+        me = context.peers[context.id]
+        others = [peer for peer in context.peers.values() if peer.has_disk and peer.is_present and peer is not me]
+        is_empty = any(map(_stays, others)) and not self._keeps_data()
+        for peer in others:
+            if peer.version >= me.version:  # an earlier protocol would count the note as a dropped message
+                context.send(peer.id, DEPARTURE_NOTE, IS_EMPTY if is_empty else KEEPS_DATA)
+
+    def _keeps_data(self) -> bool:
+        context = self._context
+        voters = {voter["id"] for group in context.dangers.voter_groups() for voter in group}
+        if context.left_behind or str(context.id) in voters or context.node.pending_letters():
+            return True
+        try:
+            return context.has_private_records()
+        except StorageFault:
+            return True
+
+    def _on_note(self, sender: NodeId, body: bytes) -> None:
+        peer = self._context.peers.get(sender)
+        if peer is None or (sender not in self._known and len(self._known) >= DEPARTURES_MAX):
+            return
+        departure = Departure(body == IS_EMPTY, peer.incarnation)
+        if self._known.get(sender) != departure:
+            self._known[sender] = departure
+            self._table.write([(bytes(sender), msgspec.msgpack.encode(departure))], [], saved=lambda: None)
+
+    def _forget_outdated(self) -> None:
+        for member, departure in [*self._known.items()]:
+            peer = self._context.peers.get(member)
+            has_returned = peer is not None and peer.is_present and peer.incarnation != departure.incarnation
+            if has_returned or self._context.is_retired(member):
+                del self._known[member]
+                self._table.write([], [(bytes(member), bytes(member) + b"\0")], saved=lambda: None)
+
+
+def _stays(peer: Peer) -> bool:
+    """Whether it could take data. If all members stop at once, none hands anything over."""
+    return peer.state == "alive" and peer.status != "stopping"

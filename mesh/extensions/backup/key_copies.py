@@ -1,0 +1,53 @@
+"""Who has taken this node's key in a backup. Whoever has that file can act as this node, until it gets a new key."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import msgspec
+
+from mesh.base.loggers import escaping_logger
+from mesh.core.extension import Context
+
+TABLE, KEY = "key_copies", b"all"
+TAKERS_MAX = 16  # further ones are counted together, so that none can push an earlier one out of the list
+OTHERS = "other members"
+
+log = escaping_logger("gossamer.backup")
+
+
+class KeyCopy(msgspec.Struct, frozen=True):
+    """All backups that were taken ``by`` one name: their ``count``, and the time of the latest."""
+
+    by: str
+    count: int
+    last_ms: int
+
+
+class KeyCopies:
+    """They stay on disk for as long as the key does."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._table = context.table(TABLE)
+        stored = self._table.get(KEY)
+        copies = [] if stored is None else msgspec.msgpack.decode(stored, type=list[KeyCopy])
+        self._by_name = {copy.by: copy for copy in copies}
+        context.reports.explain.append(self._explain)
+
+    def all(self) -> list[KeyCopy]:
+        return [*self._by_name.values()]
+
+    def record(self, taker: str) -> None:
+        """Call this before the data is copied, so that a restored node knows it too."""
+        log.warning(
+            "%s takes a backup of this node, with its private key. To refuse that, turn off serve_backups", taker
+        )
+        if taker not in self._by_name and len(self._by_name) >= TAKERS_MAX:
+            taker = OTHERS
+        earlier = self._by_name.get(taker)
+        self._by_name[taker] = KeyCopy(taker, earlier.count + 1 if earlier else 1, self._context.now_ms())
+        self._table.write([(KEY, msgspec.msgpack.encode(self.all()))], [], saved=lambda: None)
+
+    def _explain(self) -> list[dict[str, Any]]:
+        return [{"kind": "key-copied", **msgspec.structs.asdict(copy)} for copy in self.all()]
