@@ -113,7 +113,9 @@ class Decoder:
                 yield from self._read_values()
             elif name == "tables" and json.peek() == "{":
                 yield from self._read_tables()
-            elif json.peek() == "{":  # no such field is valid, and this may be a huge dump
+            elif name not in _Fields.__struct_fields__ and json.peek() in ("{", "[") and json.is_rest_large:
+                self._take_fields(fields)  # it raises, and this may be a huge dump
+            elif json.peek() == "{":
                 for _ in json.members():
                     json.value()
                     yield

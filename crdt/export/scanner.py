@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 from crdt.core.errors import InvalidValue
 
 WINDOW_BYTES = 64 << 10  # a larger value widens the window
+LARGE_BYTES = 1 << 20
 MARGIN = 16  # characters that may decide what a token is: more than -Infinity, or an escaped pair of surrogates
 
 _NOT_SPACE = re.compile(r"[^ \t\n\r]")
@@ -52,6 +53,11 @@ class Scanner:
         self._column = 1
         while not self._window and self._advance():
             self._window = self._window.lstrip("\ufeff")
+
+    @property
+    def is_rest_large(self) -> bool:
+        """Whether reading the next value whole could take much memory."""
+        return len(self._source) - self.consumed > LARGE_BYTES
 
     def peek(self) -> str:
         """Skip white space, and return the next character, or "" at the end."""

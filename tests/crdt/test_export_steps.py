@@ -18,6 +18,7 @@ from crdt.export.capture import Capture
 from crdt.export.decoder import Decoder, decode
 from crdt.export.deletions import Deletions
 from crdt.export.encoder import encode
+from crdt.export.entries import MemorySpool
 from crdt.export.restore import Restore
 from crdt.export.scanner import Scanner
 from crdt.export.writes import finish
@@ -235,3 +236,11 @@ def test_reading_keeps_no_entries_in_memory(monkeypatch: pytest.MonkeyPatch) -> 
     finally:
         tracemalloc.stop()
     assert peak < len(raw) / 5
+
+
+@pytest.mark.parametrize("beginning", ['{"rows": [', '{"value": {"rows": ['])
+def test_a_large_file_of_other_json_is_refused_at_its_beginning(beginning: str) -> None:
+    decoder = Decoder(beginning + "0, " * 1_000_000, MemorySpool())
+    with pytest.raises(InvalidValue, match="this is no export"):
+        finish(decoder.steps())
+    assert decoder.done < 100_000

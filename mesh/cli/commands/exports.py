@@ -177,9 +177,23 @@ def _parts(source: IO[bytes], size: int, progress: ProgressLine) -> Iterator[byt
 
     sent = 0
     for part in iter(partial(source.read, PART_BYTES), b""):
+        if not sent and len(part) == PART_BYTES:  # the node checks a smaller file at once, and names the place
+            _require_object(part)
         yield part
         sent += len(part)
         progress("sending", min(sent, size), size)
+
+
+def _require_object(beginning: bytes) -> None:
+    """Refuse a wrong file before the node has to receive it."""
+    import json
+
+    text = beginning.decode(json.detect_encoding(beginning), errors="replace").lstrip("\ufeff \t\r\n")
+    if text and not text.startswith("{"):
+        raise Misused(
+            "this is no export, since it does not begin with {; nothing was changed",
+            "give a file of `gossamer export`. For a backup, use `gossamer restore`",
+        )
 
 
 def _warn(losses: list[str], dry_run: bool) -> None:

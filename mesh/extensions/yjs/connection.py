@@ -9,7 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Protocol
 
-from mesh.extensions.yjs.wire import CloseCode
+from mesh.extensions.yjs.wire import CloseCode, MessageTooLarge
 from mesh.transport.tasks import start_later
 
 REASON_BYTES_MAX = 123  # of a close frame (RFC 6455, section 5.5)
@@ -77,9 +77,12 @@ class Connection:
         return self.closed.result()
 
     async def _read(self, socket: Socket, on_message: Callable[[bytes], None]) -> None:
-        while (message := await socket.receive()) is not None and not self.closed.done():
-            on_message(message)
-            await asyncio.sleep(0)  # a buffer full of messages must not stall the node
+        try:
+            while (message := await socket.receive()) is not None and not self.closed.done():
+                on_message(message)
+                await asyncio.sleep(0)  # a buffer full of messages must not stall the node
+        except MessageTooLarge:
+            self.close(CloseCode.TOO_LARGE, "the edit was not saved: its message is larger than the server accepts")
 
     async def _write(self, socket: Socket) -> None:
         # After a failure the reader continues: the client's last edits may still be in its buffer.

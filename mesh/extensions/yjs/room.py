@@ -143,10 +143,15 @@ class Room:
             connection.close(CloseCode.INVALID, str(error))
 
     def _on_update(self, update: bytes, connection: Connection) -> None:
+        too_large = f"the edit was not saved: a room has at most {self._bytes_max} bytes"
+        # Parsing takes most of a second for each MiB of small values. This size cannot be what the room has already.
+        if len(update) > max(self._bytes_max, self._log.size) and has_insertions(update):
+            connection.close(CloseCode.TOO_LARGE, too_large)
+            return
         Outline(update)  # refuses what pycrdt would accept and damage
         update = self._document.unknown_part(update)
         if not self._fits(update):
-            connection.close(CloseCode.TOO_LARGE, f"the edit was not saved: a room has at most {self._bytes_max} bytes")
+            connection.close(CloseCode.TOO_LARGE, too_large)
             return
         self.fill(self._document.deletion_before(update))
         known_clients = self._document.clocks()

@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import parse_qsl
 
-from aiohttp import WSMsgType, web
+from aiohttp import WebSocketError, WSCloseCode, WSMsgType, web
 
 from mesh.extensions.http.proxies import DEFAULT_PORTS, HOST, is_ip_address, without_port
 from mesh.extensions.http.request_checks import Receive, Scope, Send
+from mesh.extensions.yjs.wire import MessageTooLarge
 
 HEARTBEAT_S = 60.0  # finds dead clients; their answer may queue behind a large document
+LINGER_S = 1.0  # for a client that is still sending to read the close frame, which a reset would discard (a guess)
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,12 +60,22 @@ def is_own_page(request: RoomRequest, origins: Collection[str]) -> bool:
     return origin.partition("://")[2] == host and (name == "localhost" or is_ip_address(name))
 
 
+class _Response(web.WebSocketResponse):
+    """At a message that is too large, aiohttp closes with a code after which clients retry. This leaves it open."""
+
+    async def close(self, *, code: int = WSCloseCode.OK, message: bytes = b"", drain: bool = True) -> bool:
+        if code == WSCloseCode.MESSAGE_TOO_BIG:
+            return False
+        return await super().close(code=code, message=message, drain=drain)
+
+
 class AiohttpSocket:
     def __init__(self, request: web.Request, room_bytes_max: int) -> None:
-        message_bytes_max = 4 * room_bytes_max  # beyond that, aiohttp closes with a code after which clients retry
+        message_bytes_max = 4 * room_bytes_max  # what a room accepts in deletions
         headers = {name.lower(): value for name, value in request.headers.items()}
         self.request = RoomRequest(headers, dict(request.query), request)
-        self.response = web.WebSocketResponse(max_msg_size=message_bytes_max, heartbeat=HEARTBEAT_S, compress=False)
+        self.response = _Response(max_msg_size=message_bytes_max, heartbeat=HEARTBEAT_S, compress=False)
+        self._has_overflowed = False
 
     async def accept(self) -> None:
         try:
@@ -72,6 +85,9 @@ class AiohttpSocket:
 
     async def receive(self) -> bytes | None:
         frame = await self.response.receive()
+        if isinstance(frame.data, WebSocketError) and frame.data.code == WSCloseCode.MESSAGE_TOO_BIG:
+            self._has_overflowed = True
+            raise MessageTooLarge
         if frame.type is WSMsgType.TEXT:
             return b""  # which is an invalid message
         return bytes(frame.data) if frame.type is WSMsgType.BINARY else None
@@ -80,6 +96,10 @@ class AiohttpSocket:
         await self.response.send_bytes(message)
 
     async def close(self, code: int, reason: str) -> None:
+        if self._has_overflowed:
+            # aiohttp cannot read the client's answer any more, so its ``close`` would drop the connection at once.
+            await self.response.send_frame(code.to_bytes(2, "big") + reason.encode(), WSMsgType.CLOSE)
+            await asyncio.sleep(LINGER_S)
         await self.response.close(code=code, message=reason.encode())
 
 
@@ -96,6 +116,8 @@ class AsgiSocket:
 
     async def receive(self) -> bytes | None:
         event = await self._receive()
+        if event.get("code") == WSCloseCode.MESSAGE_TOO_BIG:  # the server has closed already, so this is only logged
+            raise MessageTooLarge
         if event["type"] != "websocket.receive":
             return None
         return event.get("bytes") or b""

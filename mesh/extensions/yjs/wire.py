@@ -37,6 +37,10 @@ class CloseCode(IntEnum):
     TOO_LARGE = 4413
 
 
+class MessageTooLarge(Exception):
+    """The WebSocket server has refused a message without reading it."""
+
+
 class InvalidMessage(ValueError):
     """Bytes that no Yjs client sends."""
 

@@ -275,3 +275,10 @@ async def test_a_node_of_release_0_4_gets_its_requests(capsys: Capture, monkeypa
         assert await gossamer("import", "shop.json") == 0
         assert capsys.readouterr() == ("added: sold\ndeleted: junk\n", "gossamer: warning: this deletes junk\n")
         assert node.space().value == {"sold": 3}
+
+
+async def test_a_backup_is_refused_before_it_is_sent(capsys: Capture) -> None:
+    Path("mesh.backup").write_bytes(b"PK\3\4" + bytes(1 << 20))  # noqa: ASYNC240
+    async with serving():
+        assert await asyncio.to_thread(run, ["import", "mesh.backup"]) == 2
+    assert "gossamer restore" in capsys.readouterr().err

@@ -18,7 +18,7 @@ from aiohttp.test_utils import TestServer
 from pycrdt import Doc, create_sync_message, create_update_message, handle_sync_message
 
 from gossamer import Node
-from gossamer.yjs import RoomRequest, Rooms
+from gossamer.yjs import Permit, RoomLimits, RoomRequest, Rooms
 from mesh.control.errors import ControlError
 from mesh.extensions.yjs.cli import server as yjs_server
 from mesh.extensions.yjs.cli.rooms import YjsOptions, prepare_rooms
@@ -202,3 +202,20 @@ async def test_a_room_has_one_name_behind_any_proxy(root: str, prefix: str) -> N
     scope = {"type": "websocket", "path": f"{prefix}/yjs/old/a", "root_path": root, "headers": [], "query_string": b""}
     await app(scope, AsyncMock(), AsyncMock())
     assert names == ["old/a"]
+
+
+@pytest.mark.parametrize("size", [2_000, 8_000_000])
+async def test_an_edit_that_cannot_fit_is_refused_unread_and_for_good(size: int, monkeypatch, caplog) -> None:
+    monkeypatch.setattr("mesh.extensions.yjs.room.Outline", None)
+    async with (
+        Node(listen="127.0.0.1:0", discovery=False) as node,
+        Rooms(node, authorize=lambda *_: Permit(), limits=RoomLimits(room_bytes_max=1000)) as rooms,
+    ):
+        app = aiohttp.web.Application()
+        app.router.add_get("/{room:.+}", rooms.aiohttp)
+        async with on_aiohttp(app) as port, aiohttp.ClientSession() as http:
+            connection = await http.ws_connect(f"ws://127.0.0.1:{port}/note")
+            await connection.receive(NEVER_S)
+            await connection.send_bytes(create_update_message(splice(Doc(), 0, 0, "a" * size)))
+            assert (await connection.receive(NEVER_S)).data == 4413
+    assert "the edit was not saved" in caplog.text
