@@ -17,17 +17,20 @@ from mesh.base.urls.url import Url, is_socket
 PORT = 5432
 POOLER_PORTS = (6432, 6543)  # of PgBouncer, and of Supabase's pooler for transactions
 SSL_MODES = ("disable", "allow", "prefer", "require", "verify-ca", "verify-full")
-SESSIONS = ("any", "read-write", "read-only", "primary", "standby")
+SESSIONS = ("any", "read-write", "read-only", "primary", "standby", "prefer-standby")
 
-# These tune the pools and probes of other clients. A node has one connection, which it checks itself.
+# These tune the pools and probes of other clients. A node has one connection, which it checks itself. Its text is
+# always UTF-8, and its TLS has no compression.
 WITHOUT_EFFECT = (
     "connection_limit", "pool_timeout", "pool_mode", "supa", "workaround", "keepalives", "keepalives_idle",
-    "keepalives_interval", "keepalives_count",
+    "keepalives_interval", "keepalives_count", "tcp_user_timeout", "load_balance_hosts", "client_encoding",
+    "sslcompression", "sslsni",
 )  # fmt: skip
 OPTIONS = (
     "sslmode", "ssl", "sslrootcert", "sslcert", "sslkey", "sslnegotiation", "channel_binding", "gssencmode", "host",
     "port", "user", "dbname", "options", "schema", "application_name", "connect_timeout", "target_session_attrs",
-    "statement_cache_size", "pgbouncer", *WITHOUT_EFFECT,
+    "statement_cache_size", "pgbouncer", "passfile", "hostaddr", "fallback_application_name",
+    "ssl_min_protocol_version", *WITHOUT_EFFECT,
 )  # fmt: skip
 
 
@@ -43,6 +46,8 @@ class PostgresUrl:
         self._session = url.choice("target_session_attrs", SESSIONS, "read-write" if self.addresses[1:] else "any")
         self._is_direct = url.choice("sslnegotiation", ("postgres", "direct")) == "direct"
         url.choice("gssencmode", ("disable", "prefer"))  # asyncpg cannot encrypt with GSSAPI, so "require" is refused
+        # Python refuses versions before 1.2 anyway. A higher minimum would not be kept, so it is refused.
+        url.choice("ssl_min_protocol_version", ("tlsv1", "tlsv1.1", "tlsv1.2"))
         self._trusts_system = url.options.get("sslrootcert") == "system"
         self._files = {
             "sslrootcert": url.cacert or (None if self._trusts_system else url.file("sslrootcert")),
@@ -79,7 +84,8 @@ class PostgresUrl:
     def arguments(self) -> dict[str, Any]:
         """Those of ``asyncpg.connect``, without the address. It reads the files, and raises ``AdapterError``."""
         url = self._url
-        settings = {"application_name": url.options.get("application_name", "gossamer")}
+        default_name = url.options.get("fallback_application_name", "gossamer")
+        settings = {"application_name": url.options.get("application_name", default_name)}
         if options := url.options.get("options"):
             settings["options"] = options.replace("+-", " -").replace("-c+", "-c ")  # SQLAlchemy's + for a space
         if (schema := url.options.get("schema", "public")) != "public":  # a pooler may refuse the setting
@@ -87,6 +93,7 @@ class PostgresUrl:
         return {
             "user": url.options.get("user") or url.user or None,
             "password": url.password(),
+            "passfile": url.file("passfile"),
             "database": url.options.get("dbname") or url.path or None,
             "statement_cache_size": self._cache_size,
             "target_session_attrs": self._session,
@@ -111,7 +118,8 @@ class PostgresUrl:
 
 def _addresses(url: Url) -> list[tuple[str | None, int | None]]:
     port = url.integer("port", 0, least=1, most=65_535)
-    if hosts := url.options.get("host"):
+    # With hostaddr, a certificate is checked against that address, which is stricter than libpq.
+    if hosts := url.options.get("hostaddr") or url.options.get("host"):
         if len(url.hosts) == 1:
             port = port or url.hosts[0][1] or 0
         quoted = (quote(host, safe="" if is_socket(host) else ":[]") for host in hosts.split(","))

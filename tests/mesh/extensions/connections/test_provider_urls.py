@@ -79,6 +79,7 @@ def test_a_printed_url_is_accepted_and_shown_without_its_password(provider: str)
         "postgresql://db/a?sslmode=disable&channel_binding=require",
         "postgresql:///a?host=/run&channel_binding=require",
         "postgresql://db/a?gssencmode=require",
+        "postgresql://db/a?ssl_min_protocol_version=TLSv1.3",
         "postgresql://db/a?sslcrl=revoked.pem",
         "postgresql://db/a?require_auth=scram-sha-256",
         "mongodb://db/a?ssl=false&tlsCAFile=a.pem",
@@ -106,6 +107,16 @@ async def test_postgresql_checks_what_its_url_asks_for(tmp_path: Path, monkeypat
         monkeypatch.setenv("SSL_CERT_FILE", str(server.cacert))
         for query in by_system:
             await store(f"{url}&{query}")
+
+
+async def test_postgresql_takes_the_options_of_psql(tmp_path: Path) -> None:
+    (passfile := tmp_path / "pgpass").write_text("*:*:*:test:hush\n")
+    passfile.chmod(0o600)
+    with PostgreSQL(password="hush") as server:
+        url = f"postgresql://test@db.invalid:{server.port}/postgres?hostaddr=127.0.0.1&passfile={passfile}"
+        await store(f"{url}&client_encoding=LATIN1&tcp_user_timeout=1000&sslcompression=0", "Grüße, 世界")
+        await store(f"{url}&fallback_application_name=a&target_session_attrs=prefer-standby")
+        await store(f"{url}&ssl_min_protocol_version=TLSv1.2&sslsni=1")
 
 
 async def test_postgresql_by_socket_in_a_schema_and_past_a_silent_host(sockets: str) -> None:
