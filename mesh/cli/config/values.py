@@ -21,7 +21,8 @@ from mesh.control.errors import Misused
 NUMBER_MAX = 1 << 62
 
 _SIZE = re.compile(r"([0-9.]+) *(?:([kmgt])(i?))?b?", re.IGNORECASE)
-_DRIVER_FILES = ("sslrootcert", "sslcert", "sslkey", "tlsCAFile", "tlsCertificateKeyFile", "ssl_ca_certs")
+_VARIABLE_PART = re.compile(r"(?:^|/)\$\{?([A-Za-z_]\w*)")
+_DRIVER_FILES = ("sslrootcert", "sslcert", "sslkey", "passfile", "tlsCAFile", "tlsCertificateKeyFile", "ssl_ca_certs")
 _SQLITE_FILE = re.compile(r"^(sqlite[\w+]*:///)([^?]+)", re.IGNORECASE)
 _OPTION_FILE = re.compile(rf"([?&](?:{'|'.join((*FILE_OPTIONS, *_DRIVER_FILES))})=)([^&]+)", re.IGNORECASE)
 
@@ -51,14 +52,26 @@ def _single_value(option: click.Parameter, entry: Entry) -> Any:
     if entry.folder is not None:
         path = entry.folder / os.path.expanduser(text)  # noqa: PTH111 - stays as it is without a home
         is_invite_file = option.name == "invite" and os.path.exists(path)  # noqa: PTH110 - any text, any length
-        if is_invite_file or isinstance(option.type, click.Path):
+        if is_invite_file:
             text = str(path)
+        elif isinstance(option.type, click.Path):
+            # A folder that is really called $HOME may hold a node's data.
+            is_literal = "$" not in text or os.path.exists(path)  # noqa: PTH110 - also without permission
+            text = str(path if is_literal else entry.folder / _with_variables(text, entry))
         elif "URL" in (option.metavar or ""):
             text = _with_full_paths(text, entry.folder)
     try:
         return option.type.convert(text, option, None)
     except click.BadParameter as wrong:
         raise Misused(f"{entry.place}: {wrong.message}", f"give what {option.opts[0]} takes") from None
+
+
+def _with_variables(path: str, entry: Entry) -> str:
+    """``path`` with the values of the variables that it names as $NAME or ${NAME}."""
+    expanded = os.path.expanduser(os.path.expandvars(path))  # noqa: PTH111 - stays as it is without a home
+    if unset := _VARIABLE_PART.search(expanded):
+        raise Misused(f"{entry.place} names the variable {unset[1]}, which is not set", "set it, or write the path out")
+    return expanded
 
 
 def _with_full_paths(url: str, folder: Path) -> str:

@@ -132,6 +132,15 @@ def test_paths_are_relative_to_the_file(parse: Parse, tmp_path: Path) -> None:
     assert (found["data"], found["invite"]) == (tmp_path / "here", str(tmp_path / "a.invite"))
 
 
+def test_a_path_in_the_file_may_name_variables(parse: Parse, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setenv("PLACE", str(tmp_path / "home"))
+    assert parse(toml="data = '$PLACE/d'")["data"] == tmp_path / "home/d"
+    with pytest.raises(Misused, match="NO_PLACE, which is not set"):
+        parse(toml="data = '${NO_PLACE}/d'")
+    (tmp_path / "$PLACE/d").mkdir(parents=True)  # a node has used it
+    assert parse(toml="data = '$PLACE/d'")["data"] == tmp_path / "$PLACE/d"
+
+
 @pytest.mark.parametrize(
     ("toml", "words"),
     [
