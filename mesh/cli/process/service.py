@@ -35,10 +35,12 @@ def report_ready(reload: Callable[[], object] | None = None) -> None:
         _beat(timeout_s / BEATS_PER_TIMEOUT)
 
 
-def report_stopping() -> None:
-    """Call this when a graceful stop begins."""
+def report_stopping(timeout_s: float | None = None) -> None:
+    """Call this when a graceful stop begins. The manager then waits ``timeout_s``, or longer by its unit."""
     with suppress(OSError):
         notify("STOPPING=1")
+        if timeout_s is not None:
+            notify(f"EXTEND_TIMEOUT_USEC={round(timeout_s * 1e6)}")
 
 
 def _beat(interval_s: float) -> None:

@@ -28,7 +28,7 @@ from mesh.cli.output.printer import EventLines, complain
 from mesh.cli.output.values import show
 from mesh.cli.process.plugin import Plugin
 from mesh.cli.process.service import report_ready, report_stopping
-from mesh.cli.process.stopping import LINGER_S, exit_soon, handle_signals
+from mesh.cli.process.stopping import LINGER_S, exit_soon, handle_signals, stop_timeout_s
 from mesh.control import data_directories
 from mesh.control.connection import is_running
 from mesh.control.errors import ControlError, Misused
@@ -355,7 +355,7 @@ async def _serve(
         over_ctrl_c = "\r" if lines.stdout.isatty() else ""
         lines.say(f"{over_ctrl_c}stopping; its state stays in {escape(str(data))}")
     finally:
-        report_stopping()
+        report_stopping(stop_timeout_s(options.grace_s))
         for plugin in options.plugins:
             plugin.on_stopping()
         if link is not None:

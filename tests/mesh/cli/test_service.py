@@ -49,7 +49,7 @@ def test_a_node_with_the_shipped_file_notifies_and_reloads(nodes: Nodes, manager
     text = (SHIPPED / "gossamer.toml").read_text().replace("/var/lib/gossamer/", "")
     (file := nodes.folder / "gossamer.toml").write_text(text.replace("4GiB", "1kB"))
     (nodes.folder / "mesh.secret").write_text("a secret for this test")
-    node = nodes.start("ann", f"--config={file}", program=None, WATCHDOG_USEC="3000000")
+    node = nodes.start("ann", f"--config={file}", "--grace=300", program=None, WATCHDOG_USEC="3000000")
     assert [manager.recv(100) for _ in range(3)] == [b"READY=1", b"WATCHDOG=1", b"WATCHDOG=1"]
     assert "--set state.blob_bytes_max=" in nodes.run("blob", "put", __file__).stderr
     dumped = nodes.run("dump", "--space=typo")
@@ -65,6 +65,7 @@ def test_a_node_with_the_shipped_file_notifies_and_reloads(nodes: Nodes, manager
     manager.recv(100)
     node.terminate()
     until(lambda: manager.recv(100) == b"STOPPING=1")
+    assert manager.recv(100) == b"EXTEND_TIMEOUT_USEC=390000000"
     assert node.wait(NEVER_S) == 0
 
 

@@ -56,7 +56,7 @@ class Member:
     ) -> None:
         self.name, self._role, self._command, self._environment = name, role, command, environment
         self._mark = f"\x1b[{color}m{name}\x1b[0m" if sys.stdout.isatty() and "NO_COLOR" not in os.environ else name
-        self._stop_timeout_s = stop_timeout_s(grace_s)
+        self.stop_timeout_s = stop_timeout_s(grace_s)
         self._child: Child | None = None
         self.has_ended_once = False
 
@@ -115,10 +115,10 @@ class Member:
         child.request_stop()
         process = child.process
         try:
-            async with asyncio.timeout(self._stop_timeout_s):
+            async with asyncio.timeout(self.stop_timeout_s):
                 await process.wait()
         except TimeoutError:
-            self._say(f"has not stopped within {self._stop_timeout_s:g} s, and is killed")
+            self._say(f"has not stopped within {self.stop_timeout_s:g} s, and is killed")
             self.kill()
             await process.wait()
 
@@ -241,7 +241,7 @@ async def _supervise(members: list[Member], staying: Mapping[str, Path]) -> None
 
     def stop() -> None:
         starting.cancel()
-        report_stopping()
+        report_stopping(max(member.stop_timeout_s for member in members))
         for each in running:
             if not each.cancelling():  # a second cancel would interrupt its graceful stop
                 each.cancel()

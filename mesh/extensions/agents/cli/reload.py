@@ -104,7 +104,7 @@ async def run(target: Path, arguments: Sequence[str], grace_s: float) -> int:
         try:
             changed = await _next_change(sources, process, over)
             if not changed:
-                report_stopping()
+                report_stopping(stop_timeout_s(grace_s))
             else:
                 more = f" and {len(changed) - 1} more" if len(changed) > 1 else ""
                 complain(f"{relative(changed[0])}{more} changed; restarting")

@@ -23,7 +23,7 @@ from mesh.cli.output.event_lines import EventPrinter
 from mesh.cli.output.printer import EventLines, complain
 from mesh.cli.process.beside import check_invited, listen_address
 from mesh.cli.process.service import report_ready, report_stopping
-from mesh.cli.process.stopping import handle_signals
+from mesh.cli.process.stopping import handle_signals, stop_timeout_s
 from mesh.cli.process.up import OPEN_WARNING, ROOTS, UpOptions, read_secret, start_node, stop_node, surface
 from mesh.cli.process.up import main as run_until_left
 from mesh.control.data_directories import names_after
@@ -149,7 +149,7 @@ async def _run(options: UpOptions, lines: EventLines, *, ends: tuple[str, str, s
         if not options.json:
             tasks.append(asyncio.create_task(printer.explain_if_alone()))
         await asyncio.wait((ended, stopped), return_when=asyncio.FIRST_COMPLETED)
-        report_stopping()
+        report_stopping(stop_timeout_s(options.grace_s))
         await route.stop(options.grace_s)
         counts = asdict(route.counts)
         text = ", ".join(f"{count} {outcome}" for outcome, count in counts.items())

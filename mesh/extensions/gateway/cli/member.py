@@ -16,7 +16,7 @@ from mesh.cli.config.settings import DEFAULTS, Settings
 from mesh.cli.output.printer import EventLines, complain
 from mesh.cli.process.beside import check_invited, listen_address
 from mesh.cli.process.service import report_ready, report_stopping
-from mesh.cli.process.stopping import handle_signals
+from mesh.cli.process.stopping import handle_signals, stop_timeout_s
 from mesh.cli.process.up import UpOptions, open_servers, print_urls, start_node, stop_node, surface
 from mesh.cli.process.up import main as run_until_left
 from mesh.control import data_directories
@@ -116,6 +116,6 @@ async def _serve(options: UpOptions, lines: EventLines, invitation: dict[str, An
             )
             print_urls(urls, lines)
             await over.wait()
-            report_stopping()
+            report_stopping(stop_timeout_s(options.grace_s))
     finally:
         await stop_node(node, options, lines)
