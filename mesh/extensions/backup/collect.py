@@ -164,7 +164,7 @@ async def _absent_disks(context: Context, member: NodeId) -> dict[NodeId, str]:
 
 
 async def _emptied(context: Context, asked: Collection[NodeId]) -> set[str]:
-    """The ids of the members that have left with nothing of their own: one member says so, and none denies it."""
+    """The ids of the members that have left with nothing of their own: one member reports it, and none denies it."""
     reports = await asyncio.gather(*(report_of(context, member) for member in asked))
     verdicts = [pair for report in reports if report is not None for pair in report.departures.items()]
     return {id for id, is_empty in verdicts if is_empty} - {id for id, is_empty in verdicts if not is_empty}

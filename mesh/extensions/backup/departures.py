@@ -21,7 +21,7 @@ IS_EMPTY, KEEPS_DATA = b"\1", b"\0"
 
 
 class Departure(NamedTuple):
-    """``is_empty``: the member has handed over all that it had. ``incarnation``: of the run that said so."""
+    """``is_empty``: the member has handed over all that it had. ``incarnation``: of the run that sent this."""
 
     is_empty: bool
     incarnation: int

@@ -114,7 +114,7 @@ def now() -> datetime:
 
 
 def incomplete(missing: Iterable[str], saved: str = "") -> BackupError:
-    """The error of a backup that lacks members. ``saved`` says where the others are."""
+    """The error of a backup that lacks members. ``saved`` names the file with the others."""
     return BackupError(
         f"no complete backup was written: {'; '.join(missing)}. {saved}"
         "To leave a member out, use --skip NAME (in Python, skip=)"

@@ -1,4 +1,4 @@
-"""Who has taken this node's key in a backup. Whoever has that file can act as this node, until it gets a new key."""
+"""The backups that have taken this node's key. The holder of such a file can act as this node."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What ``gossamer admin close`` says about backups."""
+"""What ``gossamer admin close`` reports about backups."""
 
 from __future__ import annotations
 
