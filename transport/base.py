@@ -25,6 +25,7 @@ MILLISECOND = 1_000_000
 
 FRAME_BYTES_MAX = 1 << 20  # a protocol constant: nodes must agree on what is valid
 MESSAGE_BYTES_MAX = FRAME_BYTES_MAX + (64 << 10)  # one conduit message: a largest frame, and room to coalesce
+PAIRING_TAG = b"pairing1"  # in place of a mesh's tag: what two nodes announce while they look for each other to pair
 
 
 class Lane(enum.IntEnum):

@@ -22,7 +22,7 @@ from .config import DialerConfig
 from .dial_attempts import Attempt, Round, Rounds
 from .errors import HandshakeCut, HandshakeTimeout, KeyCopied, Revoked, Selfie, WrongMesh, WrongSecret, WrongVersion
 from .halfopen import HalfOpen
-from .handshake import BOOT_BYTES, CLIENT_VERSION, ON_DEMAND_VERSION, Gate, Proven
+from .handshake import BOOT_BYTES, CLIENT_VERSION, ON_DEMAND_VERSION, Gate, Proven, refused
 from .identity import Identity, Mesh, NodeId
 from .link import EstablishedLink, Traffic, ignore
 from .opening import KeyCheck, Opening, Refusal, assume_unused
@@ -41,6 +41,11 @@ _OVERHEARD = frozenset(("known", "member", "scout", "mdns"))  # sources of addre
 
 def _ns(seconds: float) -> int:
     return round(seconds * SECOND)
+
+
+def _refuse_pairing(conduit: Conduit) -> None:
+    conduit.send(refused("no-code"))
+    conduit.close("no-code")
 
 
 class Dialer:
@@ -70,6 +75,7 @@ class Dialer:
         self.is_clone = False
         self.on_clone: Callable[[], None] = ignore  # ``is_clone`` has changed
         self.on_client: Callable[[EstablishedLink], None] | None = None
+        self.on_knock: Callable[[Conduit], None] = _refuse_pairing  # takes over the conduit of a node that would pair
         self.on_admitted: Callable[[EstablishedLink], None] = ignore  # each link, before its owner gets it
         self.clients: dict[EstablishedLink, None] = {}
         self._env, self._id = env, identity.id
@@ -147,7 +153,13 @@ class Dialer:
                     leave()
                 return verdict
 
-            return self._open(conduit, dialed=False, on_link=on_link, on_refused=on_refused, admit=admit)
+            def on_knock(conduit: Conduit) -> None:
+                leave()
+                self.on_knock(conduit)
+
+            return self._open(
+                conduit, dialed=False, on_link=on_link, on_refused=on_refused, admit=admit, on_knock=on_knock
+            )
 
         self._half_open.enter(conduit.remote, begin)
 

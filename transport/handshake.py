@@ -65,6 +65,7 @@ CREDENTIAL_BYTES_MAX = 4096  # more, for a node with a gate
 NONCE_BYTES = 32
 BOOT_BYTES = 16
 PURPOSE = b"link"
+KNOCK = b"\x92\x07\x01"  # [7, 1], in place of a Hello: a new node asks for version 1 of ``pairing``
 
 _KEY = Annotated[bytes, Meta(min_length=32, max_length=32)]
 _NONCE = Annotated[bytes, Meta(min_length=NONCE_BYTES, max_length=NONCE_BYTES)]
@@ -416,6 +417,11 @@ def refusal(error: HandshakeError) -> bytes | None:
     if error.told or error.reason not in _TOLD:
         return None
     return _encode(Refused(error.reason, error.detail if isinstance(error, Declined) else ""))
+
+
+def refused(reason: str) -> bytes:
+    """The message that ends a pairing without a grant."""
+    return _encode(Refused(reason))
 
 
 def _list(versions: Sequence[int]) -> str:

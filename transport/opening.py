@@ -10,6 +10,7 @@ from .errors import HandshakeCut, HandshakeError, HandshakeTimeout, KeyInUse
 from .handshake import (
     BOOT_BYTES,
     CLIENT_VERSION,
+    KNOCK,
     NONCE_BYTES,
     ON_DEMAND_VERSION,
     VERSIONS,
@@ -50,11 +51,12 @@ class Opening:
 
     Any conduit will do: a WebSocket, a pair in memory, a simulated one. ``admit`` is asked when the peer is proven and
     before this side commits: ``None`` goes on, a word declines with it, "" ends in silence. ``on_end`` follows the
-    link's own ``on_close``. The owner sets the link's callbacks inside ``on_link``.
+    link's own ``on_close``. The owner sets the link's callbacks inside ``on_link``. If the first message asks for
+    pairing, ``on_knock`` gets the conduit, and no other callback follows.
     """
 
     __slots__ = ("_admit", "_asked_ns", "_check_key", "_conduit", "_env", "_handshake", "_lanes", "_on_end",
-                 "_on_link", "_on_refused", "_rtt_ns", "_timer", "dialed", "is_committed")  # fmt: skip
+                 "_on_knock", "_on_link", "_on_refused", "_rtt_ns", "_timer", "dialed", "is_committed")  # fmt: skip
 
     def __init__(
         self, env: Env, conduit: Conduit, identity: Identity, mesh: Mesh, *, dialed: bool, on_demand: bool = False,
@@ -63,10 +65,12 @@ class Opening:
         expected: NodeId | None = None, boot: bytes = bytes(BOOT_BYTES), insist: bool = False,
         timeout_ns: int = HANDSHAKE_TIMEOUT_NS, lanes: LanesConfig = DEFAULT, as_client: bool = False,
         gate: Gate | None = None, check_key: KeyCheck = assume_unused, running_ms: Callable[[], int] = lambda: 0,
+        on_knock: Callable[[Conduit], None] | None = None,
     ) -> None:  # fmt: skip
         self._env, self._conduit, self.dialed, self._lanes = env, conduit, dialed, lanes
         self._on_link, self._on_refused, self._on_end, self._admit = on_link, on_refused, on_end, admit
         self._check_key = check_key
+        self._on_knock = on_knock
         versions = (*VERSIONS, ON_DEMAND_VERSION) if on_demand else VERSIONS
         self._handshake = Handshake(
             identity, mesh, dialed=dialed, binding=conduit.binding, nonce=env.entropy(NONCE_BYTES), boot=boot,
@@ -101,6 +105,10 @@ class Opening:
 
     def _on_message(self, raw: bytes) -> None:
         handshake = self._handshake
+        if raw == KNOCK and self._on_knock is not None and handshake.claimed is None:
+            self._stop()
+            self._on_knock(self._conduit)
+            return
         try:
             reply = handshake.receive(raw)
         except HandshakeError as error:

@@ -24,6 +24,7 @@ CORE = (
     "mesh.control.table_file_requests",
     "mesh.control.message_requests",
     "mesh.control.trust_requests",
+    "mesh.control.pairing_requests",
     "mesh.control.preview",
 )
 

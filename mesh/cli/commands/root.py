@@ -12,6 +12,7 @@ from mesh.base.extensions import INSTALLED, load
 from mesh.base.manifest import CommandEntry
 from mesh.cli.commands import exports, messages, nodes, state
 from mesh.cli.commands.admin import admin, invite, revoke
+from mesh.cli.commands.pair import pair
 from mesh.cli.input.group import Group
 from mesh.cli.input.options import REACH, SELECT_NODE, add_join_options
 from mesh.cli.output.printer import Output
@@ -32,7 +33,7 @@ gossamer = Group(
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 110},
     no_args_is_help=True,
     sections={
-        "Start here": ("up", "members", "status", "doctor", "leave"),
+        "Start here": ("up", "pair", "members", "status", "doctor", "leave"),
         "Agents and tasks": (),
         "Shared state and files": (
             "get", "put", "incr", "decr", "add", "remove", "edit", "delete", "watch", "dump", "digest", "drop-space",
@@ -81,7 +82,7 @@ def _with_reach(command: click.Command) -> click.Command:
 
 def _add_core_commands() -> None:
     found = [value for module in (nodes, state, exports, messages) for value in vars(module).values()]
-    for command in (*found, admin, invite, revoke):
+    for command in (*found, admin, invite, revoke, pair):
         if isinstance(command, click.Command):
             gossamer.add_command(_with_reach(command))
     summary = "Give, list and withdraw rights beyond a role."

@@ -1,0 +1,222 @@
+"""The member's side of ``gossamer pair``: it holds the code, and answers new nodes at its usual port."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable, Sequence
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from mesh.core.control_request import ControlStream, NotSo
+from mesh.core.extension import Context, Extension
+from mesh.core.node import CoreNode
+from mesh.transport.address import host_of, split_address
+from mesh.transport.base import Conduit, Discovery, Hint, Timer
+from mesh.transport.discovery.pairing_search import searching
+from mesh.transport.handshake import refused
+from mesh.transport.identity import NodeId
+from mesh.transport.link import detach
+from mesh.transport.pairing import LIFETIME_MS, Code, MemberExchange, PairingFailed, new_code
+from mesh.trust.invite import Invite
+
+if TYPE_CHECKING:
+    from mesh.trust.trust import Trust
+
+EXCHANGE_S = 20.0  # guess: far more than a slow machine needs for its three messages
+EXCHANGES_MAX = 8  # at the limit, the oldest that has not begun its try is closed
+EXPIRY_POLL_S = 1.0  # a timer would stand still while the machine sleeps
+LINGER_S = LIFETIME_MS / 1000  # a member can be found this long after its code has ended, to give the cause
+
+
+class Pair(ControlStream, frozen=True, tag="pair"):
+    """Make a code, and report each try until the code ends. ``invite`` is handed over in place of the secret.
+
+    The items are ``{"event": "code"}``, any ``"failed"`` ones, and then ``"paired"`` or ``"ended"``.
+    """
+
+    invite: str | None = None
+
+    async def items(self, node: CoreNode) -> AsyncGenerator[Any, None]:
+        pairing = Pairing.of(node)
+        code, events = pairing.begin(self.invite)
+        try:
+            yield {"event": "code", "code": code.digits, "expires_s": LIFETIME_MS // 1000, **pairing.where()}
+            while not (end := code.end(pairing.context.uptime_ms())) or not events.empty():
+                try:
+                    async with asyncio.timeout(EXPIRY_POLL_S):
+                        event = await events.get()
+                except TimeoutError:
+                    continue
+                yield event
+            if end != "used":
+                yield {"event": "ended", "cause": end}
+        finally:
+            pairing.withdraw(code)
+
+
+class Pairing(Extension):
+    """Has the latest code of this node. It stays after its end, so that a late node learns the cause."""
+
+    def open(self, context: Context) -> None:
+        super().open(context)
+        self._code: Code | None = None
+        self._events: asyncio.Queue[dict[str, Any]] = asyncio.Queue()  # one for each try of the code
+        self._exchanges: list[_Exchange] = []  # oldest first
+        self._announcing: Timer | None = None
+        self._lingering: Timer | None = None
+
+    def close(self) -> None:
+        if self._code is not None:
+            self._code.close("withdrawn")
+        self._end_exchanges()
+        self._stop_announcing()
+
+    def begin(self, invite: str | None) -> tuple[Code, asyncio.Queue[dict[str, Any]]]:
+        """A new code, and the queue for the outcomes of its tries. Raises ``NotSo``."""
+        context = self.context
+        now_ms = context.uptime_ms()
+        if self._code is not None and not self._code.end(now_ms):
+            raise NotSo("this node already shows a code; use that one, or end its `gossamer pair` with Ctrl-C")
+        if context.is_copy:
+            raise NotSo("this node is a copy from a backup, and admits no member; pair on a member of the mesh")
+        if context.trust is None:
+            grant, invited = _secret_of(context.node, invite), ""
+        else:
+            invitation = _checked_invitation(context.trust, invite)
+            grant, invited = invitation.text, invitation.invitation.name
+        self._end_exchanges()
+        self._code = Code(new_code(context.entropy), now_ms, mesh=context.mesh.name, grant=grant, invited=invited)
+        self._events = asyncio.Queue()
+        context._runtime.dialer.on_knock = partial(self._accept, self._code, self._events.put_nowait)
+        if self._lingering is not None:
+            self._lingering.cancel()
+        if context.node._discover and self._announcing is None:
+            self._announcing = context.spawn(self._announce(), "pairing")
+        return self._code, self._events
+
+    def withdraw(self, code: Code) -> None:
+        """The command that showed ``code`` has ended."""
+        code.close("withdrawn")
+        if code is self._code and self._announcing is not None:
+            self._lingering = self.context.call_later(LINGER_S, self._stop_announcing)
+
+    def where(self) -> dict[str, Any]:
+        """How a new node reaches this one."""
+        node = self.context.node
+        addresses = next(member.addresses for member in node.members() if member.id == node.id)
+        return {"addresses": list(addresses), "discovery": node._discover, "loopback_only": node.is_loopback_only}
+
+    async def _announce(self) -> None:
+        context = self.context
+        sources: Sequence[Discovery] = ()
+
+        def on_hint(hint: Hint) -> None:
+            # The new node's firewall may drop an answer to its question, and still admit a question by multicast.
+            for source in sources:
+                if source.name == hint.source:
+                    source.rescan()
+
+        _, port = split_address(context.node.addresses[0])
+        async with searching(
+            context._env, context.identity, port, on_hint, is_member=True, loopback_only=context.node.is_loopback_only
+        ) as sources:
+            await asyncio.Future()
+
+    def _stop_announcing(self) -> None:
+        for timer in (self._announcing, self._lingering):
+            if timer is not None:
+                timer.cancel()
+        self._announcing = self._lingering = None
+
+    def _accept(self, code: Code, report: Callable[[dict[str, Any]], None], conduit: Conduit) -> None:
+        context = self.context
+        try:
+            core = MemberExchange(code, context.identity, context.entropy, context.uptime_ms())
+        except PairingFailed as failed:
+            conduit.send(refused(failed.reason))
+            conduit.close(failed.reason)
+            return
+        self._exchanges = [exchange for exchange in self._exchanges if not exchange.has_ended]
+        if len(self._exchanges) >= EXCHANGES_MAX:
+            next(exchange for exchange in self._exchanges if exchange.core.joiner is None).refuse("busy")
+        self._exchanges.append(_Exchange(context, conduit, code, core, report))
+
+    def _end_exchanges(self) -> None:
+        for exchange in self._exchanges:
+            exchange.refuse("withdrawn")
+
+
+class _Exchange:
+    """Runs ``core`` on ``conduit``. If that counts as a try of ``code``, its outcome is passed to ``report``."""
+
+    def __init__(
+        self, context: Context, conduit: Conduit, code: Code, core: MemberExchange,
+        report: Callable[[dict[str, Any]], None],
+    ) -> None:  # fmt: skip
+        self.core = core
+        self.has_ended = False
+        self._context = context
+        self._conduit = conduit
+        self._code = code
+        self._report = report
+        self._timeout = context.call_later(EXCHANGE_S, partial(self.refuse, "timeout"))
+        conduit.on_message = self._on_message
+        conduit.on_close = lambda _: self._end("disconnected")
+        conduit.send(core.offer)
+
+    def refuse(self, reason: str) -> None:
+        """End it, unless it has ended."""
+        if not self.has_ended:
+            self._conduit.send(refused(reason))
+            self._end(reason)
+
+    def _on_message(self, raw: bytes) -> None:
+        try:
+            self._conduit.send(self.core.receive(raw, self._context.uptime_ms()))
+        except PairingFailed as failed:
+            self.refuse(failed.reason)
+            return
+        if self.core.is_granted:
+            self._end("paired")
+
+    def _end(self, reason: str) -> None:
+        self.has_ended = True
+        self._timeout.cancel()
+        detach(self._conduit)
+        self._conduit.close(reason)
+        self.core.close()
+        joiner = self.core.joiner
+        if joiner is None:
+            return
+        host = host_of(self._conduit.remote)
+        if self.core.is_granted:
+            name = self._code.invited or joiner.name
+            self._report({"event": "paired", "name": name, "id": str(NodeId(joiner.key)), "host": host})
+        else:
+            self._report({"event": "failed", "cause": reason, "host": host, "tries_left": self._code.tries_left})
+
+
+def _secret_of(node: CoreNode, invite: str | None) -> str:
+    if invite is not None:
+        raise NotSo("this mesh has no invitations; run `gossamer pair` without a name")
+    if node._open:
+        raise NotSo("this mesh is open, so a new machine needs no code; start it with: gossamer up --open")
+    secret = node._secret
+    if secret is None:
+        raise NotSo(
+            "this node has no secret to hand over, and only this machine can reach it. Save what `gossamer secret` "
+            "prints in a new file, and restart the node with --secret-file FILE"
+        )
+    try:
+        return secret.decode() if isinstance(secret, bytes) else secret
+    except UnicodeDecodeError:
+        raise NotSo("the secret of this mesh is not text, so `gossamer up` cannot use it") from None
+
+
+def _checked_invitation(trust: Trust, invite: str | None) -> Invite:
+    if invite is None:
+        raise NotSo("this mesh admits by invitation; name the new member: gossamer pair NAME --key FILE")
+    parsed = Invite.parse(invite)
+    if parsed.charter != trust.root.raw:
+        raise NotSo("the invitation is for another mesh than this node's")
+    return parsed
