@@ -42,6 +42,11 @@ def load_or_create_seed(path: str | os.PathLike[str], entropy: Callable[[int], b
     return _read(where, suite)
 
 
+def create_key(path: Path, seed: bytes, entropy: Callable[[int], bytes]) -> None:
+    """Keep ``seed`` at ``path``, unless a key is there. Raises ``OSError``."""
+    _create(path, seed, entropy(8), ED25519)
+
+
 def read_identity(folder: str | os.PathLike[str]) -> Identity:
     """The identity of the node that lives in the data directory ``folder``. Raises ``FileNotFoundError``, and as
     ``load_or_create_seed``."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -85,7 +85,8 @@ class Pairing(Extension):
             invitation = _checked_invitation(context.trust, invite)
             grant, invited = invitation.text, invitation.invitation.name
         self._end_exchanges()
-        self._code = Code(new_code(context.entropy), now_ms, mesh=context.mesh.name, grant=grant, invited=invited)
+        mesh = str(context.mesh.name)  # the default name is of a subclass, which cannot be encoded
+        self._code = Code(new_code(context.entropy), now_ms, mesh=mesh, grant=grant, invited=invited)
         self._events = asyncio.Queue()
         context._runtime.dialer.on_knock = partial(self._accept, self._code, self._events.put_nowait)
         if self._lingering is not None:
@@ -108,7 +109,7 @@ class Pairing(Extension):
 
     async def _announce(self) -> None:
         context = self.context
-        sources: Sequence[Discovery] = ()
+        sources: list[Discovery] = []
 
         def on_hint(hint: Hint) -> None:
             # The new node's firewall may drop an answer to its question, and still admit a question by multicast.
@@ -119,7 +120,8 @@ class Pairing(Extension):
         _, port = split_address(context.node.addresses[0])
         async with searching(
             context._env, context.identity, port, on_hint, is_member=True, loopback_only=context.node.is_loopback_only
-        ) as sources:
+        ) as started:
+            sources += started
             await asyncio.Future()
 
     def _stop_announcing(self) -> None:

@@ -27,7 +27,7 @@ import msgspec
 from msgspec import Meta
 
 from ..address import join_address
-from ..base import MILLISECOND, SECOND, Announcement, Hint
+from ..base import MILLISECOND, PAIRING_TAG, SECOND, Announcement, Hint
 from ..identity import SIGNATURE_BYTES, NodeId
 
 VERSION = 1
@@ -189,7 +189,7 @@ class ScoutCore:
         if body.version != VERSION or body.kind not in (ASK, ANSWER):
             return "other_version"
         if body.mesh_tag != self._announcement.mesh_tag:
-            return "other_mesh"
+            return "pairing" if body.mesh_tag == PAIRING_TAG else "other_mesh"
         if body.node == self._announcement.node and body.nonce == self._nonce:
             return "own"  # with another nonce it is another process, which has a copy of our key
         if body.kind == ANSWER and body.echo != self._nonce:

@@ -45,6 +45,7 @@ LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
     help="File with the secret of the mesh (gossamer secret creates one).",
 )  # fmt: skip
 @invite_option
+@click.option("--pair", "pair_code", metavar="CODE", help="Join with the code that `gossamer pair` shows on a member.")
 @click.option("--open", "is_open", is_flag=True, help="No secret: anyone who can reach the node can join.")
 @click.option("--listen", metavar="HOST:PORT", default=None, help="Address to listen on. Port 0: any free port.")
 @click.option(
@@ -91,8 +92,8 @@ LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
 def up(is_checked: bool, **given: Any) -> None:
     """Run a node here until Ctrl-C, SIGTERM or `gossamer leave`.
 
-    Without --secret-file, --invite or --open it listens on this machine only. NAME defaults to the name in the
-    invitation, else to the host's name.
+    Without --secret-file, --invite, --pair or --open it uses the secret of its last start, and without one it listens
+    on this machine only. NAME defaults to the name in the invitation, else to the host's name.
 
     When it stops, running steps of tasks may finish, and other members take over its tasks. A second Ctrl-C or SIGTERM
     stops it at once.
@@ -117,13 +118,17 @@ def read_options(
     name: str | None, mesh: str, secret_file: Path | None, is_open: bool, listen: str | None, join: tuple[str, ...],
     no_discovery: bool, data: Path | None, grace: float, log_level: str | None, as_json: bool, chaos: bool,
     advertise: str | None, invite: str | None, profile: Profile, log_format: str, not_alone: bool,
-    settings: Settings | None = None, **of_plugins: Any,
+    pair_code: str | None = None, settings: Settings | None = None, **of_plugins: Any,
 ) -> UpOptions:  # fmt: skip
     """Check the options of ``up``, and prepare this process for a node."""
     if secret_file is not None and is_open:
         raise click.UsageError("--secret-file and --open cannot be combined")
     if invite is not None and is_open:
         raise click.UsageError("--invite and --open cannot be combined")
+    if pair_code is not None:
+        if secret_file is not None or invite is not None or is_open:
+            raise click.UsageError("--pair cannot be combined with --secret-file, --invite or --open")
+        pair_code = _read_code(pair_code)
     gc.disable()  # imports create no garbage, so this saves 50 ms; it is enabled again when the node is ready
     from mesh.transport.system import fetch_ahead
 
@@ -137,8 +142,23 @@ def read_options(
         name=name, mesh=mesh, secret_file=secret_file, open=is_open, listen=listen, advertise=advertise, join=join,
         discovery=not no_discovery, data=data and data.absolute(), json=as_json, chaos=chaos, grace_s=grace,
         invite=invite, profile=profile, alone=not not_alone, settings=settings or DEFAULTS,
+        pair_code=pair_code, remembers=True, is_mesh_given=_is_given("mesh"),
     )  # fmt: skip
     return options.with_plugins(installed_plugins(), of_plugins)
+
+
+def _read_code(typed: str) -> str:
+    from mesh.transport.pairing import read_code
+
+    try:
+        return read_code(typed)
+    except ValueError as wrong:
+        raise click.BadParameter(str(wrong), param_hint="--pair") from None
+
+
+def _is_given(option: str) -> bool:
+    """Whether a flag, a variable or the configuration has set it."""
+    return click.get_current_context().get_parameter_source(option) is not click.core.ParameterSource.DEFAULT
 
 
 @command()

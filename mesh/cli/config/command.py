@@ -23,7 +23,8 @@ With --config and without a terminal, SIGHUP applies the file's log_level, and n
 """
 
 _OWN_OPTIONS = ("config_file", "assignments")
-_FLAGS_ONLY = (*_OWN_OPTIONS, "is_checked")  # an app's own GOSSAMER_CHECK must not keep a node from starting
+# An app's own GOSSAMER_CHECK must not keep a node from starting, and a pairing code is good for one start.
+_FLAGS_ONLY = (*_OWN_OPTIONS, "is_checked", "pair_code")
 _CONFIGURATION = "gossamer.configuration"
 
 

@@ -18,7 +18,16 @@ from mesh.cli.config.configuration import Configuration
 from mesh.cli.config.keys import SAME_AS_OPTION, plain
 from mesh.cli.config.settings import setting_keys
 from mesh.cli.output.printer import Output
-from mesh.cli.process.up import UpOptions, build_node, candidates, read_secret, with_invitation
+from mesh.cli.process.up import (
+    UpOptions,
+    build_node,
+    candidates,
+    read_remembered_secret,
+    read_secret,
+    secret_file_of,
+    with_invitation,
+    with_pairing,
+)
 from mesh.control.errors import Misused
 from mesh.core.config import with_profile
 from mesh.trust.invite import PREFIX
@@ -26,11 +35,13 @@ from mesh.trust.invite import PREFIX
 
 def check(options: UpOptions) -> None:
     """Print the effective options and settings. Raises ``ControlError`` for those that a start would refuse."""
+    if options.pair_code is not None:
+        raise Misused("--check and --pair cannot be combined", "check the other options without --pair")
     secret = read_secret(options.secret_file)
-    options = with_invitation(options)
+    options = with_pairing(with_invitation(options))
     name, data = next(candidates(options))
     try:
-        build_node(options, secret, name, data)
+        build_node(options, secret or read_remembered_secret(options, data), name, data)
     except AdapterError as wrong:
         raise Misused(wrong.reason, wrong.remedy) from None
     except (ValueError, MeshError) as wrong:
@@ -43,6 +54,7 @@ def check(options: UpOptions) -> None:
     given = click.get_current_context().params
     values = {key: given[str(option.name)] for key, option in configuration.options.items()}
     values |= {"name": None if options.is_named_by_key else name, "mesh": options.mesh, "data": data}
+    values["secret_file"] = secret_file_of(options, data)
     values |= _settings(options)
     shown = {key: _without_secrets(value) for key, value in values.items()}
     Output(json=options.json).value(shown, "\n".join(_as_toml(shown, configuration)))

@@ -7,6 +7,7 @@ import contextlib
 import errno
 import gc
 import logging
+import os
 import socket
 import sys
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Mapping
@@ -27,6 +28,8 @@ from mesh.cli.output.event_lines import EventPrinter
 from mesh.cli.output.printer import EventLines, complain
 from mesh.cli.output.values import show
 from mesh.cli.process.plugin import Plugin
+from mesh.cli.process.remembered import FILE as REMEMBERED
+from mesh.cli.process.remembered import find_paired, recall, recall_secret_file, remember
 from mesh.cli.process.service import report_ready, report_stopping
 from mesh.cli.process.stopping import LINGER_S, exit_soon, handle_signals, stop_timeout_s
 from mesh.control import data_directories
@@ -52,14 +55,16 @@ STOP_NOTICE_S = 1.0  # a stop that takes longer prints what it waits for
 
 ROOTS = (CrdtError, MeshError, TransportError, StorageFault)  # the root errors of a node's packages
 
+# No advice here redirects into a file that may exist: that could destroy the only copy of a secret.
+LOOPBACK_ONLY = "only programs on this machine can reach this node"
 REACH_OTHERS = (
-    "only programs on this machine can reach this node. For others: gossamer secret > mesh.secret, copy that file to "
-    "each machine, and start with --secret-file mesh.secret"
+    "to join a mesh, start it with --pair CODE or --secret-file FILE. For a new mesh, `gossamer secret` prints a secret"
 )
 # Up to 0.22 a cancelled dial closed its descriptor twice, which could close another file, such as the database
 # (github.com/MagicStack/uvloop/issues/738).
 UVLOOP_LEAST = (0, 23)
 HINT = "try in another terminal: gossamer members, gossamer watch. Ctrl-C stops this node"
+PAIRED = "paired; from now on, start this node without --pair"
 STILL_RUNNING = (
     f"the node has stopped; waiting up to {LINGER_S:g} s for a function that still runs. "
     "A second Ctrl-C or SIGTERM ends it"
@@ -89,6 +94,9 @@ class UpOptions:
     name_prefix: str = ""  # of its name in the mesh, and not of its data directory
     is_named_by_key: bool = False  # an unnamed replica of an invitation
     invite: str | None = field(default=None, repr=False)
+    pair_code: str | None = field(default=None, repr=False)
+    remembers: bool = False  # its directory keeps how it was started: only for ``up`` and ``run``
+    is_mesh_given: bool = True  # else a paired node is in the mesh that it was paired with
     profile: Profile = "default"
     alone: bool = True
     settings: Settings = field(default_factory=lambda: DEFAULTS)
@@ -100,6 +108,11 @@ class UpOptions:
         """The node's settings, with those that are also options."""
         config: NodeConfig = replace(self.settings["node"], grace_s=self.grace_s)
         return config
+
+    @property
+    def recalls(self) -> bool:
+        """Whether no option decides who is admitted, so that the data directory does."""
+        return self.remembers and self.secret_file is None and self.invite is None and not self.open
 
     def with_plugins(self, kinds: Iterable[type[Plugin]], given: Mapping[str, Any]) -> UpOptions:
         """These options with a plugin of each kind, which reads its part of ``given``. Raises ``Misused``."""
@@ -125,8 +138,11 @@ def read_secret(path: Path | None) -> str | None:
                 f"secret file {path}: more than {SECRET_BYTES_MAX} bytes", "check that it is the right file"
             )
         secret = text_of(raw).strip()
+    except FileNotFoundError as failed:
+        remedy = f"to join a mesh, copy its secret or use --pair CODE. For a new mesh: gossamer secret > {path}"
+        raise ControlError(f"secret file {path}: {failed.strerror}", remedy) from None
     except OSError as failed:
-        raise ControlError(f"secret file {path}: {failed.strerror}", f"create one: gossamer secret > {path}") from None
+        raise ControlError(f"secret file {path}: {failed.strerror}", "check its owner and permissions") from None
     except UnicodeDecodeError:
         raise ControlError(f"secret file {path}: neither UTF-8 nor UTF-16", "save it as UTF-8") from None
     if not secret:
@@ -135,9 +151,38 @@ def read_secret(path: Path | None) -> str | None:
         complain(f"secret file {path} has several lines; all of them are the secret", "check that it is the right file")
     elif len(secret) < SECRET_CHARS_LEAST:
         complain(
-            f"the secret in {path} is short enough to be guessed", f"create one of 128 bits: gossamer secret > {path}"
+            f"the secret in {path} is short enough to be guessed",
+            "`gossamer secret` prints one of 128 bits; docs/lan-cluster.md shows how to change to it",
         )
     return secret
+
+
+def secret_file_of(options: UpOptions, data: Path) -> Path | None:
+    """The secret file that is given, or else the one that ``data`` remembers."""
+    return recall_secret_file(data) if options.recalls else options.secret_file
+
+
+def read_remembered_secret(options: UpOptions, data: Path) -> str | None:
+    """The secret with which a start without a secret option continues. Raises ``ControlError``."""
+    path = recall_secret_file(data) if options.recalls else None
+    if path is not None and not os.path.isfile(path):  # noqa: PTH113 - also False without the permission
+        # Without its secret, the node would take writes that no member sees.
+        raise ControlError(
+            f"the secret file of this node's last start cannot be found: {path}",
+            f"put it back, or give --secret-file or --pair. To start without a secret, delete {data / REMEMBERED}",
+        )
+    return read_secret(path)
+
+
+def with_pairing(options: UpOptions) -> UpOptions:
+    """``options`` with the mesh, name and directory of the paired node that they mean, if any. Raises ``Misused``."""
+    if not options.recalls:
+        return options
+    data = find_paired(options.data, options.mesh if options.is_mesh_given else None, options.name)
+    if data is None:
+        return options
+    paired = recall(data)
+    return replace(options, mesh=paired.mesh, name=options.name or paired.name, data=data)
 
 
 def candidates(options: UpOptions) -> Iterator[tuple[str, Path]]:
@@ -185,7 +230,7 @@ def build_node(options: UpOptions, secret: str | None, name: str, data: Path) ->
 async def start_node(options: UpOptions) -> tuple[Node, Path]:
     """A started node, and its data directory. Raises ``ControlError`` when all its possible directories are taken."""
     secret = read_secret(options.secret_file)
-    options = with_invitation(options)
+    options = with_pairing(with_invitation(options))
     taken = None
     for name, data in candidates(options):
         taken = data
@@ -196,7 +241,7 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
                 await plugin.prepare_directory(options, name, data)
             is_new = not (options.name or options.data or options.beside) and not (data / KEY_FILE).exists()
             make_private_folder(data)
-            node = build_node(options, secret, name, data)
+            node = build_node(options, secret or read_remembered_secret(options, data), name, data)
             await node.start()
         except StorageInUse:
             continue
@@ -231,8 +276,29 @@ async def start_node(options: UpOptions) -> tuple[Node, Path]:
                 f"{name} is a new node, named after this host; an earlier one is not running: {', '.join(stopped)}",
                 f"to start that one: gossamer up {stopped[0]}",
             )
+        if options.remembers:
+            _remember_start(options, data)
         return node, data
     raise ControlError(f"a node is already running with the data directory {taken}", "use another NAME, or --data")
+
+
+def _remember_start(options: UpOptions, data: Path) -> None:
+    """Let the next start without options continue as this one."""
+    given = options.secret_file
+    try:
+        if not options.recalls:
+            # A pipe, as from `<(…)`, cannot be read again.
+            remember(data, secret_file=str(given.absolute()) if given and given.is_file() else None)
+    except OSError as failed:
+        complain(f"cannot write {data / REMEMBERED}: {failed.strerror}", "give the same options at the next start")
+
+
+def _how_to_reach_others(mesh: str) -> str:
+    """The remedy for a node without a secret."""
+    for directory in data_directories.used_directories(mesh):
+        if secret_file := recall_secret_file(directory):
+            return f"to join the mesh of {directory.name}, start it with --secret-file {secret_file}"
+    return REACH_OTHERS
 
 
 def _describe_os_error(failed: OSError, options: UpOptions, data: Path) -> tuple[str, str]:
@@ -277,6 +343,10 @@ async def run(options: UpOptions, lines: EventLines, on_listening: Callable[[], 
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(surface)
     logging.getLogger("gossamer.facts").setLevel(logging.CRITICAL)  # ``EventPrinter`` shows them
+    if options.pair_code is not None:  # before the signals are handled, so that Ctrl-C ends the search
+        from mesh.cli.process.pairing import pair
+
+        options = await pair(options, options.pair_code)
     over = asyncio.Event()
     handle_signals(over.set)
     if options.open:
@@ -313,7 +383,8 @@ async def _serve(
         fields = {"event": "message", "from": str(message.sender), "body": message.body}
         lines.event(fields, f"message from {printer.name_of(message.sender)}: {show(message.body)}")
 
-    secret_file = options.secret_file and str(options.secret_file.absolute())
+    path = secret_file_of(options, data)
+    secret_file = path and str(path.absolute())
     server = ControlServer(
         node, data, leave=over.set, version=own_version(), chaos=options.chaos,
         invitation={"secret_file": secret_file, "open": options.open, "discovery": options.discovery},
@@ -340,10 +411,12 @@ async def _serve(
             f"at {', '.join(reached_at)}",
         )  # fmt: skip
         print_urls(urls, lines)
+        if options.pair_code is not None:
+            lines.say(PAIRED)
         if lines.stdout.isatty():
             lines.say(HINT)
         if node.is_loopback_only and options.listen is None:
-            complain(REACH_OTHERS)
+            complain(LOOPBACK_ONLY, _how_to_reach_others(node.mesh_name))
         elif not options.json:
             beside.append(asyncio.create_task(printer.explain_if_alone()))
         printing = asyncio.create_task(printer.print_events(facts))

@@ -48,6 +48,11 @@ def run(file: Path, is_reloaded: bool, is_checked: bool, **options: Any) -> int:
     from mesh.cli.output.logs import show_logs
 
     show_logs(options["log_level"], options["log_format"])  # also for what the program logs while it is imported
+    if options["pair_code"] is not None and (is_reloaded or file.suffix == ".toml"):
+        raise click.UsageError(
+            "a code is good for one start of one node. Pair with `gossamer up --pair CODE` first, and give "
+            "--secret-file the file paired.secret of that node's data directory"
+        )
     if file.suffix == ".toml":
         if click.get_current_context().get_parameter_source("name") is click.core.ParameterSource.ENVIRONMENT:
             options["name"] = None  # the crew's file names its nodes

@@ -39,6 +39,7 @@ class RestorePlugin(Plugin):
     def configure(self, options: UpOptions, given: Mapping[str, Any]) -> UpOptions:
         self._file: Path | None = given["restore"]
         self._member: str | None = given["member"]
+        self._prepared: Path | None = None  # with --pair, a directory is prepared before the start too
         if self._member is not None and self._file is None:
             raise Misused("--member needs --restore", "to name the node, write gossamer up NAME")
         return options
@@ -50,8 +51,9 @@ class RestorePlugin(Plugin):
             check_restore(self._file, self._member, options, name, data)
 
     async def prepare_directory(self, options: UpOptions, name: str, data: Path) -> None:
-        if self._file is None:
+        if self._file is None or data == self._prepared:
             return
+        self._prepared = data
         from mesh.extensions.backup.cli.own_directory import restore_if_empty
         from mesh.extensions.connections.worker import Worker
 

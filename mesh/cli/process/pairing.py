@@ -1,0 +1,110 @@
+"""``gossamer up --pair``: gets the secret or an invitation from a member, and prepares the data directory."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from typing import NamedTuple
+
+from mesh.cli.process.joiner import Granted, Joiner
+from mesh.cli.process.remembered import recall, remember_pairing
+from mesh.cli.process.up import UpOptions, candidates, with_pairing
+from mesh.control.connection import is_running
+from mesh.control.errors import ControlError, Misused
+from mesh.core.node import system_env
+from mesh.core.stopped_node import stored_mesh
+from mesh.transport.address import is_loopback, read_address, read_join
+from mesh.transport.base import Env
+from mesh.transport.errors import KeyFileUnsafe
+from mesh.transport.identity import KEY_BYTES, Identity
+from mesh.transport.keyfile import KEY_FILE, create_key, read_identity
+from mesh.transport.pairing import Offer
+from mesh.transport.system.private_files import make_private_folder
+
+
+class _Place(NamedTuple):
+    """Where a node would live, and under which name."""
+
+    name: str
+    data: Path
+
+
+async def pair(options: UpOptions, code: str) -> UpOptions:
+    """Return the options with which the paired node starts. Raises ``ControlError``."""
+    try:
+        addresses, _ = read_join(options.join)
+        loopback_only = options.listen is not None and is_loopback(read_address(options.listen))
+    except ValueError as wrong:
+        raise Misused(str(wrong), "see gossamer up --help") from None
+    if not addresses and not options.discovery:
+        raise Misused("--pair with --no-discovery cannot find the member", "add the --join that `gossamer pair` prints")
+    # A restore has to come first, since it brings the node's key.
+    name, data = _free_place(options)
+    for plugin in options.plugins:
+        await plugin.prepare_directory(options, name, data)
+
+    env = system_env()
+    try:
+        applicant = _Applicant(env, options)
+        granted = await Joiner(env, code, applicant.introduce).pair(addresses, loopback_only=loopback_only)
+        name, data = applicant.store(granted)
+    except ControlError as failed:
+        if recall(data).is_paired:
+            failed.remedy += ". This node was paired before, and starts without --pair"
+        raise
+    finally:
+        await env.close()
+    invite = granted.grant if granted.offer.invited else None
+    join = tuple(dict.fromkeys((*options.join, granted.address)))
+    return replace(options, mesh=granted.offer.mesh, name=name, data=data, invite=invite, join=join)
+
+
+class _Applicant:
+    """Chooses the directory, and with it the key, for each offer. It writes nothing until one is proven."""
+
+    def __init__(self, env: Env, options: UpOptions) -> None:
+        self._env = env
+        self._options = options
+        self._seed = env.entropy(KEY_BYTES)  # for a directory that has no key yet
+        self._places: dict[Offer, _Place] = {}
+
+    def introduce(self, offer: Offer) -> tuple[Identity, str] | None:
+        """See ``Introduce``."""
+        options = self._options
+        if options.is_mesh_given and options.mesh != offer.mesh:
+            return None
+        name = options.name or offer.invited or None
+        place = _free_place(replace(options, mesh=offer.mesh, is_mesh_given=True, name=name))
+        if stored_mesh(place.data) not in (None, offer.mesh):
+            return None
+        self._places[offer] = place
+        try:
+            return read_identity(place.data), place.name
+        except FileNotFoundError:
+            return Identity(self._seed), place.name
+        except KeyFileUnsafe as unsafe:
+            raise ControlError(f"{unsafe.path}: {unsafe.trouble}", unsafe.remedy) from None
+        except OSError as failed:
+            raise ControlError(f"{place.data}: {failed.strerror}", "check its owner, or use --data") from None
+
+    def store(self, granted: Granted) -> _Place:
+        """An invitation is not stored: the node keeps only the proof that it has used it."""
+        offer = granted.offer
+        name, data = place = self._places[offer]
+        try:
+            make_private_folder(data)
+            create_key(data / KEY_FILE, self._seed, self._env.entropy)
+            remember_pairing(data, offer.mesh, name, secret=None if offer.invited else granted.grant)
+        except OSError as failed:
+            raise ControlError(
+                f"cannot write to {data}: {failed.strerror}",
+                "free disk space, correct its owner, or use --data; then get a new code",
+            ) from None
+        return place
+
+
+def _free_place(options: UpOptions) -> _Place:
+    for name, data in candidates(with_pairing(options)):
+        if not is_running(data):
+            return _Place(name, data)
+    raise ControlError(f"a node is already running with the data directory {data}", "stop it first: gossamer leave")
