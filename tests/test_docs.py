@@ -7,7 +7,6 @@ import asyncio
 import contextlib
 import os
 import re
-import shutil
 import signal
 import subprocess
 import sys
@@ -211,7 +210,8 @@ class Reader:
         for process in self.running:  # the page has stopped all that it started
             process.communicate()
 
-    def type(self, command: str, *expected: str) -> None:
+    def type(self, command: str, *expected: str) -> str:
+        """Returns what the command has printed so far."""
         comment = command.partition(" # ")[2]
         stays = "keeps running" in comment or "Ctrl-C" in comment
         process = subprocess.Popen(
@@ -237,12 +237,13 @@ class Reader:
         if not stays:
             output += process.stdout.read()
             assert process.wait() == 0, f"{command}:\n{output}"
-            return
+            return output
         self.running.append(process)
         for _ in range(comment.count("Ctrl-C") + comment.count("Ctrl-C in both")):
             interrupted = self.running.pop()
             self.press_ctrl_c(interrupted)
             interrupted.communicate()
+        return output
 
     def succeeds(self, command: str) -> bool:
         return subprocess.call(command, shell=True, cwd=self.folder, env=self.variables) == 0
@@ -281,11 +282,14 @@ def test_the_tutorial_on_a_lan_runs_on_two_machines(tmp_path: Path) -> None:
         for machine in machines:
             machine.folder.mkdir()
             machine.variables["GOSSAMER_NAME"] = machine.folder.name
+        code = ""
         for entry in re.split(r"^\$ ", "".join(text for _, text in blocks("docs/lan-cluster.md")), flags=re.M)[1:]:
             command, *expected = entry.strip().split("\n")
-            if command.startswith("scp"):
-                shutil.copy(first.folder / command.split()[1], other.folder)
-            elif "on another" in command:
+            if command.startswith("gossamer pair"):
+                code = first.type(f"{command} and keeps running", re.sub(r"\d{8}", "…", *expected)).split()[-1]
+            elif "--pair" in command:
+                other.type(re.sub(r"\d{8}", code, command), *expected)
+            elif "on the new machine" in command:
                 eventually(partial(other.succeeds, command), within_s=60)  # a person takes longer than the write
                 other.type(command, *expected)
             else:
