@@ -35,7 +35,7 @@ from mesh.extensions.agents.metrics import AgentMetrics
 from mesh.extensions.agents.provider_choice import LIMIT_USUAL, SECOND, Provider, Scheduler
 from mesh.extensions.agents.records import Entry, may_call
 from mesh.extensions.agents.results import Marked, as_type
-from mesh.extensions.agents.waiting import STEP_DEADLINE
+from mesh.extensions.agents.waiting import CURRENT_TRY
 from mesh.extensions.agents.wire import FULL, INVALID, SENT, Answer, Ask, as_body, handler_name
 from mesh.messaging.content.part import is_parts
 from mesh.messaging.content.received import Encoded
@@ -89,7 +89,9 @@ class _Attempts:
     failed: MeshError | None = None
     repeated: int = 0
     is_patient: bool = False  # it would rather wait than go to a provider that keeps failing
+    is_retry: bool = False  # of a step, which has few tries, and must not spend them on trials
     waits_until: float = -inf  # while providers are full
+    reserve_max_s: float = 0.0  # the wait ends at most this much earlier, to leave time for the answer
     rounds: int = 0  # in which they were
 
     def refused(self, key: Key, reason: str) -> None:
@@ -183,25 +185,35 @@ class Caller:
 
     def _begin(self, selector: Selector, timeout: float | None) -> _Attempts:
         """A call in a step waits for a slot. Others fail at once, since programs shed load on that."""
-        step_deadline = STEP_DEADLINE.get()
-        if selector.is_repeated or step_deadline is None:
+        step_try = CURRENT_TRY.get()
+        if selector.is_repeated or step_try is None:
             return _Attempts(is_patient=selector.is_repeated)
-        step_left_s = step_deadline - asyncio.get_running_loop().time()
+        step_left_s = step_try.deadline - asyncio.get_running_loop().time()
         wait_s = min(step_left_s, STEP_WAIT_MAX_S if timeout is None else timeout)
-        return _Attempts(is_patient=True, waits_until=self._clock() + wait_s)
+        return _Attempts(
+            is_patient=True, is_retry=step_try.is_retry, waits_until=self._clock() + wait_s, reserve_max_s=wait_s / 2
+        )
 
     async def _wait_for_slot(self, selector: Selector, tries: _Attempts) -> Offer:
         """After a round without a taker, return the next provider to ask. Raises an error if the call may not wait."""
-        while tries.full and (left_s := tries.waits_until - LAST_ROUND_S - self._clock()) > 0:
+        while tries.full and (left_s := self._wait_left_s(tries)) > 0:
             tries.rounds += 1
             pause_s = self.pause_after(tries.rounds)
+            await asyncio.sleep(min(pause_s, left_s))
+            # The answer that has freed a slot may have shown that the rest of the time is too short.
+            if self._wait_left_s(tries) < -LAST_ROUND_S:
+                break
             if pause_s >= left_s:
                 tries.waits_until = -inf
-            await asyncio.sleep(min(pause_s, left_s))
             tries.begin_round()
             if offer := self._choose(selector, tries):
                 return offer
         raise self._refusal(selector, tries)
+
+    def _wait_left_s(self, tries: _Attempts) -> float:
+        """A slot that comes too late for an answer would turn ``ProvidersBusy`` into a timeout, and waste the work."""
+        usual_s = self.scheduler.best_latency_s(tries.full)
+        return tries.waits_until - min(usual_s, tries.reserve_max_s) - LAST_ROUND_S - self._clock()
 
     async def _wait_for_directory(self, selector: Selector, timeout: float | None) -> None:
         """A node that has just started may not have met the others, or not have their agents yet."""
@@ -253,7 +265,7 @@ class Caller:
         left = {key: each for each in usable if (key := _key(each)) not in tries.asked}
         if len(left) > 1:
             left = {key: each for key, each in left.items() if not self._is_stopping(key[0])} or left
-        paused = self._paused(selector, usable)
+        paused = self._paused(selector, usable, tries)
         if tries.is_patient:
             left = self._worth_asking(left, paused, tries)
         elif paused:
@@ -272,7 +284,7 @@ class Caller:
         tries.asked.add(key)
         return left[key]
 
-    def _paused(self, selector: Selector, usable: list[Offer]) -> set[Key]:
+    def _paused(self, selector: Selector, usable: list[Offer], tries: _Attempts) -> set[Key]:
         """Return the providers that keep failing, and are not due for a trial."""
         work = selector.namespace, selector.capability
         if not self._breakers.has_failures(work) or not self.scheduler.weights.performance:
@@ -280,6 +292,8 @@ class Caller:
         failing = self._breakers.failing(work, [*map(_key, usable)], self._clock())
         if selector.conversation is not None:
             failing -= {selector.conversation.provider}  # it stays with its agent
+        if tries.is_retry:
+            return failing
         now = self._clock()
         return {key for key in failing if self.scheduler.in_flight(key) or self._breakers.is_paused(work, key, now)}
 

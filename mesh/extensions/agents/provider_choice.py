@@ -8,7 +8,7 @@ all choose the same provider. Old measurements decay, so a provider that was slo
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Hashable, Sequence
+from collections.abc import Hashable, Iterable, Sequence
 from dataclasses import dataclass
 from random import Random
 from typing import Generic, TypeVar
@@ -91,6 +91,11 @@ class Scheduler(Generic[K]):
         """Return how many calls from this node to ``key`` are under way."""
         seen = self._seen.get(key)
         return 0 if seen is None else seen.in_flight
+
+    def best_latency_s(self, keys: Iterable[K]) -> float:
+        """Return how long a successful call to the fastest of ``keys`` takes, or 0 if none was measured."""
+        latencies_ns = (self._seen[key].latency_ns for key in keys if key in self._seen)
+        return min(filter(None, latencies_ns), default=0.0) / SECOND
 
     def scores(self, providers: Sequence[Provider[K]], now: int) -> list[Score[K]]:
         """Each provider's score, the best first; a fixed order decides ties."""

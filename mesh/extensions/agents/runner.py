@@ -28,7 +28,7 @@ from mesh.extensions.agents.parameters import ArgumentsRefused
 from mesh.extensions.agents.provider_choice import LIMIT_USUAL
 from mesh.extensions.agents.records import Entry, may_call
 from mesh.extensions.agents.results import marked
-from mesh.extensions.agents.waiting import HOLDER, STEP_DEADLINE
+from mesh.extensions.agents.waiting import CURRENT_TRY, HOLDER
 from mesh.extensions.agents.wire import FULL, INVALID, OK, SENT, Answer, Ask, as_body, handler_name
 from mesh.messaging.content.received import Declined, Encoded, Request
 from mesh.messaging.content.spans import ACTIVE
@@ -283,7 +283,7 @@ class Runner:
         self._calls.add(sender)
         HERE.set(self._node)
         HOLDER.set(None)  # a task on this node may be the caller
-        STEP_DEADLINE.set(None)
+        CURRENT_TRY.set(None)
         self.occupy(function.name)
 
     def _end(self, function: Function) -> None:

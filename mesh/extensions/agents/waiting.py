@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Coroutine
 from contextvars import ContextVar
-from typing import Any, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 T = TypeVar("T")
 
@@ -20,8 +20,16 @@ class SlotHolder(Protocol):
 HOLDER: ContextVar[Callable[[], SlotHolder | None] | None] = ContextVar("gossamer.slot", default=None)
 """A weak reference to the attempt whose function is running."""
 
-STEP_DEADLINE: ContextVar[float | None] = ContextVar("gossamer.step_deadline", default=None)
-"""The loop time at which the running step times out. It is ``inf`` without a timeout, and None outside of steps."""
+
+class CurrentTry(NamedTuple):
+    """One try of a step."""
+
+    deadline: float  # the loop time at which it times out, or ``inf``
+    is_retry: bool
+
+
+CURRENT_TRY: ContextVar[CurrentTry | None] = ContextVar("gossamer.current_try", default=None)
+"""It is None outside of steps."""
 
 
 def current_holder() -> SlotHolder | None:

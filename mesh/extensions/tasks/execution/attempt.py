@@ -32,7 +32,7 @@ from msgspec import Raw
 
 from mesh.core import function_threads as threads
 from mesh.extensions.agents.fingerprints import Fingerprint
-from mesh.extensions.agents.waiting import HOLDER, STEP_DEADLINE
+from mesh.extensions.agents.waiting import CURRENT_TRY, HOLDER
 from mesh.extensions.tasks.execution.call_order import CallOrder
 from mesh.extensions.tasks.execution.detour import Detour
 from mesh.extensions.tasks.execution.forgotten import ForgottenCalls
@@ -268,7 +268,7 @@ class Attempt:
 
     async def _call(self, function: Callable[..., Any], named: Mapping[str, Any]) -> Any:
         STEP.set(None)
-        STEP_DEADLINE.set(None)
+        CURRENT_TRY.set(None)
         # Asyncio tasks that the function starts inherit this variable. They must not keep the attempt in memory.
         HOLDER.set(weakref.ref(self))
         if self._is_held(None):

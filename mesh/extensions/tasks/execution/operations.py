@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from crdt.typed.hints import Unresolved
 from mesh.base.loggers import escaping_logger
 from mesh.core.function_threads import call_as_simulated_process
-from mesh.extensions.agents.waiting import STEP_DEADLINE
+from mesh.extensions.agents.waiting import CURRENT_TRY, CurrentTry
 from mesh.extensions.tasks.execution.attempt import STEP, Attempt
 from mesh.extensions.tasks.execution.forgotten import is_unstarted
 from mesh.extensions.tasks.execution.replay import Operation, bounded_names
@@ -291,7 +291,7 @@ class Step:
         operation.inner_order = None
         operation.is_cut_short = False
         step_token = STEP.set(operation)
-        deadline_token = STEP_DEADLINE.set(self._deadline())
+        try_token = CURRENT_TRY.set(CurrentTry(self._deadline(), self._name in attempt.status.failed_tries))
         scope = Scope(attempt.scheduler, self._name)
         operation.scope = scope
         scope_token = OBSERVER.set(scope)
@@ -319,7 +319,7 @@ class Step:
             # The garbage collector may close the coroutine, in a context to which the tokens do not belong.
             with suppress(ValueError):
                 STEP.reset(step_token)
-                STEP_DEADLINE.reset(deadline_token)
+                CURRENT_TRY.reset(try_token)
                 OBSERVER.reset(scope_token)
         self._duration_ms = round((loop.time() - operation.try_began) * 1000)
         if task.cancelling() > cancels_before and self._is_attempt_ending():
@@ -329,9 +329,9 @@ class Step:
     def _deadline(self) -> float:
         """Return the loop time at which this try times out, or a step around it."""
         deadline = self._operation.try_began + (self._policy.timeout_s or inf)
-        enclosing = STEP_DEADLINE.get()
+        enclosing = CURRENT_TRY.get()
         # The timeout of an enclosing step waits for a ``once``.
-        return deadline if enclosing is None or self._operation.is_once else min(deadline, enclosing)
+        return deadline if enclosing is None or self._operation.is_once else min(deadline, enclosing.deadline)
 
     def _is_attempt_ending(self) -> bool:
         return self._attempt.why is not None or self._attempt.is_closed

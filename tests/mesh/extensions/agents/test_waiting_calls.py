@@ -86,6 +86,25 @@ def test_it_raises_providers_busy_at_the_first_deadline(world: World, mesh, call
     assert waits_s - 0.5 < result_of(world, mesh[0], agent) <= waits_s
 
 
+@pytest.mark.parametrize(("call_s", "step_s"), [(60, None), (30, None), (60, 25), (None, 50)])
+def test_a_step_that_sheds_load_is_not_failed_by_a_late_slot(world: World, mesh, call_s, step_s) -> None:
+    agent = Agent("coordinator")
+
+    async def answer_or_fallback() -> float:
+        try:
+            return await agent.node.call("sleep", 20, timeout=call_s)
+        except ProvidersBusy:
+            return 0
+
+    @agent.task("job", retries=0)
+    async def job(ctx: TaskContext) -> list[float]:
+        options = ctx.options(timeout=step_s)
+        return await asyncio.gather(*(options.step(f"ask-{number}", answer_or_fallback) for number in range(4)))
+
+    occupy(world, mesh, 0)
+    assert set(result_of(world, mesh[0], agent)) == {0, 20}
+
+
 def test_other_calls_fail_at_once_also_in_a_function_that_a_step_calls(world: World, mesh) -> None:
     agent = Agent("coordinator")
 
@@ -177,6 +196,22 @@ def test_a_broken_worker_gets_little_work_and_its_share_again_after_a_repair(wor
     runs.clear()
     assert failures_of(world, mesh[0].node, kind, 60) == 0
     assert runs[name] >= 12
+
+
+def test_the_retries_of_a_step_are_not_spent_on_a_broken_worker(world: World, mesh) -> None:
+    agent = Agent("coordinator")
+
+    @agent.task("all", retries=1)
+    async def all_work(ctx: TaskContext) -> None:
+        call = agent.node.call
+        await asyncio.gather(*(ctx.step(f"work-{number}", call, "work", timeout=None) for number in range(40)))
+
+    runs = Counter[str]()
+    workers(world, mesh, {mesh[1].name}, runs)
+    failures_of(world, mesh[0].node, "calls", 12)
+    mesh[0].node.add(agent)
+    world.run(world.run(mesh[0].node.submit("all")).result())
+    assert runs[mesh[1].name] > 3
 
 
 @pytest.mark.parametrize("kind", ["calls", "tasks"])

@@ -7,15 +7,15 @@ import pytest
 
 from gossamer import Agent, TaskContext
 from gossamer.sim import World
-from mesh.extensions.agents.waiting import STEP_DEADLINE
+from mesh.extensions.agents.waiting import CURRENT_TRY
 
 
 def test_a_step_knows_its_deadline_and_that_of_the_steps_around_it():
     agent = Agent("worker")
 
     async def left_s() -> float | None:
-        deadline = STEP_DEADLINE.get()
-        return None if deadline is None else deadline - asyncio.get_running_loop().time()
+        current = CURRENT_TRY.get()
+        return None if current is None else current.deadline - asyncio.get_running_loop().time()
 
     @agent.task("job")
     async def job(ctx: TaskContext) -> list[float | None]:
