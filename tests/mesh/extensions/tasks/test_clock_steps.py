@@ -215,3 +215,26 @@ def test_a_suspend_is_no_step(monkeypatch: pytest.MonkeyPatch, suspended_s: floa
 def test_the_delay_of_a_task_is_stored(key_search: KeySearch, delay_ms: int) -> None:
     entry = Submitted("job", "default", NOTHING, 1, "ann", key_search=key_search, start_delay_ms=delay_ms)
     assert decode(encode(entry)) == entry
+
+
+@pytest.mark.parametrize("fault", ["crash", "kill"])
+def test_a_sleep_keeps_its_end_when_the_other_of_two_machines_is_off(fault: str) -> None:
+    agent = Agent("shop")
+    ended: dict[int, float] = {}
+
+    @agent.task("remind")
+    async def remind(ctx: TaskContext, number: int) -> None:
+        await ctx.sleep(900)
+        ended.setdefault(number, world.now)
+
+    with World(seed=1) as world:
+        desk, laptop = world.spawn(2)
+        laptop.node.add(agent)
+        world.run_for(3)
+        for number in range(3):
+            world.run(desk.node.submit("remind", {"number": number}))
+        world.run_for(600)
+        desk.node.add(agent)
+        getattr(laptop, fault)()
+        world.run_for(400)
+    assert len(ended) == 3 and all(900 < at < 920 for at in ended.values())
