@@ -775,7 +775,6 @@ class Status:
                 if name:
                     self._forget_call_order(name)
             case StepFailed(name=name):
-                self._void_output(name)
                 if self._settle(name, entry):
                     self._operation_event(f"{name}: {entry.failure.text}")
             case TimedOut(name=name) if name in self.inbox.waits:
@@ -1107,11 +1106,17 @@ class Status:
             self.progress = entry.progress
         if entry.text is not None:
             self.text = entry.text
+        if entry.stored != NOTHING:
+            self._void_failed_steps()
         if entry.step_try is not None:
             if self.emitting.get(entry.step_try.step) != entry.step_try:
                 self._void_output(entry.step_try.step)
             self.emitting[entry.step_try.step] = entry.step_try
         self._event(self.text, entry)
+
+    def _void_failed_steps(self) -> None:
+        """The output of a step's last try stays until an answer follows, since it may explain the task's failure."""
+        self._void_output(*(step for step in self.emitting if step in self.outcomes))
 
     def _void_output(self, *steps: str) -> None:
         """Note that the running tries of ``steps`` will have no result."""
@@ -1154,6 +1159,7 @@ class Status:
         self.was_resolved = False
         if entry.state == "completed":
             self.progress = 1.0
+            self._void_failed_steps()
         elif entry.state == "failed":
             self.attempts.append(Attempt(entry.error, entry.at_ms, entry.step, entry.traceback))
 

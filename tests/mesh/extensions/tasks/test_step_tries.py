@@ -56,3 +56,29 @@ def test_a_reader_can_drop_the_output_of_failed_tries():
         events = world.run(read(task))
     assert [event.value for event in events] == ["title", "try 1", "try 2", "try 3"]
     assert [event.value for event in events if event.step_try not in task.known.void_tries] == ["title", "try 3"]
+
+
+@pytest.mark.parametrize("after", ["fails", "returns", "emits"])
+def test_the_output_of_a_last_try_stays_unless_an_answer_follows(after: str):
+    agent = Agent("builder")
+
+    @agent.task("build", retries=0)
+    async def build(ctx: TaskContext) -> None:
+        async def run_tests() -> None:
+            ctx.emit("3 tests failed")
+            raise ValueError
+
+        try:
+            await ctx.step("test", run_tests)
+        except ValueError:
+            if after == "emits":
+                ctx.emit("skipped")
+            if after != "returns":
+                raise
+
+    with World(seed=1) as world:
+        (host,) = world.spawn(1)
+        host.node.add(agent)
+        task = world.run(host.node.submit("build"))
+        world.run_for(5)
+        assert bool(world.run(task.refresh()).void_tries) == (after != "fails")
