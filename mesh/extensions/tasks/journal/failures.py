@@ -216,7 +216,8 @@ class _Recorder:
         if self._limits.items:
             record.attributes = {name: self.value(value, depth + 1) for name, value in attributes.items()}
             if headers := describe_headers(error):
-                record.attributes["headers"] = [
+                attribute = "hdrs" if "hdrs" in attributes else "headers"  # urllib has the first
+                record.attributes[attribute] = [
                     "outline",
                     _Object([_name(type(error.headers))], False, response=headers),
                 ]

@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 RESPONSES = {("httpx", "Response"), ("httpx2", "Response"), ("requests.models", "Response")}
+ERRORS = (("aiohttp", "ClientResponseError", "multidict"), ("urllib.error", "HTTPError", "http.client"))
 
 
 class Response(msgspec.Struct, array_like=True):
@@ -39,9 +40,11 @@ def describe_response(response: Any, message: str, bytes_max: int) -> Response |
 
 
 def describe_headers(error: Any) -> Response | None:
-    """Return the headers in an error of aiohttp, which has the status itself, and no body."""
-    is_of_aiohttp = isinstance(error, getattr(sys.modules.get("aiohttp"), "ClientResponseError", ()))
-    return Response("multidict", _pairs(error.headers)) if is_of_aiohttp and error.headers is not None else None
+    """Return the headers in an error of aiohttp or urllib, which has the status itself, and no body."""
+    for module, name, library in ERRORS:
+        if isinstance(error, getattr(sys.modules.get(module), name, ())) and error.headers is not None:
+            return Response(library, _pairs(error.headers))
+    return None
 
 
 def _pairs(headers: Any) -> list[tuple[str, str]]:
@@ -55,6 +58,11 @@ def rebuild_response(record: Response, attributes: dict[str, Any]) -> Any:
     body = None if record.body is None else zlib.decompress(record.body)
     if record.library == "multidict":
         return library.CIMultiDictProxy(library.CIMultiDict(record.headers))
+    if record.library == "http.client":
+        message = library.HTTPMessage()
+        for name, value in record.headers:
+            message[name] = value
+        return message
     if record.library == "requests.models":
         response = library.Response()
         vars(response).update(attributes, _content=False if body is None else body, _content_consumed=True)

@@ -16,9 +16,11 @@ from dataclasses import dataclass
 from datetime import date
 from decimal import Decimal
 from http import HTTPStatus
+from http.client import HTTPMessage
 from pathlib import Path
 from random import Random
 from typing import Any
+from urllib.error import HTTPError
 
 import aiohttp
 import msgspec
@@ -277,6 +279,13 @@ def test_an_aiohttp_error_keeps_the_headers_of_its_response() -> None:
     request = aiohttp.RequestInfo("http://a", "GET", {}, "http://a")
     error = aiohttp.ClientResponseError(request, (), status=429, headers=CIMultiDict({"Retry-After": "7"}))
     assert again(error).headers["retry-after"] == "7"
+
+
+def test_an_error_of_urllib_keeps_its_status_and_headers() -> None:
+    headers = HTTPMessage()
+    headers["Retry-After"] = "7"
+    error = again(HTTPError("http://a", 429, "Too Many Requests", headers, None))
+    assert (error.code, error.headers["retry-after"]) == (429, "7")
 
 
 def test_leaves_and_chain() -> None:
