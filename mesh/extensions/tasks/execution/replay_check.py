@@ -55,7 +55,7 @@ class ReplayCheck:
         self.is_certain = False  # a second replay cannot remove all of them
         self.decision_reason = ""  # why it is held, if other code would not help
         self.failed_once = ""  # one that differs and has no result, so the deploy may be its fix
-        self._has_reported = False
+        self.tolerated = ""  # the first difference that does not hold the task
         self._called: set[str] = set()
         # The calls of other code that this replay has not made yet.
         self._missing = {
@@ -141,8 +141,8 @@ class ReplayCheck:
             self.is_certain |= is_second_run
             if call.kind == "once" and status.has_failed(name):
                 self.failed_once = name
-        elif not self._has_reported:
-            self._has_reported = True
+        elif not self.tolerated:
+            self.tolerated = text
             log.warning(
                 "the task %s continues with a recorded outcome, although %s. Take what varies between runs from a "
                 "step, `ctx.now()` or `ctx.uuid()`",
@@ -208,7 +208,7 @@ class ReplayCheck:
                 continue
             del self._other_data[name]
             paths = {path for path in differing(record.entry.digests, call.digests) if path.startswith(DATA_PATHS)}
-            if not paths:
+            if not paths or call.gist == record.entry.gist:
                 continue
             alike = set() if last is None else paths - differing(last.digests, call.digests)
             is_doubted = not alike and not (last and last.is_doubted)

@@ -212,7 +212,7 @@ class CallDigested(Entry, frozen=True, tag="digested"):
     target: str = ""  # the name of its function or task
     steps: tuple[str, ...] = ()  # that enclose it
     handles_error: bool = False  # it was called while an exception was being handled
-    bound: bytes = b""  # for a ``once`` without arguments, a digest of the scalars in the closure of its function
+    gist: bytes = b""  # a digest of the closure of a ``once`` without arguments, or of what a question is about
 
 
 class CallDiffered(Entry, frozen=True, tag="differed"):

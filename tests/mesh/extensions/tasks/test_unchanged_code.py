@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from datetime import date
 from functools import partial
 from itertools import count
 from pathlib import Path
@@ -68,6 +69,27 @@ def test_a_yes_counts_only_for_the_data_that_were_shown(shop: Shop, helper: type
             shop.answer()
     assert shop.effects == ([100] if amounts[-1] == 100 else [])
     assert ("differs from the recorded call in data.amount" in shop.task.reason) == (amounts[-1] != 100)
+
+
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        (date(2026, 1, 30), date(2026, 1, 31)),
+        ({"amount": 5, "note": "asked on 2026-01-30"}, {"amount": 5, "note": "asked on 2026-01-31"}),
+        ({"to": ["ann", "bob"]}, {"to": ["bob", "ann"]}),
+    ],
+)
+def test_todays_date_and_the_order_of_a_set_hold_no_task(shop: Shop, helper: type, before, after) -> None:
+    async def order(ctx: TaskContext) -> None:
+        await ctx.ask("go", helper.data)
+        await ctx.once("charge", shop.do, 5)
+
+    helper.data = before
+    shop.start(order)
+    helper.data = after
+    shop.deploy(order)
+    shop.answer()
+    assert shop.effects == [5]
 
 
 @pytest.mark.parametrize("again", ["restart", "next try"])
