@@ -12,9 +12,10 @@ The engine ends an attempt early with ``interrupt``. After a cancel of the task,
 function may still run steps in its ``finally`` and ``except`` blocks: the *clean-up*. A new owner of such a task first
 replays the function up to where it stood, so that it is inside the same ``try`` blocks, and interrupts it there.
 
-A cancel *spares* a running ``once``: the function gets its result, and is interrupted at its next call. That call may
-be the first of a ``finally`` block, which the cancel would then end. So a second attempt is interrupted in the ``once``
-itself. If its clean-up comes to the same call, that was so, and it continues from there.
+The call in which a cancel arrives may be in a ``finally`` block already, which the cancel would then end. That is
+likely if the call handles an error, or if it follows a *spared* ``once``, which was running at the cancel and has
+returned its result. So a second attempt is interrupted earlier: before that error, or in that ``once``. If its clean-up
+comes to the same call, it continues from there.
 """
 
 from __future__ import annotations
@@ -106,7 +107,7 @@ class Finally(Generic[T]):
 class Attempt:
     """Runs a task's function once. ``retries`` are those of the task, and the default for its steps.
 
-    ``code`` is the fingerprint of the function. ``first`` is the attempt that has got the result of a spared ``once``.
+    ``code`` is the fingerprint of the function. ``first`` is the attempt that ``needs_second``.
     """
 
     def __init__(
@@ -186,9 +187,12 @@ class Attempt:
         self.unreached = status.frontier  # the last recorded operation; "" once the function has called it again
         self.is_standing = False  # a branch of a replay for the clean-up has come to new work
         self.spared = ""  # a ``once`` whose result the function has got after a cancel
-        self.cut_calls: set[str] = set()  # the calls that followed, in which the cancel has arrived
+        self.cut_calls: set[str] = set()  # in which the cancel has arrived, and which may be in a ``finally`` block
+        self.cut_handler = ""  # one of them that was handling an error
+        self.before_error = ""  # the last call that was not
+        self.awaited_calls = set() if first is None else set(first.cut_calls)  # the clean-up begins with one of these
+        self._stop_at = first.before_error if first is not None and first.cut_handler else ""
         self._is_second = first is not None
-        self._awaited_calls = set() if first is None else set(first.cut_calls)  # the clean-up begins with one of these
         self._once_timer: asyncio.TimerHandle | None = None  # ends the grace of a ``once`` after a cancel,
         self._force_timer: asyncio.TimerHandle | None = None  # and after a forced one
         self._is_skipping = False  # a forced cancel has interrupted it
@@ -455,8 +459,16 @@ class Attempt:
             seconds = CLEANUP_MAX_S
         self._end_timer = self._loop.call_later(seconds, self._on_time_over)
         if why == "canceled":
+            self._note_cut_handlers()
             self.on_canceled()
         self.own.notify()
+
+    def _note_cut_handlers(self) -> None:
+        for operation in self._branches:
+            is_wait = operation.name.startswith(TIMER) or operation.name in self.status.questions
+            if operation.handles_error and operation.parent is None and operation.name and not is_wait:
+                self.cut_calls.add(operation.name)
+                self.cut_handler = operation.name
 
     def _cancel_main(self) -> None:
         assert self._main is not None
@@ -590,16 +602,19 @@ class Attempt:
         With the outcome it could leave a ``try``, and the cancel would then end its ``finally`` block.
         """
         name = operation.name
-        if self.why is not None or not self.status.is_withheld(name):
+        if self.why is not None or name not in self.status.outcomes:
             return False
+        if not self.status.is_withheld(name):
+            return name == self._stop_at
         is_spared = operation.is_in_once or (self.status.is_spared(name) and not self._is_second)
         return not (is_spared or operation.is_detour or self._detour.leads_past(name))
 
     @property
     def needs_second(self) -> bool:
-        """Whether a spared ``once`` may have led the function past a clean-up: to its end, or into ``finally``."""
-        was_cut = self.why == "canceled" and bool(self.cut_calls)
-        return bool(self.spared) and (self.why is None or was_cut) and not self.status.request.is_forced
+        """Whether the function may have got past a clean-up: into ``finally``, or with a spared ``once`` to its end."""
+        if self._is_second or self.status.request.is_forced:
+            return False
+        return bool(self.spared) if self.why is None else self.why == "canceled" and bool(self.cut_calls)
 
     # -- the state of the task ---------------------------------------------------------------------------------------
 
@@ -707,9 +722,11 @@ class Attempt:
         is_new_branch = BEGAN_AFTER.get() is self and asyncio._get_running_loop() is not None
         return is_new_branch and asyncio.current_task() is not self._main
 
-    def operation(self, name: str, *, is_cleanup: bool) -> AbstractContextManager[Operation]:
+    def operation(
+        self, name: str, *, is_cleanup: bool, handles_error: bool = False
+    ) -> AbstractContextManager[Operation]:
         """Begin an operation, which ends with the block. Raises ``CancelledError`` if the attempt takes no more."""
-        operation = Operation(name, STEP.get(), is_cleanup)
+        operation = Operation(name, STEP.get(), is_cleanup, handles_error)
         task = asyncio.current_task()
         assert task is not None
         self._check(operation)
@@ -719,6 +736,8 @@ class Attempt:
             self.cleanups.append(name)
         elif self.spared and operation.parent is None and name and not name.startswith(TIMER):
             self.cut_calls.add(name)
+        if name and operation.parent is None and self.why is None and not handles_error:
+            self.before_error = name
         self.activity.change(operation, is_open=True)
         self._detour.on_call(name)
         self.position.on_call(name)
@@ -788,10 +807,10 @@ class Attempt:
         # A ``once`` gets time to finish after the function has returned, and may need further calls for that.
         if self.why is None and (not self.is_closed or operation.is_in_once):
             return
-        if operation.name in self._awaited_calls:
-            self._awaited_calls.clear()
-        # Before that call, a second attempt is in handlers that do not apply, since the ``once`` has returned.
-        is_early = self._awaited_calls and operation.name and operation.name not in self.status.outcomes
+        if operation.name in self.awaited_calls:
+            self.awaited_calls.clear()
+        # Before that call, a second attempt is in handlers that do not apply, since the cancel has come later.
+        is_early = self.awaited_calls and operation.name and operation.name not in self.status.outcomes
         if self._may_clean_up and operation.is_cleanup and not is_early and not self.is_closed:
             return
         if self.why == "canceled" and self.is_closed and operation.name:

@@ -654,9 +654,10 @@ class TaskContext(BaseTaskContext):
         loop = asyncio._get_running_loop()
         # Only a function that has read its checkpoint can skip the first use of a name: see ``name_reuse``.
         digest = digest_of(arguments) if self._is_restored_read else None
-        if call is not None and sys.exception() is not None:
+        handles_error = sys.exception() is not None
+        if call is not None and handles_error:
             call = replace(call, handles_error=True)
-        run = partial(self._run, name, work, digest=digest, call=call)
+        run = partial(self._run, name, work, digest=digest, call=call, handles_error=handles_error)
         # This is decided now: the coroutine may run in another asyncio task, which sees no exception being handled.
         is_cleanup = attempt.why is not None and attempt.is_cleanup(sys.exception())
         if not attempt.is_plain:
@@ -683,6 +684,7 @@ class TaskContext(BaseTaskContext):
         is_cleanup: bool,
         digest: int | None = None,
         call: CallDigested | None = None,
+        handles_error: bool = False,
     ) -> Any:
         """Give an operation its name in the journal, and return the result of ``work``."""
         attempt = self._attempt
@@ -703,7 +705,7 @@ class TaskContext(BaseTaskContext):
             key = attempt.names.use(name, STEP.get())
         if len(attempt.names) == STEPS_WARNED:
             log.warning("the task %s has %d steps: a checkpoint now and then costs less", self.id, STEPS_WARNED)
-        with attempt.operation(key, is_cleanup=is_cleanup) as operation:
+        with attempt.operation(key, is_cleanup=is_cleanup, handles_error=handles_error) as operation:
             operation.call = call
             try:
                 return await attempt.recorded(operation, work(operation))

@@ -65,6 +65,7 @@ class Operation:
     name: str
     parent: Operation | None
     is_cleanup: bool = False
+    handles_error: bool = False  # it was called while an exception was being handled
     is_once: bool = False  # its function is running, and must not be cut short
     has_run_once: bool = False  # it is a ``once`` whose function this attempt has called
     is_overdue: bool = False  # its timeout is over, and waits for a ``once`` below it

@@ -421,8 +421,7 @@ class Run:
             return await self._attempt(function, arguments, attempt)
         if first is not None and attempt.why != "moved":
             attempt.cleanups += first.cleanups
-            note = _cleanup_note(first) if first.why else f"the `once` {first.spared!r:.200} has had its effect"
-            return self._canceled(attempt, _cleanup_note(attempt) if attempt.error or attempt.is_out_of_time else note)
+            return self._canceled(attempt, _note_of_both(first, attempt))
         if attempt.why is None and (skipped := attempt.replay_check.describe_skipped()):
             log.warning("in the task %s (%s), %s. Check its effect", self.status.id, function.name, skipped)
         return self._judge(function, attempt, main)
@@ -683,7 +682,19 @@ def _cleanup_note(attempt: Attempt) -> str:
         return f"its clean-up was cut short in {attempt.cut_short!r:.200}"
     if skipped := attempt.replay_check.describe_skipped():
         return f"its clean-up may not have run: {skipped}"
+    if attempt.cleanups and attempt.replay_check.tolerated:
+        return f"check its clean-up, since {attempt.replay_check.tolerated}"
     return ""
+
+
+def _note_of_both(first: Attempt, second: Attempt) -> str:
+    if second.error or second.is_out_of_time:
+        return _cleanup_note(second)
+    if first.why is None:
+        return f"the `once` {first.spared!r:.200} has had its effect"
+    if first.cut_handler and second.awaited_calls:
+        return _cleanup_note(first) or f"it was handling an error, which was cut short in {first.cut_handler!r:.200}"
+    return _cleanup_note(first)
 
 
 def _source_line(error: BaseException) -> str:

@@ -145,6 +145,54 @@ def test_a_running_once_finishes_and_is_undone(world: World, form: str, is_pause
     assert sorted(order.ledger) == ["charge", "refund", *["unpack"] * (form == "beside a step")]
 
 
+@pytest.mark.parametrize("fault", ["none", "kill before", "kill after"])
+@pytest.mark.parametrize("cancel_s", [1.0, 5.0, 9.0])
+@pytest.mark.parametrize("block", ["finally", "except all", "except ValueError"])
+def test_a_cancel_amid_the_handling_of_an_error_is_never_silent(world: World, block, cancel_s, fault) -> None:
+    only_errors = ValueError if block == "except ValueError" else ()
+    also_cancels = BaseException if block == "except all" else ()
+
+    async def ship() -> None:
+        raise ValueError("no stock")
+
+    async def undo(ctx: TaskContext, order: Order) -> None:
+        await ctx.step("release", order.book, "release", 4.0)
+        await ctx.step("mail", order.book, "mail", 4.0)
+        await ctx.step("log", order.book, "log", 4.0)
+        await ctx.once("refund", order.book, "refund")
+
+    async def job(ctx: TaskContext, order: Order) -> None:
+        await ctx.once("pay", order.book, "pay")
+        try:
+            await ctx.options(retries=0).step("ship", ship)
+        except only_errors:
+            await undo(ctx, order)
+        except also_cancels:
+            await undo(ctx, order)
+            raise
+        finally:
+            if block == "finally":
+                await undo(ctx, order)
+
+    order = Order(world, job)
+    world.run_for(cancel_s)
+    if fault == "kill before":
+        order.worker.kill()
+    world.run(order.task.cancel())
+    world.run_for(1.0)
+    if fault == "kill after":
+        order.worker.kill()
+    if not order.worker.alive:
+        order.worker.restart()
+    world.run_for(60.0)
+    error = world.run(order.task.refresh()).error
+    if block != "except ValueError":
+        assert order.ledger == ["pay", "release", "mail", "log", "refund"] and "cut short" not in error
+    else:
+        # Python does not enter this block for a cancel, so it may as well be further work.
+        assert "refund" not in order.ledger and "cut short" in error
+
+
 def test_the_clean_up_after_a_timeout_has_time_for_its_steps(world: World) -> None:
     async def job(ctx: TaskContext, order: Order) -> None:
         try:
